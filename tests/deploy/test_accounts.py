@@ -238,7 +238,8 @@ def sweep_everything(server, config):
     times |= dict.fromkeys(("decisions", "decision_bases", "idempotency_keys", "fencings"), "created_at")
     times |= dict.fromkeys(("instances", "operations"), "updated_at")
     as_root(server, "INSERT INTO config (name, value, updated_at) VALUES ('retention.notice', '', 1)")
-    as_root(server, "UPDATE operations SET state = 'done'; UPDATE nodes SET domain_differences = '{}'")
+    as_root(server, "UPDATE operations SET state = 'done', created_at = 1, finished_at = 1")
+    as_root(server, "UPDATE nodes SET domain_differences = '{}'")
     as_root(server, "".join(f"UPDATE {table} SET {column} = 1;" for table, column in times.items()))
     with closing(Database(url(server, "reconciler"))) as db:
         return retention.sweep(db, leases.acquire(db, "test", "test", 600), config)

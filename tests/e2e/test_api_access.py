@@ -146,6 +146,7 @@ ADMIN_VERBS = (
     ("POST", "/operations/00000000-0000-4000-8000-000000000000/retry"),
     ("POST", "/operations/00000000-0000-4000-8000-000000000000/cancel"),
     ("GET", "/admin/resources"),
+    ("GET", "/admin/overview"),
     ("GET", "/admin/cluster-capacity"),
     ("GET", "/admin/snapshot"),
     ("POST", "/admin/backtests"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,7 +10,10 @@ import pytest
 
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases
+from fleet.services.monitoring import verification
 from tests.e2e.served import As, Ended, Names, Served
+from tests.support import time_travel
 from tests.support.fleet_setup import execute
 
 
@@ -74,6 +78,7 @@ def test_ledger_problems_are_reported(
         own.node("hv-1")
         db = Database(url)
         never = fleet("resources").out
+        correct = fleet("resources", "--verify").out
         execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 7")
         kept = {"row": "node 1", "figure": "used_cpus", "old": 3, "new": 0}
         db.unit(
@@ -82,15 +87,19 @@ def test_ledger_problems_are_reported(
             )
         )
         db.unit(lambda conn: reconcile_history.record_failed(conn, {"code": "x", "error": "the database went away"}))
+        with time_travel.ago(db, 600):
+            verification.store_if_due(db, leases.acquire(db, "reconciler", "test", 60), 300)
         drifted = fleet("resources").out
         execute(db, "UPDATE events SET at = at - 1200000000 WHERE message = :m", m=reconcile_history.ENDED)
         execute(db, "ALTER TABLE scheduler_node_capacity RENAME TO away")
-        degraded = fleet("resources").out
+        degraded = fleet("resources", "--verify").out
         db.close()
 
     assert "No reconcile pass has succeeded yet" in never
-    assert "Every counter agrees with the charges now." in never
-    assert "Drift, 1 now: node hv-1 used_cpus is 7, should be 0" in drifted
+    assert "The reconciler has not verified the ledger yet" in never
+    assert "Verified now: every counter agreed with the charges." in correct
+    assert re.search(r"Verified 1\dmin.* ago, found 1: node hv-1 used_cpus is 7, should be 0", drifted)
+    assert "The counters cannot be compared with the charges now." in degraded
     assert "took 12 ms, corrected 1: node hv-1 used_cpus 3 to 0." in drifted
     assert "none has succeeded since: the database went away" in drifted
     assert "No pass has succeeded for more than 15min: is sf-reconciler running?" in degraded

@@ -9,7 +9,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import operations
+from fleet.ledger.records import leases, operations
+from fleet.model.cluster_config import ClusterConfig
+from fleet.services.monitoring.rule_check import store_count
 from tests.e2e.served import As, Served, served_on
 from tests.support.attempts import settle
 from tests.support.fleet_setup import execute
@@ -36,6 +38,7 @@ def populated(served: Served) -> Served:
         assert answer.status_code == 201, answer.text
     database = Database(served.database_url)
     database.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20, "corrections": 0}))
+    store_count(database, leases.acquire(database, "reconciler", "test", 60), ClusterConfig())
     [create] = operations.listing(database, 1)
     assert settle(database, operations.lease(database, create.uuid, "worker", 60))
     with served.admin() as admin:

@@ -19,6 +19,7 @@ from fleet.services.base.calls import NodeScope
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.migrate import Migrating, migrate_instance
 from tests.faults.rig import Rig
+from tests.support.views import scraped
 
 ADMIN = Caller(namespace="system", key="admin")
 ON_N1: dict[str, Any] = {"placement": {"node": "n1"}}
@@ -65,7 +66,7 @@ def ledger_state(rig: Rig, uuid: str) -> tuple[str, str | None, int]:
 
 
 def reported(rig: Rig) -> list[float]:
-    (metric,) = [one for one in Gauges(rig.db).metrics() if one.name == "node_domain_differences"]
+    (metric,) = [one for one in scraped(Gauges(rig.db)) if one.name == "node_domain_differences"]
     return [sample.value for sample in metric.samples]
 
 

@@ -8,10 +8,9 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.nodes.node_registry import LedgerRow, NodeView
+from fleet.ledger.nodes.node_figures import Counters, SampledNode
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeState, Scheduling
-from fleet.model.resources import Amounts, Limits
 from fleet.services.monitoring.views import node_resources
 
 METRICS: dict[str, Any] = {
@@ -28,32 +27,29 @@ METRICS: dict[str, Any] = {
     "disk_free_gb": 900,
     "disk_reservation_gb": 20.5,
 }
-ROW = LedgerRow(
-    limits=Limits(42, 192512, 979, None),
-    used=Amounts(4, 4096, 50, 2),
+ROW = Counters(
+    limit_cpus=42,
+    limit_memory_mb=192512,
+    limit_disk_gb=979,
+    limit_instances=None,
+    used_cpus=4,
+    used_memory_mb=4096,
+    used_disk_gb=50,
+    used_instances=2,
     pending_memory_mb=1000,
     pending_disk_gb=10,
-    expected_demand=Decimal("1.200"),
-    counted=True,
+    sleepy_memory_mb=0,
+    expected_demand=1.2,
+    storage="",
 )
-NODE = NodeView(
+NODE = SampledNode(
     node_id=1,
     name="n1",
-    labels={},
-    region="",
-    arch="",
-    backend="simulated",
-    sleepy_pool=False,
-    max_instances=None,
-    gpu_kind="",
     state=NodeState.ACTIVE,
     scheduling=Scheduling.ENABLED,
-    registered_at_us=0,
-    sample_at_us=0,
-    sample_age_seconds=Decimal(1),
+    sample_age_seconds=1.0,
     metrics=METRICS,
-    failed={},
-    row=ROW,
+    counters=ROW,
 )
 CONFIG = ClusterConfig()
 
@@ -73,7 +69,7 @@ def test_stale_limit_shows_as_disagreement() -> None:
 
 
 def test_unsized_node_differs_from_idle_node() -> None:
-    shown = node_resources(replace(NODE, row=None), CONFIG)
+    shown = node_resources(NODE._replace(counters=None), CONFIG)
 
     assert (shown["cpu_committed"], shown["cpu_committed_row_present"], shown["cpu_limit"]) == (0, False, None)
     assert shown["cpu_hard_max"] == 42
@@ -91,7 +87,7 @@ def test_memory_and_disk_are_smaller_of_ledger_and_measurement() -> None:
 
 
 def test_unknown_figures_are_null() -> None:
-    shown = node_resources(replace(NODE, metrics={"is_hypervisor": True}), CONFIG)
+    shown = node_resources(NODE._replace(metrics={"is_hypervisor": True}), CONFIG)
 
     unknown = ("cpu_schedulable", "cpu_hard_max", "cpu_measured", "memory_max", "ram_available", "disk_available")
     assert [shown[name] for name in unknown] == [None] * len(unknown)
@@ -105,11 +101,11 @@ def test_unmeasured_instance_usage_is_not_zero(figure: str, room: str) -> None:
     metrics = {name: value for name, value in METRICS.items() if name != figure}
 
     assert node_resources(NODE, CONFIG)[room] is not None
-    assert node_resources(replace(NODE, metrics=metrics), CONFIG)[room] is None
+    assert node_resources(NODE._replace(metrics=metrics), CONFIG)[room] is None
 
 
 def test_unlimited_cpus_have_no_remaining_count() -> None:
-    row = replace(ROW, limits=replace(ROW.limits, cpus=None))
-    shown = node_resources(replace(NODE, row=row), replace(CONFIG, cpu_overcommit_ratio=None))
+    row = ROW._replace(limit_cpus=None)
+    shown = node_resources(NODE._replace(counters=row), replace(CONFIG, cpu_overcommit_ratio=None))
 
     assert (shown["cpu_hard_max"], shown["cpu_limit"], shown["cpu_available"]) == (None, None, None)

@@ -16,7 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import problems
 from fleet.api.batcher import Batcher
-from fleet.api.metrics import PROBLEMS, FleetCollector, observe_decision, request_seconds
+from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
 from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
@@ -49,6 +49,7 @@ from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
+from fleet.services.monitoring.metrics import Gauges
 from fleet.telemetry import get_logger
 
 THREADS: Final = 8
@@ -90,7 +91,7 @@ def create_app(context: Context, authenticator: Authenticator, node_database: Da
     app.state.node_database = node_database or context.database
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.batcher = Batcher(context)
-    app.state.collector = FleetCollector(context.database)
+    app.state.gauges = Gauges(context.database)
     app.state.explain_quota = ExplainQuota()
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()

@@ -7,7 +7,7 @@ from pydantic import AfterValidator, Field
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.records import instances
+from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
 from fleet.model.disk_snapshot import KEEP_DEFAULT
@@ -134,10 +134,10 @@ class InstanceSearch(Paging):
     namespace: Name | None = None
     search: str = Field("", max_length=255, description="a part of the name, or a uuid prefix of 8+ characters")
     tag: list[Annotated[str, Field(max_length=2000)]] = Field(
-        [], max_length=instances.TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"
+        [], max_length=TAG_FILTERS_MAX, description="`key` or `key=value`; repeatable, and all must match"
     )
 
-    def filters(self) -> instances.InstanceFilters:
+    def filters(self) -> InstanceFilters:
         parts = (tag.partition("=") for tag in self.tag if tag)
         tags = [(key.strip(), value.strip() if equals else None) for key, equals, value in parts]
         if not all(key for key, _ in tags):

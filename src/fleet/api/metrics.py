@@ -1,20 +1,20 @@
-"""Prometheus metrics of the API's processes, and the collector that adds those of the fleet.
+"""Prometheus metrics of the API's processes, and the scrape that adds those of the fleet.
 
 Workers share counters through files in `PROMETHEUS_MULTIPROC_DIR`, which must be set before this module is imported.
 """
 
 import os
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from prometheus_client import REGISTRY, Counter, Histogram
+from prometheus_client import REGISTRY, Counter, Histogram, generate_latest
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
 from fleet.api.problems import CODES
-from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.monitoring.metrics import Gauges
 
@@ -49,19 +49,21 @@ def observe_decision(seconds: float, outcome: str) -> None:
     _decision_seconds(outcome).observe(seconds)
 
 
-class FleetCollector(Collector):
-    """Keep one per process: it counts events from where the previous scrape ended."""
+def exposition(gauges: Gauges) -> list[bytes]:
+    """Return the metrics of the fleet and of the API in Prometheus's text format, in parts."""
+    try:
+        of_fleet = gauges.exposition()
+    except DatabaseUnavailable:
+        of_fleet = []
+    return [*of_fleet, generate_latest(_ApiCollector(is_ledger_up=bool(of_fleet)))]
 
-    def __init__(self, database: Database) -> None:
-        self._gauges = Gauges(database)
+
+@dataclass
+class _ApiCollector(Collector):
+    is_ledger_up: bool
 
     def collect(self) -> Iterator[Metric]:
-        try:
-            metrics = self._gauges.metrics()
-        except DatabaseUnavailable:
-            metrics = []
-        yield from metrics
-        yield GaugeMetricFamily(LEDGER_UP, LEDGER_UP_MEANING, bool(metrics))
+        yield GaugeMetricFamily(LEDGER_UP, LEDGER_UP_MEANING, self.is_ledger_up)
         folder = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
         if folder and Path(folder).is_dir():
             yield from MultiProcessCollector(None, folder).collect()  # type: ignore[no-untyped-call]

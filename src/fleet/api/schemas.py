@@ -1,11 +1,11 @@
 """Base classes and field types of the request and response models."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Annotated, Any, Final, Self
 
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
-from starlette.responses import Response
+from starlette.responses import Response, StreamingResponse
 
 from fleet.model.timestamps import iso
 
@@ -50,7 +50,20 @@ def source(path: str, default: Any = ..., description: str | None = None) -> Any
     return Field(default, validation_alias=AliasPath(*path.split(".")), description=description)
 
 
-def json_response(content: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def json_bytes(content: Any) -> bytes:
     """Serialize plain values without the cost of a model. Decimals become JSON numbers."""
-    body = json.dumps(content, default=float, ensure_ascii=False, separators=(",", ":")).encode()
-    return Response(body, status, headers=headers, media_type="application/json")
+    return json.dumps(content, default=float, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def json_response(content: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    return Response(json_bytes(content), status, headers=headers, media_type="application/json")
+
+
+def response_in_parts(parts: Sequence[bytes], media_type: str) -> Response:
+    """Send a large body without joining it, which would copy it once here and once into the socket's buffer."""
+
+    async def body() -> AsyncIterator[bytes]:
+        for part in parts:
+            yield part
+
+    return StreamingResponse(body(), headers={"Content-Length": str(sum(map(len, parts)))}, media_type=media_type)

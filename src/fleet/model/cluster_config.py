@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any, Self
 
 from fleet.model.capacity import Ratios
-from fleet.model.config_parsers import FLAG, decimal, matching, one_of, or_unlimited, whole
+from fleet.model.config_parsers import FLAG, decimal, matching, one_of, or_unlimited, or_word, whole
 from fleet.model.config_value import (
     ConfigError,
     ConfigKey,
@@ -77,12 +77,20 @@ class ClusterConfig(ReservationKeys):
     rebalance_min_gain: Decimal = key("20", decimal(0, 100), "smallest gain, in percent, of a rebalancing move")
     rebalance_rest_seconds: int = key("3600", whole(0, 86_400), "seconds until a rebalance may move an instance again")
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
-    events_retention_days: int = key("90", _DAYS, "days the audit events are kept")
+    events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
+    usage_retention_days: int | str = key(
+        "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"
+    )
     decisions_retention_days: int = key("30", _DAYS, "days the stored decisions are kept")
 
     @property
     def ratios(self) -> Ratios:
         return Ratios(self.cpu_overcommit_ratio, self.ram_overcommit_ratio, self.disk_overcommit_ratio)
+
+    @property
+    def usage_days(self) -> int:
+        days = self.usage_retention_days
+        return self.events_retention_days if isinstance(days, str) else min(days, self.events_retention_days)
 
     @property
     def enforces_rules(self) -> bool:

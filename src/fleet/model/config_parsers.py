@@ -57,6 +57,12 @@ def or_unlimited(parser: Parser) -> Parser:
     return Parser(accepted, lambda text: None if text.lower() == "unlimited" else parser.read(text))
 
 
+def or_word(parser: Parser, word: str) -> Parser:
+    return Parser(
+        f"{parser.accepted}, or the word {word}", lambda text: word if text.lower() == word else parser.read(text)
+    )
+
+
 def or_empty(parser: Parser, value: object = "") -> Parser:
     return Parser(f"{parser.accepted}; may be empty", lambda text: parser.read(text) if text else value)
 

@@ -25,6 +25,7 @@ from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import create, held_operation
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import wait_until
+from tests.support.views import scraped
 
 UNREACHABLE: Final = {"probability": 1, "fault": "unreachable"}
 CREATES_NOTHING: Final[Mapping[str, Any]] = {"failures": {"create": UNREACHABLE}}
@@ -178,14 +179,14 @@ def test_metric_shows_the_nodes_that_emulate(rig: Rig) -> None:
     node_registry.report_worker(rig.db, "n1", {"emulated": False})
     node_registry.report_worker(rig.db, "n2", {"emulated": True})
 
-    [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_emulated"]
+    [metric] = [metric for metric in scraped(Gauges(rig.db)) if metric.name == "node_emulated"]
 
     assert [sample.labels["node"] for sample in metric.samples if sample.value] == ["n2"]
 
 
 def test_metric_shows_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
     def shown() -> dict[str, float]:
-        [metric] = [metric for metric in Gauges(rig.db).metrics() if metric.name == "node_failing"]
+        [metric] = [metric for metric in scraped(Gauges(rig.db)) if metric.name == "node_failing"]
         return {sample.labels["node"]: sample.value for sample in metric.samples}
 
     node_registry.create_failed(rig.db, rig.node_ids[1], "n2", "it failed")

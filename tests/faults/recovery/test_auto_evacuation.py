@@ -30,6 +30,7 @@ from tests.faults.sites import OTHERS, Outage
 from tests.servers import HOST, wait_until
 from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute, rows
+from tests.support.views import scraped
 
 WORKER = {"version": "1", "evacuates": True, "announces_stop": True}
 
@@ -89,7 +90,7 @@ class Site(Outage):
         return [fencing.state for fencing in reversed(fencings.listing(self.db, 10))]
 
     def alerts(self):
-        (gauge,) = [metric for metric in Gauges(self.db).metrics() if metric.name == "node_fencing_failed"]
+        (gauge,) = [metric for metric in scraped(Gauges(self.db)) if metric.name == "node_fencing_failed"]
         return [sample.labels["node"] for sample in gauge.samples if sample.value]
 
     def assert_nothing_restarts(self):

@@ -20,6 +20,7 @@ from tests.faults.disk_snapshots import listed, set_limit, start_scheduled, stop
 from tests.faults.operation_steps import halt
 from tests.faults.sites import Outage
 from tests.support.fleet_setup import execute, rows
+from tests.support.views import scraped
 
 site = sites.site_on_emptied_ledger
 DAY = 86_400
@@ -35,7 +36,7 @@ def next_day(site: Outage) -> list[str]:
 
 
 def overdue(site: Outage) -> list[float]:
-    (metric,) = [one for one in Gauges(site.db).metrics() if one.name == "scheduler_snapshots_overdue"]
+    (metric,) = [one for one in scraped(Gauges(site.db)) if one.name == "scheduler_snapshots_overdue"]
     return [sample.value for sample in metric.samples]
 
 

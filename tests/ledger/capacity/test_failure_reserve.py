@@ -27,6 +27,7 @@ from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
 from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, resize, running
 from tests.support.row_locks import Other, open_transaction
+from tests.support.views import scraped
 
 
 def three_nodes(db):
@@ -63,7 +64,7 @@ def test_count_dry_run_create_and_replay_agree(db):
     assert capacity(ctx, NAMESPACE, shape(3)).summary()["fits"] == 0
     assert_replays(ctx, refusal.decision_id)
     assert refusal_summary(refusal).endswith("would lack 1 vCPU")
-    (gauge,) = (one for one in Gauges(db).metrics() if one.name == "scheduler_capacity_cluster_reserve_headroom")
+    (gauge,) = (one for one in scraped(Gauges(db)) if one.name == "scheduler_capacity_cluster_reserve_headroom")
     assert gauge.samples[0].value == 2
 
 

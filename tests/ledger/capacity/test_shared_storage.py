@@ -18,9 +18,9 @@ from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.leases import LeaderLease
 from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.sample import SampleIn
-from fleet.services.monitoring import views
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, admit, admitted, ask, assert_exact
+from tests.support.views import resources
 
 
 def three(db: Database) -> list[int]:
@@ -55,7 +55,7 @@ def test_disk_on_one_node_takes_room_from_other(db: Database) -> None:
     assert refused.failing_stage is Stage.NODE
     exceeded = [(one.dimension, one.limit, one.used, one.requested) for one in refused.figures if one.exceeded]
     assert exceeded == [("disk_gb", 100, 60, 41)]
-    assert views.resources(db, PLAIN)["total"]["disk_available"] == 1040
+    assert resources(db, PLAIN)["total"]["disk_available"] == 1040
     admitted(db, ask(b, disk_gb=40))
     assert used(db) == [100, 100, 0]
     fleet_setup.delete(db, first)

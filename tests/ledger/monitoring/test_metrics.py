@@ -6,13 +6,16 @@ import math
 import uuid
 from collections.abc import Iterator
 from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
+from prometheus_client.parser import text_string_to_metric_families
 from sqlalchemy import Connection
 
-from fleet.ledger.checks import metrics_queries, reconcile_history, retention
-from fleet.ledger.checks.metrics_queries import EventCounts
+from fleet.ledger.checks import event_counts, metrics_queries, reconcile_history, retention
+from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
@@ -23,10 +26,12 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.sample import SampleIn
+from fleet.services.monitoring import node_metrics
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 from fleet.services.monitoring.metrics import Gauges
 from tests.faults.rig import METRICS
 from tests.support import fleet_setup, time_travel
+from tests.support.views import scraped
 
 N1 = "WHERE node_id = (SELECT id FROM nodes WHERE name = 'n1')"
 UNLIMITED = Sql(f"UPDATE scheduler_node_capacity SET limit_cpus = NULL {N1}")
@@ -54,7 +59,7 @@ def publish(db: Database, *names: str, healthy: bool = True) -> None:
 def scrape(db: Database, gauges: Gauges | None = None) -> Series:
     return {
         (sample.name, tuple(sorted(sample.labels.items()))): sample.value
-        for metric in (gauges or Gauges(db)).metrics()
+        for metric in scraped(gauges or Gauges(db))
         for sample in metric.samples
     }
 
@@ -179,7 +184,7 @@ def test_counters_survive_retention_in_every_process(db: Database) -> None:
 def test_scrape_shows_exactly_described_metrics(db: Database) -> None:
     described = [one.name for one in GAUGES] + [one.name for one in COUNTERS]
 
-    assert sorted(metric.name for metric in Gauges(db).metrics()) == sorted(described)
+    assert sorted(metric.name for metric in scraped(Gauges(db))) == sorted(described)
 
 
 def test_event_on_two_timelines_counts_once_even_after_retention(db: Database) -> None:
@@ -230,8 +235,54 @@ def test_counting_fetches_no_event_rows(db: Database) -> None:
         counts = EventCounts().read(watched)  # type: ignore[arg-type]
 
     assert (counts["instance placed"], counts["operation attempt failed"]) == (60, 30)
-    assert len(watched.brought) == 3
+    assert len(watched.brought) == 4
     assert sum(watched.brought) < 20
+
+
+def test_new_process_continues_the_tally_that_the_reconciler_stored_in_steps(
+    db: Database, lease: leases.LeaderLease, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_counts, "IDS_PER_STEP", 4)
+    with time_travel.ago(db, HOUR_SECONDS):
+        record(db, "instance placed", 10)
+    record(db, "instance placed")
+
+    totals = []
+    while event_counts.advance_stored(db, lease):
+        totals.append(scrape(db)["scheduler_placements_total", ()])
+    # Only a process that counts from the start would notice this.
+    fleet_setup.execute(db, "UPDATE events SET message = 'other' WHERE at < {now} - 60000000")
+
+    assert len(totals) >= 2
+    assert {*totals, scrape(db)["scheduler_placements_total", ()]} == {11}
+
+
+def test_text_of_the_nodes_equals_that_of_the_prometheus_client(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_metrics, "NODES_PER_READ", 1)
+    db.unit(lambda conn: UNLIMITED.run(conn).rowcount)
+    text = b"".join(node_metrics.exposition(db))
+
+    parsed = SimpleNamespace(collect=lambda: text_string_to_metric_families(text.decode()))
+
+    assert generate_latest(parsed) == text
+    assert text.count(b"# TYPE") == len(list(parsed.collect()))
+
+
+def test_instances_are_counted_by_the_state_that_they_show(db: Database) -> None:
+    node_id = fleet_setup.node(db, cpus=8)
+    for stored in (
+        "state = 'running', sleeping = 1",
+        "state = 'running', pause_reason = 'io_error'",
+        "state = 'stopped', sleeping = 1, pause_reason = 'io_error'",
+        "state = 'creating', node_id = NULL",
+        "state = 'deleted'",
+    ):
+        instance = fleet_setup.admitted(db, fleet_setup.ask(node_id))
+        fleet_setup.execute(db, f"UPDATE instances SET {stored} WHERE uuid = :uuid", uuid=instance)
+
+    found = {labels[0][1]: value for (name, labels), value in scrape(db).items() if name == "scheduler_instances"}
+
+    assert found == {"running": 1, "paused": 1, "sleeping": 1, "pending": 1}
 
 
 def test_unfinished_operations_show_their_number_age_and_delay(db: Database) -> None:
@@ -259,4 +310,4 @@ def test_time_of_last_pass_is_exported(db: Database) -> None:
 
 def test_no_metrics_without_database() -> None:
     with pytest.raises(DatabaseUnavailable):
-        Gauges(Database("mysql+pymysql://root@127.0.0.1:1/nothing")).metrics()
+        Gauges(Database("mysql+pymysql://root@127.0.0.1:1/nothing")).exposition()

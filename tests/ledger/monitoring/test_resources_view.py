@@ -17,10 +17,11 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
-from fleet.services.monitoring import views
+from fleet.services.monitoring import verification, views
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.support import fleet_setup, time_travel
 from tests.support.fleet_setup import admitted, ask, execute
+from tests.support.views import resources
 
 CONFIG = ClusterConfig()
 NODE: dict[str, Any] = {
@@ -45,7 +46,7 @@ def node(db: Database, name: str, **figures: Any) -> int:
 
 
 def seen(db: Database, config: ClusterConfig = CONFIG) -> dict[str, Any]:
-    return views.resources(db, config)
+    return resources(db, config)
 
 
 def test_node_figures_match_specification(db: Database) -> None:
@@ -176,7 +177,7 @@ def test_unreadable_counters_are_null_and_rest_is_reported(db: Database) -> None
     node(db, "n", cpu_total_instance_vcpus=3)
 
     with without(db, "scheduler_node_capacity"), capture_logs() as logs:
-        found = seen(db)
+        found = resources(db, CONFIG, verify=True)
 
     figures = found["per_node"]["n"]
     assert found["capacity_degraded"] is True
@@ -208,7 +209,6 @@ def test_empty_ledger_is_not_read_failure(db: Database) -> None:
     assert (found["capacity_degraded"], found["per_node"]) == (False, {})
     assert found["nodes"] == {"hypervisors": 0, "in_total": 0}
     assert found["total"] == {"cpu_available": 0, "ram_available": 0, "disk_available": 0}
-    assert found["drift"] == {"count": 0, "differences": []}
 
 
 def test_database_outage_is_error_not_degraded_view() -> None:
@@ -224,20 +224,60 @@ def one_pass(db: Database) -> None:
     leases.drop(db, alone.lease)
 
 
+def verify_if_due(db: Database) -> None:
+    lease = leases.acquire(db, "reconciler", "test", 60)
+    assert lease is not None
+    verification.store_if_due(db, lease, CONFIG.reconcile_interval_seconds)
+    leases.drop(db, lease)
+
+
+def test_drift_is_that_of_the_last_verification_unless_one_is_requested(db: Database) -> None:
+    admitted(db, ask(node(db, "hv-1"), cpus=4))
+    assert seen(db)["drift"] is None
+    with time_travel.ago(db, 200):
+        verify_if_due(db)
+    execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 9")
+    verify_if_due(db)
+
+    stored = seen(db)["drift"]
+    requested = resources(db, CONFIG, verify=True)["drift"]
+    with time_travel.ago(db, -101):
+        verify_if_due(db)
+        renewed = seen(db)["drift"]
+
+    assert (stored["count"], requested["count"], renewed["count"]) == (0, 1, 1)
+    assert stored["age_seconds"] >= 200
+    assert requested["age_seconds"] == 0
+
+
+def test_pages_of_nodes_add_up(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in "abc":
+        node(db, name)
+    fleet_setup.register(db, "a2")
+    whole = seen(db)
+    monkeypatch.setattr(views, "NODES_PER_READ", 1)
+
+    paged = seen(db)
+
+    assert list(paged["per_node"]) == ["a", "b", "c"]
+    assert (paged["total"], paged["nodes"]) == (whole["total"], {"hypervisors": 3, "in_total": 3})
+
+
 def test_drift_is_listed_then_reported_as_corrected_after_pass(db: Database) -> None:
     node_id = node(db, "hv-1")
     admitted(db, ask(node_id, cpus=4))
     execute(db, "UPDATE scheduler_node_capacity SET used_cpus = 9")
 
+    verify_if_due(db)
     before = seen(db)
+    fleet_setup.tick(db)
     one_pass(db)
+    verify_if_due(db)
     after = seen(db)
 
-    assert before["drift"] == {
-        "count": 1,
-        "differences": [{"row": "node hv-1", "figure": "used_cpus", "stored": 9, "recomputed": 4}],
-    }
-    assert after["drift"] == {"count": 0, "differences": []}
+    difference = {"row": "node hv-1", "figure": "used_cpus", "stored": 9, "recomputed": 4}
+    assert (before["drift"]["count"], before["drift"]["differences"]) == (1, [difference])
+    assert (after["drift"]["count"], after["drift"]["differences"]) == (0, [])
     assert after["last_pass"]["corrections"] == 1
     assert after["last_pass"]["corrected"] == [{"row": "node hv-1", "figure": "used_cpus", "old": 9, "new": 4}]
     assert after["per_node"]["hv-1"]["cpu_committed"] == 4

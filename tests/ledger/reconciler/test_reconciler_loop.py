@@ -19,8 +19,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.records import events, leases, operations
+from fleet.ledger.records import events, leases, operations, summaries
 from fleet.ledger.records.cluster_config import load
+from fleet.ledger.records.summaries import Subject
 from fleet.model.errors import QueueUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
@@ -230,6 +231,12 @@ def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakered
     assert 0.5 <= last.age_seconds <= time.monotonic() - before
     assert last.duration_seconds is not None
     assert json.dumps(last.duration_seconds)
+
+
+def test_first_turn_stores_what_the_views_read(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+    candidate(db, client, "one").turn()
+
+    assert [subject for subject in Subject if summaries.get(db, subject) is None] == [Subject.USAGE_RETENTION]
 
 
 def test_event_backlog_is_deleted_within_one_minute(

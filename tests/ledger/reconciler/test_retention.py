@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
 from sqlalchemy import Connection
 
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import retention
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions, events, idempotency, leases
+from fleet.ledger.records import decisions, events, idempotency, leases, usage
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.cluster_config import ClusterConfig
 from fleet.services.operations.create import Created
@@ -59,6 +62,7 @@ def test_recent_rows_are_kept(db: Database) -> None:
         "expired_keys": 0,
         "tasks": 0,
         "fencings": 0,
+        "operations": 0,
     }
     assert decisions.get(db, "d1") is not None
 
@@ -115,6 +119,7 @@ def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, m
             "expired_keys": 0,
             "tasks": 0,
             "fencings": 0,
+            "operations": 0,
         }
 
 
@@ -193,3 +198,70 @@ def test_deleted_instances_are_retired_with_their_tags_and_operations(db: Databa
     for table, column in (("instances", "uuid"), ("instance_tags", "instance_uuid"), ("operations", "instance_uuid")):
         assert {row[column] for row in fleet_setup.rows(db, f"SELECT * FROM {table}")} == {recent, waiting, live}
     fleet_setup.assert_exact(db)
+
+
+def test_usage_events_expire_earlier_and_each_event_is_examined_once(
+    db: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "BATCH", 2)
+    monkeypatch.setattr(retention, "BATCHES_MAX", 2)
+    for days in (8, 6):
+        with time_travel.still(db, now_us(db) - days * retention.DAY_SECONDS * 1_000_000):
+            for message in ("kept", "kept", "kept", usage.USAGE, usage.USAGE):
+                db.unit(
+                    partial(
+                        events.record, object_type="instance", object_id="i", message=message, payload={"days": days}
+                    )
+                )
+    lease = _lease(db)
+    config = ClusterConfig(usage_retention_days=7)
+
+    def left(message: str) -> list[int]:
+        return [event.payload["days"] for event in events.listing(db, "instance", "i") if event.message == message]
+
+    retention.sweep(db, lease, ClusterConfig())
+    assert left(usage.USAGE) == [6, 6, 8, 8]
+    swept = [retention.sweep(db, lease, config) for _ in range(3)]
+    assert [gone["checked_for_usage"] for gone in swept] == [4, 1, 0]
+    assert [retention.is_behind(gone) for gone in swept] == [True, False, False]
+    assert left(usage.USAGE) == [6, 6]
+    retention.sweep(db, lease, replace(config, usage_retention_days=5))
+    retention.sweep(db, lease, replace(config, usage_retention_days=5))
+    assert (left(usage.USAGE), len(left("kept"))) == ([], 6)
+
+
+@pytest.mark.parametrize(("text", "days"), [("events", 30), ("7", 7), ("31", 30)])
+def test_usage_events_stay_no_longer_than_other_events(text: str, days: int) -> None:
+    config = ClusterConfig.from_mapping({"EVENTS_RETENTION_DAYS": "30", "USAGE_RETENTION_DAYS": text})
+
+    assert config.usage_days == days
+    assert ClusterConfig.from_mapping(config.to_mapping()) == config
+
+
+def test_finished_operations_expire_unless_something_depends_on_them(db: Database) -> None:
+    ctx = context(db, scheduler_target_load="0")
+    placement_setup.node(db, ctx, "a", cpus=40)
+    expiring = ["UPDATE operations SET state = 'done' WHERE uuid = :operation"]
+    expiring += [
+        f"UPDATE operations SET state = '{state}' WHERE uuid = :operation" for state in ("failed", "cancelled")
+    ]
+    staying = [
+        "UPDATE operations SET finished_at = {now} WHERE uuid = :operation",
+        "UPDATE operations SET state = 'pending', finished_at = NULL WHERE uuid = :operation",
+        "UPDATE operations SET state = 'failed', kind = 'clean' WHERE uuid = :operation",
+        *(f"UPDATE instances SET state = '{state}' WHERE uuid = :instance" for state in ("error", "lost", "deleting")),
+        "UPDATE charges SET operation_uuid = :operation WHERE instance_uuid = :instance",
+        """INSERT INTO task_moves (task_id, position, instance_uuid, name, namespace, source, state, why, operation_id,
+            attempts, retry_at, details)
+            VALUES ('t', 0, :instance, '', '', '', 'moving', '', :operation, 1, 0, '{{}}')""",
+    ]
+    created = {statement: create(ctx) for statement in (*expiring, *staying)}
+    fleet_setup.execute(db, "UPDATE instances SET state = 'running'")
+    fleet_setup.execute(db, "UPDATE operations SET state = 'done', created_at = 1, finished_at = 2")
+    for statement, made in created.items():
+        fleet_setup.execute(db, statement, operation=made.operation_id, instance=made.uuid)
+
+    assert retention.sweep(db, _lease(db), ClusterConfig())["operations"] == len(expiring)
+
+    left = {row["uuid"] for row in fleet_setup.rows(db, "SELECT uuid FROM operations")}
+    assert [statement for statement, made in created.items() if made.operation_id in left] == staying

@@ -9,13 +9,13 @@ from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import AbortMove, Plan, SettleMove
-from fleet.ledger.records import instances
+from fleet.ledger.records import instances, leases
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.explain import explain, explain_again
 from fleet.services.monitoring.metrics import Gauges
-from fleet.services.monitoring.rule_check import broken_constraints
+from fleet.services.monitoring.rule_check import broken_constraints, store_count
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.forecast import Forecast
@@ -25,6 +25,7 @@ from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_s
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
 from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, event_of, running
+from tests.support.views import scraped
 
 NOISY = {"name": "noisy", "tags": {"role": "noisy"}}
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": NOISY["tags"]}
@@ -271,5 +272,6 @@ def test_check_lists_labels_and_rules_of_one_namespace_and_the_metric_counts_the
 
     assert broken(ctx) == [("grouped", "placement_rules[0]", []), ("picky", "placement.labels rack=r1", [])]
     assert broken_constraints(db, ctx.configuration(), "other") == []
-    (gauge,) = (metric for metric in Gauges(db).metrics() if metric.name == "scheduler_broken_constraints")
+    store_count(db, leases.acquire(db, "reconciler", "test", 60), ctx.configuration())
+    (gauge,) = (metric for metric in scraped(Gauges(db)) if metric.name == "scheduler_broken_constraints")
     assert gauge.samples[0].value == 2

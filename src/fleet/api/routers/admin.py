@@ -12,13 +12,23 @@ from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
+from fleet.api.routers.nodes import NodeAnswer, node_answer
 from fleet.api.routing import make_router
-from fleet.api.schemas import Anything, NullIfEmpty, ResponseModel, Timestamp, json_response, source
+from fleet.api.schemas import (
+    Anything,
+    NullIfEmpty,
+    ResponseModel,
+    Timestamp,
+    json_bytes,
+    json_response,
+    response_in_parts,
+    source,
+)
 from fleet.ledger.checks.verify import verify
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import kind_of
 from fleet.services.explaining.decisions import with_instances
-from fleet.services.monitoring import views
+from fleet.services.monitoring import overview, views
 from fleet.services.runtime import cluster_config
 
 router = make_router("admin", "/admin")
@@ -115,6 +125,19 @@ class ClusterCapacityAnswer(ResponseModel):
     counted_nodes: int
 
 
+class OverviewAnswer(ResponseModel):
+    nodes: int
+    nodes_active: int
+    nodes_closed: int = Field(description="cordoned or draining")
+    nodes_failing: int = Field(description="they rank last after a failed create")
+    instances: int = Field(description="that hold capacity; one that moves counts on both nodes")
+    gpus: int = Field(description="cards and MIG slices")
+    gpus_used: int
+    age_seconds: float = Field(description="of these sums and of the choice of `first_nodes`; at most 20")
+    first_nodes: list[NodeAnswer] = Field(description="those that are not active, failing or closed come first")
+    cluster: ClusterCapacityAnswer
+
+
 class DifferenceAnswer(ResponseModel):
     row: str
     figure: str
@@ -123,8 +146,12 @@ class DifferenceAnswer(ResponseModel):
 
 
 class DriftAnswer(ResponseModel):
+    """The result of a verification of the ledger."""
+
     count: int = Field(description="how many counters differ from the sum of the charges")
     differences: list[DifferenceAnswer] = Field(description="the first of them")
+    verified_at: str
+    age_seconds: float
 
 
 class CorrectionAnswer(ResponseModel):
@@ -160,7 +187,7 @@ class ResourcesAnswer(ResponseModel):
     nodes: ResourceNodes
     per_node: dict[str, NodeResources]
     cluster: ClusterCapacityAnswer | None
-    drift: DriftAnswer | None = Field(description="null: it could not be computed")
+    drift: DriftAnswer | None = Field(description="null: there has been no verification, or it failed")
     last_pass: PassAnswer
     capacity_degraded: bool = Field(description="the counters could not be read, and are null")
 
@@ -213,9 +240,28 @@ KeyPath = Annotated[str, AfterValidator(_key_name), Path(max_length=64)]
 
 
 @router.get("/resources", response_model=ResourcesAnswer)
-def resources(ctx: ContextDep, caller: AdminDep) -> Response:
-    """Show free capacity per node and for the cluster, as placement computes it, and the ledger's health."""
-    return json_response(views.resources(ctx.database, ctx.configuration()))
+def resources(ctx: ContextDep, caller: AdminDep, *, verify: bool = False) -> Response:
+    """Show free capacity per node and for the cluster, as placement computes it, and the ledger's health.
+
+    `drift` is from the reconciler's last verification. With `verify`, the request verifies the ledger itself.
+    """
+    report = views.ResourceReport(ctx.database, ctx.configuration())
+    # Each page is encoded at once and without its braces, so that only text accumulates.
+    members = [part for page in report.node_pages() for part in (b",", json_bytes(page)[1:-1])]
+    summary = json_bytes(report.summary(verify=verify)).removesuffix(b"}")
+    return response_in_parts([summary, b',"per_node":{', *members[1:], b"}}"], "application/json")
+
+
+@router.get("/overview")
+def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
+    """Show sums over all nodes, and the six nodes that most need attention. The cost does not grow with the fleet."""
+    found = overview.read(ctx.database)
+    return OverviewAnswer.of(
+        found.sums,
+        age_seconds=found.age_seconds,
+        first_nodes=[node_answer(node) for node in found.nodes],
+        cluster=views.cluster_capacity(ctx.database),
+    )
 
 
 @router.get("/cluster-capacity")

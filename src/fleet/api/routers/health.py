@@ -3,13 +3,14 @@
 import hmac
 
 from fastapi import Request
-from prometheus_client import generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from pydantic import BaseModel
 from starlette.responses import PlainTextResponse, Response
 
 from fleet.api.dependencies import BearerDep, ContextDep
+from fleet.api.metrics import exposition
 from fleet.api.routing import make_router
+from fleet.api.schemas import response_in_parts
 from fleet.ledger.records import cluster_config
 from fleet.model.errors import Unauthenticated
 from fleet.services.base.configuration import strategy_problem
@@ -47,4 +48,4 @@ def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     token = ctx.settings.metrics_token
     if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
         raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control node")
-    return Response(generate_latest(request.app.state.collector), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+    return response_in_parts(exposition(request.app.state.gauges), CONTENT_TYPE_PLAIN_0_0_4)

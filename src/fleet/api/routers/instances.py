@@ -33,7 +33,8 @@ from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.ledger.records import instances, tasks
-from fleet.ledger.records.instances import InstanceView, Position
+from fleet.ledger.records.instance_search import Position
+from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.lifecycle import OperationKind

@@ -115,9 +115,12 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
 
 @router.get("/namespaces")
 def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NamespaceAnswer]:
-    """List all namespaces for the admin, or else the caller's own."""
+    """List all namespaces for the admin, or else the caller's own.
+
+    The use of one that has more than 100 instances and no claim may be a minute old.
+    """
     found = namespaces.listing(ctx.database, caller, paging.limit + 1, paging.last_name())
-    quotas = claims.quotas_of(ctx.database, caller, [view.name for view in found])
+    quotas = claims.quotas_of(ctx.database, caller, [view.name for view in found], exact=False)
     return paging.page(found, lambda view: NamespaceAnswer.of(view, quota=quotas[view.name]), lambda view: view.name)
 
 

@@ -140,7 +140,7 @@ class EvacuateBody(StrictModel):
 DEFAULT_DRAIN = DrainBody()
 
 
-def _answer(node: NodeView) -> NodeAnswer:
+def node_answer(node: NodeView) -> NodeAnswer:
     pools = node.gpus.counts()
     cards = pools.pop("")
     return NodeAnswer.of(
@@ -158,7 +158,7 @@ def _answer(node: NodeView) -> NodeAnswer:
 def list_nodes(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[NodeAnswer]:
     """List nodes by name."""
     found = node_registry.listing(ctx.database, paging.limit + 1, paging.last_name())
-    return paging.page(found, _answer, lambda node: node.name)
+    return paging.page(found, node_answer, lambda node: node.name)
 
 
 @router.post("", status_code=201, responses={200: {"model": NodeAnswer, "description": "Updated"}, **errors(409, 422)})
@@ -171,19 +171,19 @@ def register_node(
         notify(ctx, node.node_id)
     response.status_code = 201 if is_new else 200
     response.headers["Location"] = f"/nodes/{node.name}"
-    return _answer(node)
+    return node_answer(node)
 
 
 @router.get("/{name}", responses=errors(404))
 def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Show a node."""
-    return _answer(nodes.get(ctx.database, name))
+    return node_answer(nodes.get(ctx.database, name))
 
 
 @router.put("/{name}", responses=errors(404))
 def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange) -> NodeAnswer:
     """Set the given fields. A new `max_instances` applies from the node's next sample."""
-    return _answer(nodes.update(ctx.database, name, body, caller))
+    return node_answer(nodes.update(ctx.database, name, body, caller))
 
 
 @router.delete("/{name}", status_code=204, response_class=Response, responses=errors(404, 409))
@@ -222,7 +222,7 @@ def node_events(
 @router.put("/{name}/gpus", responses=errors(404, 409))
 def declare_gpus(ctx: ContextDep, caller: AdminDep, name: Name, body: InventoryBody) -> NodeAnswer:
     """Replace a node's list of GPUs and MIG instances. Instances keep the units that they hold."""
-    return _answer(nodes.declare_gpus(ctx.database, name, body, caller))
+    return node_answer(nodes.declare_gpus(ctx.database, name, body, caller))
 
 
 @router.put("/{name}/metrics", responses=errors(404, 409))
@@ -230,7 +230,7 @@ def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: Sa
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
         ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
-        return _answer(nodes.publish(ctx.database, name, body, ctx.configuration()))
+        return node_answer(nodes.publish(ctx.database, name, body, ctx.configuration()))
     except Conflict as error:
         if not caller.node:
             raise
@@ -257,13 +257,13 @@ def revoke_token(ctx: ContextDep, caller: AdminDep, name: Name) -> None:
 @router.post("/{name}/cordon", responses=errors(404))
 def cordon_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Stop placing instances on the node. Its instances stay, so this cancels a drain."""
-    return _answer(drain.set_scheduling(ctx, name, Scheduling.CORDONED, caller))
+    return node_answer(drain.set_scheduling(ctx, name, Scheduling.CORDONED, caller))
 
 
 @router.post("/{name}/uncordon", responses=errors(404))
 def uncordon_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Place instances on the node again. This cancels a drain."""
-    return _answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
+    return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
 
 
 @router.post("/{name}/drain", status_code=202, responses=START_RESPONSES)
@@ -285,7 +285,7 @@ def drain_node(
 @router.post("/{name}/undrain", responses=errors(404))
 def undrain_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Cancel the node's drain, if one is running, and place instances on the node again."""
-    return _answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
+    return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
 
 
 @router.post("/{name}/evacuate", status_code=202, responses=START_RESPONSES)

@@ -1,7 +1,9 @@
 """`fleet resources`."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Annotated, Any, Final
+
+from typer import Option
 
 from fleet.cli.output import Output, abridge, plain
 from fleet.cli.session import CliContext
@@ -31,10 +33,15 @@ UNLIMITED: Final = "unlimited"
 ALERT: Final = "bold red"
 
 
-def resources(cli: CliContext) -> None:
+def resources(
+    cli: CliContext,
+    verify: Annotated[
+        bool, Option("--verify", help="Verify the ledger now, instead of showing the last result")
+    ] = False,
+) -> None:
     """Show the free capacity of each node and of the cluster, and whether the ledger's counters are correct."""
     output = cli.output
-    view = cli.get("/admin/resources")
+    view = cli.get("/admin/resources", verify="true" if verify else None)
     if output.is_json:
         output.json(view)
         return
@@ -55,14 +62,22 @@ def resources(cli: CliContext) -> None:
         output.text(f"{nodes} counted. Left: for namespaces without a claim, and for new claims.", style="dim")
     output.text()
     _print_last_pass(output, view["last_pass"])
-    drift = view["drift"]
-    if drift is None:
+    if view["drift"] is not None:
+        _print_drift(output, view["drift"])
+    elif verify:
         output.text("The counters cannot be compared with the charges now.", style=ALERT)
-    elif drift["count"]:
-        text = _differences("{row} {figure} is {stored}, should be {recomputed}", drift["differences"], drift["count"])
-        output.text(f"Drift, {drift['count']} now: {text}", style=ALERT)
     else:
-        output.text("Every counter agrees with the charges now.")
+        output.text("The reconciler has not verified the ledger yet; --verify does it now.", style=ALERT)
+
+
+def _print_drift(output: Output, drift: Mapping[str, Any]) -> None:
+    age_seconds = round(drift.get("age_seconds", 0))  # an earlier API verifies on each call
+    verified = f"Verified {format_duration(age_seconds)} ago" if age_seconds else "Verified now"
+    if count := drift["count"]:
+        text = _differences("{row} {figure} is {stored}, should be {recomputed}", drift["differences"], count)
+        output.text(f"{verified}, found {count}: {text}", style=ALERT)
+    else:
+        output.text(f"{verified}: every counter agreed with the charges.")
 
 
 def _node_row(name: str, node: Mapping[str, Any]) -> dict[str, Any]:

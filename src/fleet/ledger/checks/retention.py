@@ -10,15 +10,18 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger.checks.metrics_queries import COUNT_EVENTS
+from fleet.ledger.checks.event_counts import COUNT_EVENTS
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql
 from fleet.ledger.nodes.outages import EVACUATES_IN_OUTAGE
-from fleet.ledger.records import events, idempotency, leases, namespaces
+from fleet.ledger.records import events, idempotency, leases, namespaces, summaries
+from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.usage import USAGE
 from fleet.model.cluster_config import ClusterConfig
 
 BATCH = 500
-BATCHES_MAX = 200  # for each kind of row in one sweep
+BASES_BATCH = 20  # the base of 10,000 nodes is a thousand times as large as another row
+BATCHES_MAX = 20  # for each kind of row in one sweep, which must end before the leader's lease does
 DAY_SECONDS = 86_400
 NOTICE_DAYS = 7
 NOTICE = "deleted instances will be removed"
@@ -26,6 +29,28 @@ NOTICE = "deleted instances will be removed"
 _OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
 OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
 OLD_EVENTS = Sql("SELECT id FROM events WHERE at < {now} - :age_us ORDER BY at LIMIT :batch")
+# Most events are of usage, so they need no index of their own: a mark moves through all events, once.
+EVENTS_AFTER_MARK = Sql("""
+    SELECT id, at, message FROM events FORCE INDEX (ix_events_at)
+    WHERE (at > :at OR (at = :at AND id > :id)) AND at < {now} - :age_us ORDER BY at, id LIMIT :batch
+""")
+# A finished operation stays while something can still depend on it:
+#   its instance is in error, lost or deleting  for a retry, and to tell whether a domain may exist
+#   it is a failed clean-up                     for a retry
+#   a charge names it                           the charge belongs to that move
+#   a move of a task is stored as moving        the move reads its outcome from the operation
+_HAS_EXPIRED = "state IN ('done', 'failed', 'cancelled') AND finished_at < {now} - :age_us"
+OLD_OPERATIONS = Sql(f"""
+    SELECT uuid FROM operations o FORCE INDEX (ix_operations_state_created_at)
+    WHERE {_HAS_EXPIRED} AND created_at < {{now}} - :age_us AND NOT (kind = 'clean' AND state = 'failed')
+        AND COALESCE((SELECT i.state FROM instances i WHERE i.uuid = o.instance_uuid), '')
+            NOT IN ('error', 'lost', 'deleting')
+        AND (SELECT COUNT(*) FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.operation_uuid = o.uuid) = 0
+        AND (SELECT COUNT(*) FROM task_moves m WHERE m.operation_id = o.uuid AND m.state = 'moving') = 0
+    LIMIT :batch
+""")
+# Checks again, because an operator may have retried one meanwhile.
+DELETE_OPERATIONS = Sql(f"DELETE FROM operations WHERE uuid IN :uuids AND {_HAS_EXPIRED}")
 # Without its evacuation, a node that is still dead would count against the automatic fencing of others again.
 OLD_TASKS = Sql(f"""
     SELECT id FROM tasks t WHERE finished_at < {{now}} - :age_us AND NOT EXISTS (
@@ -56,31 +81,38 @@ DELETE_INSTANCES = Sql("""
 
 
 def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dict[str, int]:
-    """Return the number of deleted rows of each kind."""
+    """Return the number of deleted rows of each kind, and the number of events that were `checked_for_usage`."""
+    deleted = {}
 
-    def run(delete: Callable[[Connection, dict[str, Any]], int], seconds: int) -> int:
-        values = {"age_us": seconds * 1_000_000, "batch": BATCH}
-        return leases.in_batches(db, lease, lambda conn: delete(conn, values), BATCH, BATCHES_MAX)
+    def run(kind: str, delete: Callable[[Connection, dict[str, Any]], int], seconds: int) -> None:
+        values = {"age_us": seconds * 1_000_000, "batch": _batch_of(kind)}
+        deleted[kind] = leases.in_batches(db, lease, lambda conn: delete(conn, values), _batch_of(kind), BATCHES_MAX)
 
     decisions_seconds = config.decisions_retention_days * DAY_SECONDS
     events_seconds = config.events_retention_days * DAY_SECONDS
-    return {
-        "decisions": run(partial(_delete_oldest, "decisions"), decisions_seconds),
-        # A base outlives its decisions by a day, so every stored decision can be replayed.
-        "decision_bases": run(partial(_delete_oldest, "decision_bases"), decisions_seconds + DAY_SECONDS),
-        "events": run(_delete_events, events_seconds),
-        "tasks": run(_delete_tasks, events_seconds),
-        "fencings": run(partial(_delete_oldest, "fencings"), events_seconds),
-        # Users reach events and decisions through the instance, so it stays as long as they do.
-        "instances": run(_delete_instances, max(events_seconds, decisions_seconds)),
-        "idempotency_keys": run(_delete_keys, idempotency.KEPT_SECONDS),
-        "expired_keys": run(namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS),
-    }
+    run("decisions", partial(_delete_oldest, "decisions"), decisions_seconds)
+    # A base outlives its decisions by a day, so every stored decision can be replayed.
+    run("decision_bases", partial(_delete_oldest, "decision_bases"), decisions_seconds + DAY_SECONDS)
+    run("events", _delete_events, events_seconds)
+    if config.usage_days < config.events_retention_days:
+        run("checked_for_usage", _delete_usage, config.usage_days * DAY_SECONDS)
+    run("tasks", _delete_tasks, events_seconds)
+    run("fencings", partial(_delete_oldest, "fencings"), events_seconds)
+    # Users reach events and decisions through the instance, so it stays as long as they do.
+    run("instances", _delete_instances, max(events_seconds, decisions_seconds))
+    run("operations", _delete_operations, events_seconds)
+    run("idempotency_keys", _delete_keys, idempotency.KEPT_SECONDS)
+    run("expired_keys", namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS)
+    return deleted
 
 
 def is_behind(deleted: Mapping[str, int]) -> bool:
     """Whether a sweep stopped at its limit."""
-    return any(count >= BATCH * BATCHES_MAX for count in deleted.values())
+    return any(count >= _batch_of(kind) * BATCHES_MAX for kind, count in deleted.items())
+
+
+def _batch_of(kind: str) -> int:
+    return BASES_BATCH if kind == "decision_bases" else BATCH
 
 
 def _delete(conn: Connection, table: str, column: str, keys: list[Any]) -> int:
@@ -92,11 +124,29 @@ def _delete_oldest(table: str, conn: Connection, values: Record) -> int:
 
 
 def _delete_events(conn: Connection, values: Record) -> int:
+    return _forget_events(conn, OLD_EVENTS.scalars(conn, **values))
+
+
+def _delete_usage(conn: Connection, values: Record) -> int:
+    """Return the number of events that it has examined."""
+    mark = summaries.get(conn, Subject.USAGE_RETENTION)
+    rows = EVENTS_AFTER_MARK.all(conn, **values, **(mark.body if mark else {"at": 0, "id": 0}))
+    if rows:
+        _forget_events(conn, [row["id"] for row in rows if row["message"] == USAGE])
+        summaries.store(conn, Subject.USAGE_RETENTION, {"at": rows[-1]["at"], "id": rows[-1]["id"]})
+    return len(rows)
+
+
+def _forget_events(conn: Connection, ids: list[int]) -> int:
     """Keep the counts in the same transaction, so that the metrics derived from events never decrease."""
-    ids = OLD_EVENTS.scalars(conn, **values)
     for row in EVENT_COUNTS.all(conn, ids=ids):
         KEEP_COUNT.run(conn, row)
     return _delete(conn, "events", "id", ids)
+
+
+def _delete_operations(conn: Connection, values: Record) -> int:
+    uuids = OLD_OPERATIONS.scalars(conn, **values)
+    return DELETE_OPERATIONS.run(conn, values, uuids=uuids).rowcount if uuids else 0
 
 
 def _delete_tasks(conn: Connection, values: Record) -> int:

@@ -6,7 +6,7 @@ from typing import Any, Final, Self
 
 from fleet.ledger.claims.claim_charges import DELETED
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Record, Sql, amounts_of, each, from_row
+from fleet.ledger.db.statements import Record, Sql, amounts_of, from_row
 from fleet.ledger.records import events
 from fleet.model.resources import Amounts
 from fleet.model.timestamps import iso
@@ -25,10 +25,6 @@ LIST = Sql(f"""
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
 """)
 COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IN :namespaces AND k.expires_at > {{now}}")
-CHARGED = Sql(f"""
-    SELECT namespace, {each("SUM(# + ahead_#) AS #")} FROM charges
-    WHERE namespace IN :namespaces AND role = 'primary' GROUP BY namespace
-""")
 ACTIVE = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace")
 
 
@@ -82,11 +78,6 @@ def active(db: Database, namespace: str) -> str | None:
 def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
     """Return the claims that would pay for the next instance of these namespaces."""
     return {row["namespace"]: view_of(row) for row in COVERING.all(db, namespaces=namespaces)}
-
-
-def charged_to(db: Database, namespaces: Collection[str]) -> dict[str, Amounts]:
-    """Return the use that a claim would count, for those of the namespaces that have any."""
-    return {row["namespace"]: amounts_of(row) for row in CHARGED.all(db, namespaces=namespaces)}
 
 
 def view_of(row: Record) -> ClaimView:

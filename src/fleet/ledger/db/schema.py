@@ -42,8 +42,8 @@ def amounts(prefix: str, names: Iterable[str] = CLUSTER_DIMENSIONS, since: int =
     return [column(prefix + name, Amount, "0", since=since) for name in names]
 
 
-def index(*columns: str, since: int = 1) -> sa.Index:
-    return sa.Index(None, *columns, info={"since": since})
+def index(*columns: str, since: int = 1, **options: Any) -> sa.Index:
+    return sa.Index(None, *columns, info={"since": since}, **options)
 
 
 def unique_while(name: str, source: str, condition: str) -> Any:
@@ -187,6 +187,8 @@ table(
     column("created_at", Moment),
     column("updated_at", Moment),
     unique_while("active_namespace", "namespace", "coverage_state = 'active'"),
+    index("created_at", since=16),
+    index("folded", since=16),
 )
 
 table(
@@ -261,7 +263,10 @@ table(
     index("namespace", "state", "watches_listed", since=14),
     index("node_id"),
     index("state", "updated_at"),
-    index("created_at", since=16),
+    index("state", "created_at", since=16),  # this and the next three: `records/instance_search.py`
+    index("namespace", "state", "created_at", since=16),
+    index("name", since=16),
+    index("sleeping", "pause_reason", since=16),
 )
 
 table(
@@ -323,6 +328,8 @@ table(
     index("namespace", "name"),
     index("instance_uuid", "created_at"),
     index("state", "created_at"),
+    index("created_at", since=16),
+    index("namespace", "created_at", since=16),
     since=15,
 )
 
@@ -350,6 +357,7 @@ table(
     column("instance_uuid", Uuid, primary_key=True),
     column("tag", String(128), primary_key=True),
     column("value", String(1000), ""),
+    index("tag", "value", since=16, mysql_length={"value": 128}),
 )
 
 table(
@@ -424,6 +432,8 @@ table(
     column("created_at", Moment),
     index("namespace", "created_at"),
     index("created_at"),
+    index("outcome", "created_at", since=16),
+    index("namespace", "outcome", "created_at", since=16),
 )
 
 table(
@@ -474,7 +484,8 @@ table(
     index("state", "next_attempt_at"),
     index("node_id", "state"),
     index("namespace", "created_at"),
-    index("created_at", since=16),
+    index("state", "created_at", since=16),
+    index("namespace", "state", "created_at", since=16),
 )
 
 table(
@@ -496,6 +507,9 @@ table(
     column("finished_at", Moment, null=True),
     sa.UniqueConstraint("kind", "node", "active"),
     index("state", "created_at"),
+    index("created_at", since=16),
+    index("kind", "created_at", since=16),
+    index("node", "created_at", since=16),
     since=12,
 )
 
@@ -514,6 +528,7 @@ table(
     column("attempts", Integer),
     column("retry_at", Moment),
     column("details", JSON),
+    index("operation_id", since=16),
     since=12,
 )
 
@@ -530,6 +545,7 @@ table(
     column("created_at", Moment),
     column("finished_at", Moment, null=True),
     index("node", "created_at"),
+    index("created_at", since=16),
     since=14,
 )
 
@@ -564,6 +580,14 @@ table(
     column("value", String(1000)),
     column("updated_at", Moment),
     column("updated_by", String(255), "", since=6),
+)
+
+table(
+    "summaries",  # what the reconciler has computed from the whole fleet (`records/summaries.py`)
+    column("name", String(64), primary_key=True),
+    column("body", JSON),
+    column("updated_at", Moment),
+    since=16,
 )
 
 table(

@@ -24,6 +24,7 @@ Source = Connection | Database
 _BIND = re.compile(r"(?<![:\w]):([a-z_]\w*)")
 _LIST = re.compile(r"(?<=\bIN ):(\w+)")
 _OPTIONAL = re.compile(r"\[([^]:]* :(\w+)[^]]*)]")
+_INDEX_HINT = re.compile(r" FORCE INDEX \(\w+\)")
 # Each part for MariaDB and for SQLite. `now` avoids local time, which repeats an hour when daylight saving ends.
 _PARTS = {
     "now": (
@@ -49,6 +50,7 @@ class Sql:
         IN :names        a bound collection; an empty one matches no row, even after NOT IN
         [AND a = :name]  a clause that is left out if its first value is None
         {now}            one of `_PARTS`
+        FORCE INDEX (a)  left out for SQLite
 
     `setting` is a MariaDB session variable for this statement only. A read from a `Database` borrows a connection.
     """
@@ -113,6 +115,7 @@ def _render(template: str, dialect: str, omitted: tuple[str, ...]) -> tuple[str,
     lists = set(_LIST.findall(text))
     text = text.format(**{name: sqlite if dialect == "sqlite" else mysql for name, (mysql, sqlite) in _PARTS.items()})
     if dialect == "sqlite":
+        text = _INDEX_HINT.sub("", text)
         return _LIST.sub(r"(SELECT value FROM json_each(:\1))", text), names, lists
     return _BIND.sub(r"%(\1)s", text.replace("%", "%%")), names, lists
 
@@ -216,6 +219,17 @@ NOW = Sql("SELECT {now} AS now_us")
 def each(template: str, names: Iterable[str] = CLUSTER_DIMENSIONS, joiner: str = ", ") -> str:
     """Repeat a piece of SQL with `#` replaced by each name, by default `cpus`, `memory_mb` and `disk_gb`."""
     return joiner.join(template.replace("#", name) for name in names)
+
+
+@cache
+def newest_of_states(template: str, states: tuple[str, ...]) -> Sql:
+    """Merge the newest `:limit` rows of several states. `template` selects `at` and `uuid` for the state `#`.
+
+    An index on state and time orders only the rows of one state. This is one statement, so that a row which changes
+    its state meanwhile appears exactly once.
+    """
+    parts = each(f"SELECT * FROM ({template}) of_#", states, " UNION ALL ")
+    return Sql(f"{parts} ORDER BY at DESC, uuid DESC LIMIT :limit")
 
 
 def amounts_of(row: Record, prefix: str = "") -> Amounts:

@@ -5,7 +5,7 @@ admission checks placement rules.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
@@ -79,7 +79,7 @@ _SELECT = f"""
 _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :limit"
 GET = Sql(f"{_SELECT}, {node_rows.COUNTERS} FROM {node_rows.TABLES} WHERE n.name = :name")
 LIST = Sql(f"{_SELECT}, {node_rows.COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
-BARE_LIST = Sql(f"{_SELECT} FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
+NAMED = Sql(f"{_SELECT}, {node_rows.COUNTERS} FROM {node_rows.TABLES} WHERE n.name IN :names AND n.state <> 'deleted'")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,10 +135,9 @@ def listing(db: Database, limit: int, after: str = "") -> list[NodeView]:
     return _views(db, LIST, limit=limit, after=after)
 
 
-def listing_bare(db: Database, limit: int, after: str = "") -> list[NodeView]:
-    """List nodes without counters and GPUs, for when those cannot be read."""
-    rows = BARE_LIST.all(db, limit=limit, after=after)
-    return [from_row(NodeView, row, row=None, gpus=NodeGpus(row["gpu_kind"])) for row in rows]
+def named(db: Database, names: Sequence[str]) -> list[NodeView]:
+    """Return those of the nodes that are registered, in the order of `names`."""
+    return sorted(_views(db, NAMED, names=names), key=lambda view: names.index(view.name))
 
 
 def register(db: Database, node: NodeIn, keyed: Keyed | None = None, *, by: str = "") -> tuple[NodeView, bool]:

@@ -70,11 +70,12 @@ RECENT_CREATES = Sql(f"""
     WHERE d.created_at >= :since AND d.reason = 'create' AND d.instance_uuid IS NOT NULL {_NEWEST_FIRST}
 """)
 PLACED_ON = Sql("SELECT DISTINCT node_id FROM decisions WHERE instance_uuid = :instance AND outcome = 'placed'")
-LIST = Sql(f"""
+_LIST = f"""
     SELECT d.id, d.instance_uuid, d.namespace, d.reason, d.outcome, d.code, n.name AS node, d.summary, d.created_at
-    {_FROM} WHERE 1 = 1 [AND d.namespace = :namespace] [AND d.instance_uuid = :instance] [AND d.outcome = :outcome]
+    FROM decisions d FORCE INDEX (ix_decisions_#) LEFT JOIN nodes n ON n.id = d.node_id
+    WHERE 1 = 1 [AND d.namespace = :namespace] [AND d.instance_uuid = :instance] [AND d.outcome = :outcome]
         [AND (d.created_at < :at OR (d.created_at = :at AND d.id < :id))] {_NEWEST_FIRST}
-""")
+"""
 
 
 def insert(target: Connection | Batch, row: DecisionRow) -> str:
@@ -153,4 +154,7 @@ def listing(
     """Return decisions, newest first. `cursor` is the `(created_at, id)` of the last one seen."""
     at, uuid = cursor or (None, None)
     filters = {"namespace": namespace, "instance": instance, "outcome": outcome}
-    return LIST.load(DecisionSummary, db, **filters, at=at, id=uuid, limit=limit)
+    # MariaDB would choose the index by estimates, and a wrong choice sorts the table.
+    columns = [name for name in ("namespace", "outcome") if filters[name] is not None]
+    index = "_".join([*columns, "created_at"]) if instance is None else "instance_uuid"
+    return Sql(_LIST.replace("#", index)).load(DecisionSummary, db, **filters, at=at, id=uuid, limit=limit)

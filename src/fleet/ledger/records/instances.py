@@ -2,14 +2,16 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, TypedDict, Unpack
+from typing import Any, Unpack
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, each, from_row, to_json
-from fleet.ledger.records import addresses, snapshot_schedules, watches
+from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, from_row, to_json
+from fleet.ledger.records import addresses, instance_search, snapshot_schedules, watches
+from fleet.ledger.records.instance_search import InstanceFilters, Position
+from fleet.ledger.records.instance_states import IS_PAUSED, IS_SLEEPING, STATE
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
@@ -21,49 +23,30 @@ from fleet.model.sizes import GuestSizes, Size
 ERROR_CHARACTERS_MAX = 2000
 PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limit ends the page
 ROWS_PER_READ = 25  # a stored request can have 1 MiB
-TAG_FILTERS_MAX = 8
 
-IS_PENDING = "i.state = 'creating' AND i.node_id IS NULL"
-STATE = f"CASE WHEN {IS_PENDING} THEN 'pending' ELSE i.state END"
-_SLEEPING = "(i.state = 'stopped' AND i.sleeping = 1)"
-# Earlier releases change the state and leave the columns that qualify it.
-_PAUSED = "(i.state = 'running' AND i.pause_reason IS NOT NULL)"
-_HALTS = f"""CASE WHEN {_PAUSED} THEN i.pause_reason END AS pause_reason,
+_HALTS = f"""CASE WHEN {IS_PAUSED} THEN i.pause_reason END AS pause_reason,
     (i.state = 'running' AND i.panicked = 1) AS panicked"""
-SHOWN_STATE = f"CASE WHEN {_SLEEPING} THEN 'sleeping' WHEN {_PAUSED} THEN 'paused' ELSE {STATE} END"
-_STORED_AS = {
-    InstanceState.PENDING: InstanceState.CREATING,
-    SLEEPING: InstanceState.STOPPED,
-    PAUSED: InstanceState.RUNNING,
-}
 _COLUMNS = f"""
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
-    {STATE} AS state, {_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason, {_HALTS}, n.state AS node_state,
+    {STATE} AS state, {IS_SLEEPING} AS sleeping, i.wait_deadline_at, i.wait_reason, {_HALTS}, n.state AS node_state,
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
 _DOCUMENTS = ("i.request", "i.guest", "i.next_size")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
-_HAS_TAG = """[AND EXISTS (SELECT 1 FROM instance_tags t WHERE t.instance_uuid = i.uuid
-    AND t.tag = :tag_# AND t.value = COALESCE(:value_#, t.value))]"""
-_LISTED = f"""
-    {_FROM} WHERE 1 = 1 [AND i.namespace = :namespace] [AND n.name = :node] [AND i.name = :name]
-        [AND i.state = :stored_state AND {SHOWN_STATE} = :state]
-        [AND i.state <> :hidden_state] [AND i.uuid IN :uuids]
-        [AND (INSTR(LOWER(i.name), :search) > 0 OR (LENGTH(:search) >= 8 AND INSTR(i.uuid, :search) = 1))]
-        {each(_HAS_TAG, map(str, range(TAG_FILTERS_MAX)), " ")}
-        [AND (i.created_at < :at OR (i.created_at = :at AND i.uuid < :uuid))]
-    ORDER BY i.created_at DESC, i.uuid DESC LIMIT :limit
-"""
 GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
-LIST = WideSelect(_COLUMNS, _LISTED, _DOCUMENTS)
-POSITIONS = Sql(f"SELECT i.created_at AS at, i.uuid {_LISTED}")
-NAMES = Sql(f"SELECT i.name {_LISTED}")
+LIST = WideSelect(
+    _COLUMNS,
+    f"""FROM instances i FORCE INDEX (PRIMARY) LEFT JOIN nodes n ON n.id = i.node_id
+        WHERE 1 = 1 {instance_search.MATCHES} {instance_search.NEWEST_FIRST}""",
+    _DOCUMENTS,
+)
+NAMES = Sql("SELECT name FROM instances WHERE uuid IN :uuids ORDER BY created_at DESC, uuid DESC")
 IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state = 'error'")
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
-        {_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
+        {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
         i.user_data_sha256 AS lost_user_data_sha256
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
@@ -232,22 +215,6 @@ class InstanceChange:
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
-class Position(NamedTuple):
-    """The creation time and uuid of the last row of a page."""
-
-    at_us: int
-    uuid: str
-
-
-class InstanceFilters(TypedDict, total=False):
-    state: str | None  # as shown; without it, deleted instances are left out
-    node: str | None
-    name: str | None
-    uuids: Sequence[str]
-    search: str  # a part of the name, or at least the first eight characters of the uuid; ignores case
-    tags: Sequence[tuple[str, str | None]]  # all must match; None matches any value
-
-
 def get(db: Source, uuid: str) -> InstanceView | None:
     """Return an instance, even if it is deleted."""
     return next(iter(_views(db, GET.all(db, uuid=uuid))), None)
@@ -257,15 +224,18 @@ def listing(
     db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> list[InstanceView]:
     """Return instances, newest first."""
-    return _views(db, LIST.all(db, **_selection(namespace, cursor, filters), limit=limit))
+    selection = instance_search.selection_of(namespace, cursor, filters)
+    if selection["uuids"] is None:
+        selection["uuids"] = [position.uuid for position in instance_search.positions(db, selection, limit)]
+    return _views(db, LIST.all(db, **selection, limit=limit)) if selection["uuids"] else []
 
 
 def page(
     db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> tuple[list[InstanceView], Position | None]:
     """Return a `listing` that is also bounded by `PAGE_BYTES_MAX`, and the cursor of the next page if there is one."""
-    selection = _selection(namespace, cursor, filters)
-    positions = POSITIONS.load(Position, db, **selection, limit=limit + 1)
+    selection = instance_search.selection_of(namespace, cursor, filters)
+    positions = instance_search.positions(db, selection, limit + 1)
     parts = chunks([position.uuid for position in positions[:limit]], ROWS_PER_READ)
     rows = []
     size = 0
@@ -279,7 +249,8 @@ def page(
 
 
 def names(db: Database, namespace: str | None, limit: int) -> list[str]:
-    return NAMES.scalars(db, **_selection(namespace, None, {}), limit=limit)
+    newest = instance_search.positions(db, instance_search.selection_of(namespace, None, {}), limit)
+    return NAMES.scalars(db, uuids=[position.uuid for position in newest])
 
 
 def count_in_error(db: Database, namespace: str) -> int:
@@ -322,17 +293,6 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     size["next_size"] = None if wanted.next_size is None else to_json(wanted.next_size)
     guest = None if wanted.guest is None else to_json(wanted.guest)
     CHANGE.into(target, vars(wanted), **size, guest=guest, error=wanted.error and wanted.error[:ERROR_CHARACTERS_MAX])
-
-
-def _selection(namespace: str | None, cursor: Position | None, filters: Record) -> dict[str, Any]:
-    at, uuid = cursor or (None, None)
-    values = {**dict.fromkeys(("state", "node", "name", "uuids")), **filters, "namespace": namespace}
-    values["search"] = filters.get("search", "").strip().lower() or None
-    tags = iter(filters.get("tags", ()))
-    for number in range(TAG_FILTERS_MAX):
-        values[f"tag_{number}"], values[f"value_{number}"] = next(tags, (None, None))
-    values["stored_state"] = _STORED_AS.get(values["state"], values["state"])
-    return {**values, "hidden_state": None if values["state"] else "deleted", "at": at, "uuid": uuid}
 
 
 def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:

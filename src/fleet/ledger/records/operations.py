@@ -11,7 +11,7 @@ from typing import Any, Self
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, to_json
+from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, newest_of_states, to_json
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import LeasedOperation, OperationView
 
@@ -57,12 +57,26 @@ INTERRUPTED = Sql("""
     FROM operations o LEFT JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = :uuid
 """)
 OPEN = Sql(f"{_PAGE} AND instance_uuid = :instance AND finished_at IS NULL ORDER BY created_at, o.uuid")
-LIST = Sql(f"""
-    SELECT {_VIEW}, params {_FROM}
-    WHERE 1 = 1 [AND namespace = :namespace] [AND o.state = :state] [AND instance_uuid = :instance] [AND n.name = :node]
-        [AND (created_at < :at OR (created_at = :at AND o.uuid < :uuid))]
-    ORDER BY created_at DESC, o.uuid DESC LIMIT :limit
-""")
+_MATCHES = """
+    [AND namespace = :namespace] [AND o.state = :state] [AND instance_uuid = :instance]
+    [AND node_id = (SELECT id FROM nodes WHERE name = :node)]
+    [AND (created_at < :at OR (created_at = :at AND o.uuid < :uuid))]
+"""
+_NEWEST_FIRST = "ORDER BY created_at DESC, o.uuid DESC LIMIT :limit"
+# Lists name their index. MariaDB would choose by estimates, and a wrong choice sorts the table.
+_LIST = f"""SELECT {_VIEW}, params FROM operations o FORCE INDEX (#) LEFT JOIN nodes n ON n.id = o.node_id
+    WHERE 1 = 1 [AND o.uuid IN :uuids] {_MATCHES} {_NEWEST_FIRST}"""
+LIST_AMONG = Sql(_LIST.replace("#", "PRIMARY"))
+LIST_OF_INSTANCE = Sql(_LIST.replace("#", "ix_operations_instance_uuid"))
+LIST_OF_NODE = Sql(_LIST.replace("#", "ix_operations_node_id_state"))
+LIST_OF_NAMESPACE = Sql(_LIST.replace("#", "ix_operations_namespace_created_at"))
+LIST_OF_NAMESPACE_IN_STATE = Sql(_LIST.replace("#", "ix_operations_namespace_state_created_at"))
+LIST_IN_STATE = Sql(_LIST.replace("#", "ix_operations_state_created_at"))
+NEWEST = newest_of_states(
+    f"""SELECT o.uuid, created_at AS at FROM operations o FORCE INDEX (ix_operations_state_created_at)
+        WHERE o.state = '#' {_MATCHES} {_NEWEST_FIRST}""",
+    tuple(map(str, OperationState)),
+)
 # An operation that was leased without using an attempt has been put back to wait, for example for a fork.
 STARTABLE = Sql(f"""
     SELECT node_id, COUNT(*) AS jobs FROM operations o
@@ -370,5 +384,17 @@ def listing(
 ) -> list[OperationView]:
     """Return operations, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    filters = {"namespace": namespace, "state": state, "instance": instance, "node": node}
-    return LIST.load(OperationView, db, **filters, at=at, uuid=uuid, limit=limit)
+    values: dict[str, Any] = {"namespace": namespace, "state": state, "instance": instance, "node": node, "uuids": None}
+    values |= {"at": at, "uuid": uuid, "limit": limit}
+    if instance is not None:
+        statement = LIST_OF_INSTANCE
+    elif node is not None:
+        statement = LIST_OF_NODE
+    elif namespace is not None:
+        statement = LIST_OF_NAMESPACE if state is None else LIST_OF_NAMESPACE_IN_STATE
+    elif state is not None:
+        statement = LIST_IN_STATE
+    else:
+        statement = LIST_AMONG
+        values["uuids"] = NEWEST.scalars(db, **values)
+    return statement.load(OperationView, db, **values)

@@ -9,7 +9,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, namespaces, tasks
-from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, IS_PENDING, NewInstance
+from fleet.ledger.records.instance_states import IS_PENDING
+from fleet.ledger.records.instances import ERROR_CHARACTERS_MAX, NewInstance
 from fleet.model.errors import NoSuch, RateLimited
 from fleet.model.task import DEADLINE_SECONDS, Task
 

@@ -9,13 +9,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 from uuid import UUID
 
-from fleet.ledger.claims import claim_grants, claim_views
+from fleet.ledger.claims import claim_grants, claim_views, namespace_use
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.ledger.records.idempotency import Keyed
-from fleet.ledger.records.instances import Position
+from fleet.ledger.records.instance_search import Position
 from fleet.model import errors
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
@@ -39,7 +39,8 @@ class Quota:
     expires_at: str | None = None
 
 
-def quotas_of(db: Database, caller: Caller, names: Collection[str]) -> dict[str, Quota]:
+def quotas_of(db: Database, caller: Caller, names: Collection[str], *, exact: bool = True) -> dict[str, Quota]:
+    """Unless `exact`, the use of a large namespace without a claim may be a minute old."""
     if not all(map(caller.sees, names)):
         raise errors.NoSuch("namespace")
     enforcement = cluster_config.load(db).claim_enforcement
@@ -48,7 +49,7 @@ def quotas_of(db: Database, caller: Caller, names: Collection[str]) -> dict[str,
         for name, claim in claim_views.covering(db, names).items()
     }
     unclaimed = [name for name in names if name not in quotas]
-    charged = claim_views.charged_to(db, unclaimed)
+    charged = namespace_use.exact(db, unclaimed) if exact else namespace_use.recent(db, unclaimed)
     return quotas | {name: Quota(used=charged.get(name, Amounts())) for name in unclaimed}
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
+from fleet.ledger.records.instance_search import Position
 from fleet.model.affinity import parse_affinity
 from fleet.model.errors import InvalidRequest
 
@@ -23,4 +24,4 @@ def find(db: Database) -> Iterator[dict[str, Any]]:
                 sizes = {abs(weight) for weight in given.values() if weight}
                 instance = {"uuid": view.uuid, "namespace": view.namespace, "name": view.name}
                 yield {**instance, "affinity": given, "mapped_to": spec.form(), "mixed": len(sizes) > 1}
-        cursor = instances.Position(page[-1].created_at_us, page[-1].uuid)
+        cursor = Position(page[-1].created_at_us, page[-1].uuid)

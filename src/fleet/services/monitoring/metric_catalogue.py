@@ -75,7 +75,11 @@ GAUGES = (
     GaugeSpec(CAPACITY + "last_duration_seconds", "Duration of the last successful pass.", "seconds"),
     GaugeSpec(CAPACITY + "last_corrections", "Counters corrected by the last successful pass.", "counters"),
     GaugeSpec("scheduler_instances", "Instances that are not deleted.", "instances", ("state",)),
-    GaugeSpec("scheduler_broken_constraints", "Constraints that `fleet rules check` lists.", "constraints"),
+    GaugeSpec(
+        "scheduler_broken_constraints",
+        "Constraints that `fleet rules check` lists, as the reconciler last counted them.",
+        "constraints",
+    ),
     GaugeSpec(
         "scheduler_snapshots_overdue",
         "Instances whose scheduled snapshot is over an hour late.",

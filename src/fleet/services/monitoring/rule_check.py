@@ -8,6 +8,8 @@ from typing import Any, Final
 from fleet.ledger.checks import constraints
 from fleet.ledger.checks.constraints import Row
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import leases, summaries
+from fleet.ledger.records.summaries import Subject
 from fleet.model.affinity import TagMatch
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.neighbour_rules import NeighbourRules
@@ -43,6 +45,17 @@ def broken_constraints(db: Database, config: ClusterConfig, namespace: str | Non
     nodes = constraints.nodes(db)
     found = [broken for name, own in by_namespace.items() for broken in _in_namespace(db, nodes, name, own)]
     return sorted(found, key=lambda broken: (broken.namespace, broken.name, broken.instance))
+
+
+def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> None:
+    count = len(broken_constraints(db, config))
+    leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, {"count": count})
+
+
+def last_count(db: Database) -> int | None:
+    """None: no reconciler has counted them."""
+    stored = summaries.get(db, Subject.BROKEN_CONSTRAINTS)
+    return None if stored is None else int(stored.body["count"])
 
 
 def _in_namespace(

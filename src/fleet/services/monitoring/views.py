@@ -4,18 +4,17 @@ Unknown figures are null. If the counters cannot be read, the report sets `capac
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.checks import reconcile_history
-from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
-from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.nodes import node_figures
+from fleet.ledger.nodes.node_figures import SampledNode
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
@@ -23,49 +22,76 @@ from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.timestamps import iso
 from fleet.placement.stages.queue_state import WAITING_MAX
+from fleet.services.monitoring import verification
 from fleet.telemetry import get_logger
 
 T = TypeVar("T")
-NODES_PER_READ: Final = 1000
-DIFFERENCES_SHOWN_MAX: Final = 20
+NODES_PER_READ: Final = 500
 NEED_COUNTERS: Final = (
     *("cpu_committed", "cpu_committed_row_present", "cpu_limit", "cpu_available", "expected_demand"),
     *("ram_committed", "sleepy_memory_mb", "wake_risk_mb", "ram_limit", "ram_available"),
     *("disk_committed", "disk_limit", "disk_available", "instances_committed", "instances_limit"),
 )
 TOTALS: Final = ("cpu_available", "ram_available", "disk_available")
+SUMMED: Final = (*TOTALS, "cpu_committed_row_present", "cpu_limit", "storage")
 
 _log = get_logger(__name__)
 
 
-def resources(db: Database, config: ClusterConfig) -> dict[str, Any]:
-    nodes = _or_none(lambda: _all_nodes(db, node_registry.listing), "nodes")
-    degraded = nodes is None
-    if nodes is None:
-        nodes = _all_nodes(db, node_registry.listing_bare)
-    hypervisors = [node for node in nodes if node.metrics.get("is_hypervisor") is True]
-    per_node = {node.name: node_resources(node, config, degraded=degraded) for node in hypervisors}
-    eligible = [figures for figures in per_node.values() if figures["takes_instances"]]
-    cluster_figures = _or_none(lambda: cluster_capacity(db), "cluster")
-    row_names = {f"node {node.node_id}": f"node {node.name}" for node in nodes}
-    differences = _or_none(lambda: verify(db).differences, "drift")
-    shown = _with_names(map(asdict, (differences or ())[:DIFFERENCES_SHOWN_MAX]), row_names)
-    return {
-        "total": dict.fromkeys(TOTALS) if degraded else _totals(eligible),
-        "nodes": {"hypervisors": len(per_node), "in_total": len(eligible)},
-        "per_node": per_node,
-        "cluster": cluster_figures,
-        "drift": None if differences is None else {"count": len(differences), "differences": shown},
-        "last_pass": _last_pass(db, row_names),
-        "capacity_degraded": degraded or cluster_figures is None,
-    }
+class ResourceReport:
+    """Read all of `node_pages`, and then `summary`. The figures of 10,000 nodes at once would take 25 MB."""
 
+    def __init__(self, db: Database, config: ClusterConfig) -> None:
+        self._db = db
+        self._config = config
+        self._is_degraded = False
+        self._hypervisors = 0
+        self._eligible: list[dict[str, Any]] = []  # with the figures of `SUMMED`
+        self._row_names: dict[str, str] = {}
 
-def _all_nodes(db: Database, listing: Callable[[Database, int, str], list[NodeView]]) -> list[NodeView]:
-    nodes: list[NodeView] = []
-    while page := listing(db, NODES_PER_READ, nodes[-1].name if nodes else ""):
-        nodes += page
-    return nodes
+    def node_pages(self) -> Iterator[dict[str, dict[str, Any]]]:
+        """Yield the figures of the hypervisors by name. No page is empty."""
+        after = ""
+        while nodes := self._nodes_after(after):
+            after = nodes[-1].name
+            self._row_names |= {f"node {node.node_id}": f"node {node.name}" for node in nodes}
+            page = {
+                node.name: node_resources(node, self._config, degraded=self._is_degraded)
+                for node in nodes
+                if node.metrics.get("is_hypervisor") is True
+            }
+            self._hypervisors += len(page)
+            self._eligible += [{name: one[name] for name in SUMMED} for one in page.values() if one["takes_instances"]]
+            if page:
+                yield page
+
+    def summary(self, *, verify: bool = False) -> dict[str, Any]:
+        """Return all other fields. Without `verify`, the drift is that of the reconciler's last verification."""
+        db = self._db
+        cluster_figures = _or_none(lambda: cluster_capacity(db), "cluster")
+        verified = _or_none(lambda: verification.now(db) if verify else verification.last(db), "drift")
+        return {
+            "total": dict.fromkeys(TOTALS) if self._is_degraded else _totals(self._eligible),
+            "nodes": {"hypervisors": self._hypervisors, "in_total": len(self._eligible)},
+            "cluster": cluster_figures,
+            "drift": verified
+            and {
+                "count": verified.body["count"],
+                "differences": _with_names(verified.body["differences"], self._row_names),
+                "verified_at": iso(verified.updated_at_us),
+                "age_seconds": verified.age_seconds,
+            },
+            "last_pass": _last_pass(db, self._row_names),
+            "capacity_degraded": self._is_degraded or cluster_figures is None,
+        }
+
+    def _nodes_after(self, name: str) -> list[SampledNode]:
+        if not self._is_degraded:
+            nodes = _or_none(lambda: node_figures.sampled(self._db, NODES_PER_READ, name), "nodes")
+            if nodes is not None:
+                return nodes
+            self._is_degraded = True
+        return node_figures.sampled(self._db, NODES_PER_READ, name, with_counters=False)
 
 
 def _or_none(read: Callable[[], T], what: str) -> T | None:
@@ -108,16 +134,20 @@ def _totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
     unlimited = any(figures["cpu_committed_row_present"] and figures["cpu_limit"] is None for figures in nodes)
     total = {name: sum(max(0, figures[name] or 0) for figures in nodes) for name in TOTALS}
     # All nodes of a shared storage report the same free space; count it once.
-    for storage in {figures["storage"] for figures in nodes} - {None}:
-        free = [max(0, figures["disk_available"] or 0) for figures in nodes if figures["storage"] == storage]
+    free_by_storage = defaultdict(list)
+    for figures in nodes:
+        if figures["storage"] is not None:
+            free_by_storage[figures["storage"]].append(max(0, figures["disk_available"] or 0))
+    for free in free_by_storage.values():
         total["disk_available"] -= sum(free) - max(free)
     return {**total, "cpu_available": None if unlimited else total["cpu_available"]}
 
 
-def node_resources(node: NodeView, config: ClusterConfig, *, degraded: bool = False) -> dict[str, Any]:
+def node_resources(node: SampledNode, config: ClusterConfig, *, degraded: bool = False) -> dict[str, Any]:
     """A negative `*_available` is the amount by which the node exceeds its limit."""
     metrics = node.metrics
-    row = node.row
+    row = node.counters
+    sample = measured_of(metrics, config)
     reason = _ineligible_reason(node, config, degraded=degraded)
     figures = {
         "state": node.state,
@@ -129,38 +159,38 @@ def node_resources(node: NodeView, config: ClusterConfig, *, degraded: bool = Fa
         **_cpu(node, config),
         **{f"cpu_load_{span}": real_or_none(metrics.get(f"cpu_load_{span}")) for span in (1, 5, 15)},
         "expected_demand": None if row is None else row.expected_demand,
-        **_memory(node, config),
-        **_disk(node, config),
+        **_memory(node, sample, config),
+        **_disk(node, sample, config),
         "instances_total": whole_or_none(metrics.get("instances_total")),
         "instances_active": whole_or_none(metrics.get("instances_active")),
-        "instances_committed": 0 if row is None else row.used.instances,
-        "instances_limit": None if row is None else row.limits.instances,
+        "instances_committed": 0 if row is None else row.used_instances,
+        "instances_limit": None if row is None else row.limit_instances,
         "queue_waiting": whole_or_none(metrics.get("queue_waiting")),
     }
     return figures | dict.fromkeys(NEED_COUNTERS) if degraded else figures
 
 
-def _ineligible_reason(node: NodeView, config: ClusterConfig, *, degraded: bool) -> str | None:
-    if node.state is not NodeState.ACTIVE:
-        return str(node.state)
-    if node.scheduling is not Scheduling.ENABLED:
-        return str(node.scheduling)
+def _ineligible_reason(node: SampledNode, config: ClusterConfig, *, degraded: bool) -> str | None:
+    if node.state != NodeState.ACTIVE:
+        return node.state
+    if node.scheduling != Scheduling.ENABLED:
+        return node.scheduling
     if node.sample_age_seconds is None or node.sample_age_seconds >= config.node_metrics_max_age_seconds:
         return "stale"
-    if node.row is None and not degraded and not config.admit_unsized_nodes:
+    if node.counters is None and not degraded and not config.admit_unsized_nodes:
         return "unsized"
     waiting = whole_or_none(node.metrics.get("queue_waiting"))
     return "busy" if waiting is not None and waiting > WAITING_MAX else None
 
 
-def _cpu(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
+def _cpu(node: SampledNode, config: ClusterConfig) -> dict[str, Any]:
     schedulable, fell_back = schedulable_of(node.metrics, config)
     foreign = whole_or_none(node.metrics.get("cpu_foreign_vcpus")) or 0
     ratio = config.cpu_overcommit_ratio
     hard_max = None if schedulable is None else capacity.limit_cpus(schedulable, ratio, foreign)
     measured = whole_or_none(node.metrics.get("cpu_total_instance_vcpus"))
-    committed = 0 if node.row is None else node.row.used.cpus
-    limit = hard_max if node.row is None else node.row.limits.cpus
+    committed = 0 if node.counters is None else node.counters.used_cpus
+    limit = hard_max if node.counters is None else node.counters.limit_cpus
     # The pipeline drops a node without a measured vCPU count, so its headroom is unknown.
     left = None
     if limit is not None and measured is not None:
@@ -171,15 +201,14 @@ def _cpu(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
         "cpu_hard_max": hard_max,
         "cpu_measured": measured,
         "cpu_committed": committed,
-        "cpu_committed_row_present": node.row is not None,
-        "cpu_limit": None if node.row is None else node.row.limits.cpus,
+        "cpu_committed_row_present": node.counters is not None,
+        "cpu_limit": None if node.counters is None else node.counters.limit_cpus,
         "cpu_available": left,
     }
 
 
-def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
-    sample = measured_of(node.metrics, config)
-    row = node.row
+def _memory(node: SampledNode, sample: capacity.Measured, config: ClusterConfig) -> dict[str, Any]:
+    row = node.counters
     available = whole_or_none(node.metrics.get("memory_available"))
     actual = whole_or_none(node.metrics.get("memory_total_instance_actual"))
     reserved = sample.memory_reserved_mb
@@ -189,10 +218,10 @@ def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
         pending = 0 if row is None else row.pending_memory_mb
         ratio = capacity.to_milli(config.ram_overcommit_ratio)
         headroom = capacity.measured_headroom(available, reserved, pending, ratio)
-    limit = None if row is None else row.limits.memory_mb
+    limit = None if row is None else row.limit_memory_mb
     left = None
     if limit is not None and row is not None:
-        left = None if actual is None else capacity.ledger_headroom(limit, capacity.charged(actual, row.used.memory_mb))
+        left = None if actual is None else capacity.ledger_headroom(limit, capacity.charged(actual, row.used_memory_mb))
         headroom = None if actual is None else headroom
     return {
         "memory_reserved_mb": reserved,
@@ -203,7 +232,7 @@ def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
         if sample.memory_max is None
         else capacity.floored_product(sample.memory_max, config.ram_overcommit_ratio),
         "ram_measured": actual,
-        "ram_committed": 0 if row is None else row.used.memory_mb,
+        "ram_committed": 0 if row is None else row.used_memory_mb,
         "sleepy_memory_mb": sleepy,
         "wake_risk_mb": capacity.wake_risk_mb(sleepy, available, reserved),
         "ram_limit": limit,
@@ -211,9 +240,8 @@ def _memory(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
     }
 
 
-def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
-    sample = measured_of(node.metrics, config)
-    row = node.row
+def _disk(node: SampledNode, sample: capacity.Measured, config: ClusterConfig) -> dict[str, Any]:
+    row = node.counters
     free = whole_or_none(node.metrics.get("disk_free_gb"))
     headroom = None
     if free is not None and sample.disk_reservation_gb is not None:
@@ -221,14 +249,14 @@ def _disk(node: NodeView, config: ClusterConfig) -> dict[str, Any]:
         ratio = capacity.to_milli(config.disk_overcommit_ratio)
         reserved = math.ceil(sample.disk_reservation_gb)
         headroom = capacity.measured_headroom(free, reserved, pending, ratio)
-    limit = None if row is None else row.limits.disk_gb
-    ledger = None if limit is None or row is None else capacity.ledger_headroom(limit, row.used.disk_gb)
+    limit = None if row is None else row.limit_disk_gb
+    ledger = None if limit is None or row is None else capacity.ledger_headroom(limit, row.used_disk_gb)
     return {
         "storage": None if row is None else row.storage or None,
         "disk_total_gb": sample.disk_total_gb,
         "disk_free_gb": free,
         "disk_reservation_gb": sample.disk_reservation_gb,
-        "disk_committed": 0 if row is None else row.used.disk_gb,
+        "disk_committed": 0 if row is None else row.used_disk_gb,
         "disk_limit": limit,
         "disk_available": _smaller(ledger, headroom),
     }

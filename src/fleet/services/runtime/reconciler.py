@@ -10,8 +10,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from fleet.ledger.checks import address_list, namespace_cleanup, reconcile, reconcile_history, retention
+from fleet.ledger.checks import address_list, event_counts, namespace_cleanup, reconcile, reconcile_history, retention
 from fleet.ledger.checks.reconcile import PassReport
+from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import load_history, samples
 from fleet.ledger.records import addresses, leases, watches
@@ -21,6 +22,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
+from fleet.services.monitoring import overview, rule_check, verification
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
@@ -28,6 +30,10 @@ LEASE_NAME: Final = "reconciler"
 LEASE_SECONDS: Final = 15
 RETENTION_SECONDS: Final = 600.0
 BACKLOG_SECONDS: Final = 5.0
+RETENTION_BACKLOG_SECONDS: Final = 1.0
+EVENT_COUNTS_SECONDS: Final = 60.0
+RULES_SECONDS_MIN: Final = 30.0
+RULES_TIME_SHARE: Final = 0.01  # a slow check of all rules is repeated so rarely that it takes this share of the time
 WATCHES_SECONDS: Final = 60.0
 ADDRESSES_SECONDS: Final = 60.0
 ADDRESS_TRANSACTIONS_MAX: Final = 20  # in one turn
@@ -99,13 +105,21 @@ class Reconciler:
         self._retention = PeriodicTask(self.forget_old, RETENTION_SECONDS)
         self._watches = PeriodicTask(self.tidy_watches, WATCHES_SECONDS)
         self._addresses = PeriodicTask(self.tidy_addresses, ADDRESSES_SECONDS)
-        self._tasks = (PeriodicTask(self.at_start, float("inf")), PeriodicTask(self.leadership.acquire, seconds=5))
+        self._event_counts = PeriodicTask(self.count_events, EVENT_COUNTS_SECONDS)
+        self._rules = PeriodicTask(self.count_broken_rules, RULES_SECONDS_MIN)
+        self._renewal = PeriodicTask(self.leadership.acquire, seconds=5)
+        self._tasks = (PeriodicTask(self.at_start, float("inf")), self._renewal)
         self._leader_tasks = (
             PeriodicTask(self.mark_missing, seconds=10),
             PeriodicTask(self.sweep, seconds=3),
             PeriodicTask(self.pass_if_due, seconds=2),
             PeriodicTask(self.clean_namespaces, seconds=10),
             *self.scheduling,
+            PeriodicTask(self.sum_nodes, overview.RENEW_SECONDS),
+            PeriodicTask(self.sum_namespaces, namespace_use.RENEW_SECONDS),
+            PeriodicTask(self.verify_if_due, seconds=2),
+            self._rules,
+            self._event_counts,
             self._retention,
             self._watches,
             self._addresses,
@@ -117,6 +131,7 @@ class Reconciler:
             task.run_if_due(self.monotonic)
         try:
             for task in self._leader_tasks:
+                self._renewal.run_if_due(self.monotonic)  # in a large fleet, one turn can outlast the lease
                 if self.leadership.lease:
                     task.run_if_due(self.monotonic)
         except LeaseLost:
@@ -148,11 +163,34 @@ class Reconciler:
             log.error("namespaces.claims_stay", keeps="its capacity, until it can be deleted", exc_info=first.error)
         return cleaned.gone
 
+    def sum_nodes(self) -> None:
+        assert self.leadership.lease
+        overview.store_sums(self.database, self.leadership.lease)
+
+    def sum_namespaces(self) -> None:
+        assert self.leadership.lease
+        namespace_use.store_large(self.database, self.leadership.lease)
+
+    def verify_if_due(self) -> None:
+        assert self.leadership.lease
+        verification.store_if_due(self.database, self.leadership.lease, self.config().reconcile_interval_seconds)
+
+    def count_broken_rules(self) -> None:
+        assert self.leadership.lease
+        began = self.monotonic()
+        rule_check.store_count(self.database, self.leadership.lease, self.config())
+        self._rules.seconds = max(RULES_SECONDS_MIN, (self.monotonic() - began) / RULES_TIME_SHARE)
+
+    def count_events(self) -> None:
+        assert self.leadership.lease
+        is_behind = event_counts.advance_stored(self.database, self.leadership.lease)
+        self._event_counts.seconds = TURN_SECONDS if is_behind else EVENT_COUNTS_SECONDS
+
     def forget_old(self) -> None:
         assert self.leadership.lease
         gone = retention.sweep(self.database, self.leadership.lease, self.config())
         # A backlog is deleted in steps, so that the other tasks run in between.
-        self._retention.seconds = BACKLOG_SECONDS if retention.is_behind(gone) else RETENTION_SECONDS
+        self._retention.seconds = RETENTION_BACKLOG_SECONDS if retention.is_behind(gone) else RETENTION_SECONDS
         if any(gone.values()):
             _log.info("retention.swept", **gone)
 

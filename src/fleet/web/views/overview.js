@@ -1,7 +1,7 @@
 // The cluster's totals or a tenant's use, what needs attention, and the latest instances and decisions.
 
 import { rebalanceButton } from "../actions/maintenance.js";
-import { get, may, session } from "../lib/api.js";
+import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, percent } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -9,30 +9,21 @@ import { decisionList } from "../ui/decision.js";
 import { taskTable } from "../ui/task.js";
 import { empty, link, meter, pageHeader, section, when } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
-import { gpuPools, nodeGrid } from "./nodes.js";
+import { nodeGrid } from "./nodes.js";
 
-const NODES_READ = 1000;
-const NODES_SHOWN = 6;
 const ROWS = 8;
 
-const sum = (items, valueOf) => items.reduce((total, item) => total + Number(valueOf(item)), 0);
-const concern = (node) =>
-  4 * (node.state !== "active") + 2 * Boolean(node.ranks_last_until) + (node.scheduling !== "enabled");
 const tile = (title, figure, note, bar) =>
   el("div.card", { key: title }, el("small", title), el("p.figure", figure), el("small", note), bar);
 
-function* tiles(cluster, { items: nodes, next_cursor: hasMore }) {
-  const scope = hasMore && `first ${NODES_READ} nodes`;
-  const active = sum(nodes, (node) => node.state === "active");
-  const closed = sum(nodes, (node) => node.scheduling !== "enabled");
-  const failing = sum(nodes, (node) => node.ranks_last_until !== null);
-  const notes = [scope, closed && `${closed} cordoned or draining`, failing && `creates fail on ${failing}`];
-  yield tile("Nodes active", `${active} of ${nodes.length}`, notes.filter(Boolean).join(", ") || "none cordoned");
-  yield tile(
-    "Instances",
-    amount(sum(nodes, (node) => node.capacity?.used.instances ?? 0)),
-    scope || "holding capacity",
-  );
+function* tiles({ cluster, ...sums }) {
+  const notes = [
+    sums.nodes_closed && `${amount(sums.nodes_closed)} cordoned or draining`,
+    sums.nodes_failing && `creates fail on ${amount(sums.nodes_failing)}`,
+  ];
+  const active = `${amount(sums.nodes_active)} of ${amount(sums.nodes)}`;
+  yield tile("Nodes active", active, notes.filter(Boolean).join(", ") || "none cordoned");
+  yield tile("Instances", amount(sums.instances), "holding capacity");
   for (const [name, label] of Object.entries(RESOURCES)) {
     const [used, total] = [cluster[`unclaimed_used_${name}`] + cluster[`claimed_${name}`], cluster[`total_${name}`]];
     const share = total ? `${percent(used / total)} of ${amount(total, name)}` : "no capacity yet";
@@ -43,21 +34,21 @@ function* tiles(cluster, { items: nodes, next_cursor: hasMore }) {
       total > 0 && meter(used, total),
     );
   }
-  const pools = nodes.flatMap(gpuPools);
-  const [used, total] = [sum(pools, (pool) => pool.used), sum(pools, (pool) => pool.total)];
-  if (total) yield tile("GPUs in use", `${used} of ${total}`, scope || "cards and MIG slices", meter(used, total));
+  if (sums.gpus) {
+    const inUse = `${amount(sums.gpus_used)} of ${amount(sums.gpus)}`;
+    yield tile("GPUs in use", inUse, "cards and MIG slices", meter(sums.gpus_used, sums.gpus));
+  }
 }
 
 async function fleetSummary() {
-  const [cluster, nodes, tasks] = await Promise.all([
-    get("/admin/cluster-capacity"),
-    get("/nodes", { limit: NODES_READ }),
+  const [overview, tasks] = await Promise.all([
+    get("/admin/overview"),
     get("/tasks", { state: "running", limit: ROWS }),
   ]);
-  const shown = nodes.items.toSorted((a, b) => concern(b) - concern(a)).slice(0, NODES_SHOWN);
+  const shown = overview.first_nodes;
   const none = empty("No node is registered yet: ", el("code", "fleet node register NAME"));
   return [
-    el("div.tiles", [...tiles(cluster, nodes)]),
+    el("div.tiles", [...tiles(overview)]),
     tasks.items.length > 0 && section("Running tasks", taskTable(tasks.items), link("All tasks", "tasks")),
     section("Nodes", shown.length ? nodeGrid(shown) : none, link("All nodes", "nodes")),
   ];
@@ -65,7 +56,7 @@ async function fleetSummary() {
 
 /** What a tenant uses, and the limits of its claim. */
 async function ownUse() {
-  const namespace = await get(`/auth/namespaces/${session.namespace}`);
+  const [namespace] = (await get("/auth/namespaces")).items;
   const resources = Object.entries(RESOURCES).map(([name, label]) => {
     const used = namespace[`used_${name}`];
     const limit = namespace[`limit_${name}`];

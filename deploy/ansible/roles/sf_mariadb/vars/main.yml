@@ -71,5 +71,6 @@ sf_mariadb_table_grants:
   snapshot_hosts: {api: *all, reconciler: []}
   snapshot_schedules: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   storages: {api: *no_delete, reconciler: *no_delete}
+  summaries: {api: [SELECT], reconciler: *no_delete}
   task_moves: {api: *no_delete, reconciler: *all}
   tasks: {api: *no_delete, reconciler: *all}

@@ -1,0 +1,101 @@
+"""The figures of all nodes, for the views that show each one. They are read in pages, with few columns."""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql, each
+from fleet.ledger.nodes import node_rows
+from fleet.model.resources import DIMENSIONS
+
+
+class Counters(NamedTuple):
+    """A capacity row. With a `storage`, used and pending disk are those of the whole storage. None is unlimited."""
+
+    limit_cpus: int | None
+    limit_memory_mb: int | None
+    limit_disk_gb: int | None
+    limit_instances: int | None
+    used_cpus: int
+    used_memory_mb: int
+    used_disk_gb: int
+    used_instances: int
+    pending_memory_mb: int
+    pending_disk_gb: int
+    sleepy_memory_mb: int
+    expected_demand: float
+    storage: str
+
+
+class SampledNode(NamedTuple):
+    node_id: int
+    name: str
+    state: str
+    scheduling: str
+    sample_age_seconds: float | None
+    metrics: Mapping[str, Any]
+    counters: Counters | None  # None before the first sample
+
+
+class GaugedNode(NamedTuple):
+    """What the metrics show of a node. A flag is 1 or 0. Without counters, the fields after them are None."""
+
+    name: str
+    state: str
+    scheduling: str
+    failing: int
+    emulated: int
+    counters: Counters | None
+    counted: int | None
+    cpu_load_1: float | None
+    cpu_schedulable: int | None
+    sample_age_seconds: float | None
+    memory_available: int | None
+    memory_reserved_mb: Any  # as the node has sent it
+    domain_differences: int | None
+
+
+# Each row travels as JSON arrays, because the driver takes longer for thirty columns than the parser for one.
+_COUNTERS = f"""CASE WHEN c.node_id IS NOT NULL THEN JSON_ARRAY({each("c.limit_#", DIMENSIONS)},
+    c.used_cpus, c.used_memory_mb, COALESCE(s.used_disk_gb, c.used_disk_gb), c.used_instances,
+    c.pending_memory_mb, COALESCE(s.pending_disk_gb, c.pending_disk_gb), c.sleepy_memory_mb, c.expected_demand,
+    c.storage) END"""
+_PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :limit"
+_SAMPLED = "SELECT JSON_ARRAY(n.id, n.name, n.state, n.scheduling, ({now} - m.sample_at) / 1e6), m.metrics"
+SAMPLED = Sql(f"{_SAMPLED}, {_COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
+SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
+GAUGED = Sql(f"""
+    SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
+            c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
+            JSON_EXTRACT(m.metrics, '$.memory_reserved_mb')),
+        {_COUNTERS}, n.domain_differences
+    FROM {node_rows.TABLES} {_PAGE}
+""")
+
+
+def sampled(db: Database, limit: int, after: str, *, with_counters: bool = True) -> list[SampledNode]:
+    """Return nodes by name. Leave the counters out if they cannot be read."""
+    with db.read() as conn:
+        rows: Sequence[Any] = (SAMPLED if with_counters else SAMPLED_ONLY).run(conn, limit=limit, after=after).all()
+    return [
+        SampledNode._make([*json.loads(node), json.loads(metrics or "{}"), _counters(counters)])
+        for node, metrics, counters in rows
+    ]
+
+
+def gauged(db: Database, limit: int, after: str) -> list[GaugedNode]:
+    """Return nodes by name."""
+    with db.read() as conn:
+        rows: Sequence[Any] = GAUGED.run(conn, limit=limit, after=after).all()
+    nodes = []
+    for array, counters, differences in rows:
+        name, state, scheduling, failing, emulated, *figures = json.loads(array)
+        unresolved = len(json.loads(differences)) if differences else 0
+        status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)))
+        nodes.append(GaugedNode._make([*status, _counters(counters), *figures, unresolved if counters else None]))
+    return nodes
+
+
+def _counters(array: str | None) -> Counters | None:
+    return None if array is None else Counters._make(json.loads(array))

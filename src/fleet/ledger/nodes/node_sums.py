@@ -1,0 +1,47 @@
+"""Sums over all nodes, and the nodes that most need attention."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+
+_IS_FAILING = "COALESCE(n.ranks_last_until, 0) > {now}"
+NODES = Sql(f"""
+    SELECT COUNT(*) AS nodes, SUM(n.state = 'active') AS nodes_active, SUM(n.scheduling <> 'enabled') AS nodes_closed,
+        SUM({_IS_FAILING}) AS nodes_failing, (SELECT SUM(used_instances) FROM scheduler_node_capacity) AS instances
+    FROM nodes n WHERE n.state <> 'deleted'
+""")
+# The sums of `NodeGpus.counts`, without loading each unit.
+GPUS = Sql("""
+    SELECT SUM(total) AS gpus, SUM(used) AS gpus_used FROM (
+        SELECT node_id, COALESCE(NULLIF(SUM(declared), 0), SUM(present)) AS total, SUM(used) AS used FROM (
+            SELECT node_id, profile, total AS declared, 0 AS present, used FROM node_gpu_pools
+            UNION ALL SELECT node_id, CASE WHEN unit = 'slice' THEN profile ELSE '' END, 0,
+                missing = 0 AND (unit = 'slice' OR mig_mode = 0), bound_to IS NOT NULL
+            FROM node_gpus) part
+        GROUP BY node_id, profile) pool
+    JOIN nodes n ON n.id = pool.node_id WHERE n.state <> 'deleted'
+""")
+TROUBLED_FIRST = Sql(f"""
+    SELECT n.name FROM nodes n WHERE n.state <> 'deleted'
+    ORDER BY n.state <> 'active' DESC, {_IS_FAILING} DESC, n.scheduling <> 'enabled' DESC, n.name LIMIT :limit
+""")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeSums:
+    nodes: int
+    nodes_active: int
+    nodes_closed: int  # cordoned or draining
+    nodes_failing: int  # they rank last after a failed create
+    instances: int  # that hold capacity
+    gpus: int  # cards and MIG slices
+    gpus_used: int
+    troubled_first: Sequence[str]  # names
+
+
+def read(db: Database, names_max: int) -> NodeSums:
+    with db.read() as conn:
+        sums = {name: int(value or 0) for name, value in (NODES.one(conn) | GPUS.one(conn)).items()}
+        return NodeSums(**sums, troubled_first=TROUBLED_FIRST.scalars(conn, limit=names_max))

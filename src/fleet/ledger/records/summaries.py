@@ -1,0 +1,40 @@
+"""Results that take a read of the whole fleet. The leading reconciler stores them, so that a view reads one row."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.statements import Record, Source, Sql, to_json
+
+GET = Sql("SELECT body, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries WHERE name = :name")
+STORE = Sql("""
+    INSERT INTO summaries (name, body, updated_at) VALUES (:name, :body, {now})
+    {or_update} body = :body, updated_at = {now}
+""")
+
+
+class Subject(StrEnum):
+    NODES = "nodes"  # the sums of the overview
+    NAMESPACE_USE = "namespace_use"
+    VERIFICATION = "verification"
+    BROKEN_CONSTRAINTS = "broken_constraints"
+    EVENT_COUNTS = "event_counts"
+    USAGE_RETENTION = "usage_retention"  # the last event that it has examined
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    body: Mapping[str, Any]
+    updated_at_us: int
+    age_seconds: float
+
+
+def get(source: Source, subject: Subject) -> Summary | None:
+    return next(iter(GET.load(Summary, source, name=str(subject))), None)
+
+
+def store(conn: Connection, subject: Subject, body: Record) -> None:
+    STORE.run(conn, name=str(subject), body=to_json(body))

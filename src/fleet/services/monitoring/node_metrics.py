@@ -1,0 +1,98 @@
+"""The metrics that have a series for each node."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
+from math import inf
+from typing import NamedTuple
+
+from prometheus_client.utils import floatToGoString
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import fencings, node_figures
+from fleet.ledger.nodes.node_figures import GaugedNode
+from fleet.model import capacity
+from fleet.model.figures import whole_or_none
+from fleet.model.node import NodeState, Scheduling
+from fleet.model.resources import DIMENSIONS
+from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
+
+NODES_PER_READ = 500
+NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
+
+_number = lru_cache(maxsize=4096)(floatToGoString)  # most values repeat
+
+
+class Column(NamedTuple):
+    """One series of each node of a page. A node whose value is None has none."""
+
+    name: str
+    labels: Mapping[str, str]  # beside `node`
+    values: Sequence[float | None]
+
+
+def exposition(db: Database) -> list[bytes]:
+    """Return the gauges in Prometheus's text format, in parts.
+
+    `prometheus_client` builds two objects for each series. For 10,000 nodes that takes seconds and 90 MB.
+    """
+    not_fenced = set(fencings.failed_nodes(db))
+    parts = {
+        spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
+    }
+    after = ""
+    while nodes := node_figures.gauged(db, NODES_PER_READ, after):
+        names = [node.name for node in nodes]
+        for column in _columns(nodes, not_fenced):
+            parts[column.name].append(_lines(column, names))
+        after = names[-1]
+    return [part for of_gauge in parts.values() for part in of_gauge]
+
+
+def _lines(column: Column, nodes: Sequence[str]) -> bytes:
+    """Labels are in alphabetical order. Neither they nor the names of nodes have a character that needs an escape."""
+    before = "".join(f'{name}="{value}",' for name, value in column.labels.items() if name < "node")
+    after = "".join(f',{name}="{value}"' for name, value in column.labels.items() if name > "node")
+    start = f'{column.name}{{{before}node="'
+    pairs = zip(nodes, column.values, strict=True)
+    return "".join(
+        [f'{start}{node}"{after}}} {_number(value)}\n' for node, value in pairs if value is not None]
+    ).encode()
+
+
+def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterator[Column]:
+    yield Column("node_resource_health", {}, [node.state != NodeState.ERROR for node in nodes])
+    yield Column("node_fencing_failed", {}, [node.name in not_fenced for node in nodes])
+    for state in NodeState:
+        if state is not NodeState.DELETED:
+            yield Column("node_state", {"state": state}, [node.state == state for node in nodes])
+    for scheduling in Scheduling:
+        yield Column("node_scheduling", {"scheduling": scheduling}, [node.scheduling == scheduling for node in nodes])
+    for name in ("failing", "emulated", "sample_age_seconds", "domain_differences"):
+        yield Column(f"node_{name}", {}, [getattr(node, name) for node in nodes])
+    for name in ("counted", "cpu_load_1", "cpu_schedulable"):
+        yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])
+    yield Column("node_wake_risk_mb", {}, [_wake_risk_mb(node) for node in nodes])
+    yield Column("node_sleepy_memory_mb", {}, _counter(nodes, "sleepy_memory_mb"))
+    yield Column(CAPACITY + "node_expected_demand", {}, _counter(nodes, "expected_demand"))
+    for dimension in DIMENSIONS:
+        yield Column(CAPACITY + "node_limit", {"dimension": dimension}, _counter(nodes, f"limit_{dimension}"))
+        yield Column(CAPACITY + "node_used", {"dimension": dimension}, _counter(nodes, f"used_{dimension}"))
+
+
+def _counter(nodes: Sequence[GaugedNode], name: str) -> list[float | None]:
+    """A node without counters has no value. Among its counters, None is an unlimited limit."""
+    values: list[float | None] = []
+    for node in nodes:
+        if node.counters is None:
+            values.append(None)
+        else:
+            value = getattr(node.counters, name)
+            values.append(inf if value is None else value)
+    return values
+
+
+def _wake_risk_mb(node: GaugedNode) -> int | None:
+    if node.counters is None:
+        return None
+    reserved_mb = whole_or_none(node.memory_reserved_mb)
+    return capacity.wake_risk_mb(node.counters.sleepy_memory_mb, node.memory_available, reserved_mb)
