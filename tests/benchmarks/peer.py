@@ -40,7 +40,7 @@ def sites_with_fleets(
         yield list(zip(sites, fleets, strict=True))
 
 
-def in_rotation(names: Sequence[str], rounds: int) -> Iterator[str]:
+def in_rotation(names: Sequence[T], rounds: int) -> Iterator[T]:
     """Yield each name once a round. Each round begins with the next name, so that none always has the first turn."""
     for number in range(rounds):
         first = number % len(names)

@@ -31,6 +31,7 @@ from tests.benchmarks import (
     creates,
     decisions,
     drains,
+    growth,
     guests,
     idle_fleet,
     idle_node,
@@ -40,6 +41,7 @@ from tests.benchmarks import (
     snapshots,
     starts,
     survival,
+    views,
     whole_creates,
 )
 from tests.benchmarks.figures import Figure, show
@@ -64,6 +66,8 @@ NAMES = (
     "idle-node",
     "idle-fleet",
     "whole-create",
+    "views",
+    "growth",
     "creates",
     "larger-fleet",
     "peer",
@@ -101,6 +105,13 @@ class Bench:
         self._idle()
         if "whole-create" in self._only:
             self._whole_creates()
+        if "views" in self._only:
+            self._measure(lambda: views.measure(peer_release(), self._pace[0]))
+        if "growth" in self._only:
+            self._measure(growth.measure)
+        self._on_shared_server()
+
+    def _on_shared_server(self) -> None:
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))

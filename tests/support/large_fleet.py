@@ -55,12 +55,13 @@ COLUMNS = """
 """
 
 
-def build(site: Site, nodes: int, guests: int = 20, backend: str = "simulated") -> list[Node]:
+def build(site: Site, nodes: int, guests: int = 20, backend: str = "simulated", *, deleted: bool = False) -> list[Node]:
     """Fill an empty site with active nodes that run `guests` instances each. No daemon is running afterwards.
 
     Nodes with the backend `libvirt` run only through `Site.imitate`, and cannot migrate.
+    With `deleted`, only the records of the guests are left.
     """
-    original = _make_original(site, guests, backend)
+    original = _make_original(site, guests, backend, deleted=deleted)
     with _cursor(site) as cursor:
         _copy_rows(cursor, nodes - 1, original.token)
     names = [f"node-{number:05d}" for number in range(nodes)]
@@ -88,7 +89,7 @@ def _cursor(site: Site) -> Iterator[Cursor]:
         yield cursor
 
 
-def _make_original(site: Site, guests: int, backend: str) -> Node:
+def _make_original(site: Site, guests: int, backend: str, *, deleted: bool) -> Node:
     site.start_api()
     with closing(site.session().caller()) as admin:
         declared = {"name": ORIGINAL, "backend": backend, "arch": "amd64", "labels": {"rack": "r0"}}
@@ -108,6 +109,10 @@ def _make_original(site: Site, guests: int, backend: str) -> Node:
         site.processes.wait_until(
             "the guests run", lambda: len(admin.pages("/instances?state=running")) == guests, START_SECONDS_MAX
         )
+        if deleted:
+            for instance in admin.pages("/instances"):
+                admin.must("DELETE", f"/instances/{instance['uuid']}")
+            site.processes.wait_until("the guests are gone", lambda: not admin.pages("/instances"), START_SECONDS_MAX)
         admin.must("DELETE", "/admin/config/SCHEDULER_TARGET_LOAD")
     site.processes.stop()
     return node

@@ -190,7 +190,11 @@ class Site:
 
 @contextmanager
 def production_site(
-    release: Release = TODAY, *, api_hosts: int = 1, settings: Mapping[str, str] | None = None
+    release: Release = TODAY,
+    *,
+    api_hosts: int = 1,
+    settings: Mapping[str, str] | None = None,
+    mariadb_options: Sequence[str] = MARIADB_OPTIONS,
 ) -> Iterator[Site]:
     """Yield a site with the release's own empty schema and no daemon. `settings` extend the control hosts' file."""
     with ExitStack() as stack:
@@ -203,7 +207,7 @@ def production_site(
         tls_port = free_port()
         tls = ("--tls-port", str(tls_port), "--tls-cert-file", certificate, "--tls-key-file", key)
         redis = stack.enter_context(RedisServer(options=(*tls, "--tls-auth-clients", "no")))
-        mariadb = stack.enter_context(MariaDBServer(options=MARIADB_OPTIONS))
+        mariadb = stack.enter_context(MariaDBServer(options=mariadb_options))
         database_url = mariadb.url(mariadb.create_database())
         config = {
             "DATABASE_URL": database_url,

@@ -1,0 +1,94 @@
+"""How the database grows: bytes of InnoDB's pages, with indexes and the free space in them, for each thing stored."""
+
+import time
+from collections import Counter
+from contextlib import closing
+
+from fleet.ledger.checks import retention
+from fleet.ledger.nodes import load_history
+from fleet.ledger.records import leases
+from fleet.model.cluster_config import ClusterConfig
+from fleet.services.runtime.reconciler import RETENTION_BACKLOG_SECONDS
+from tests.benchmarks.figures import Figure
+from tests.support import large_fleet, time_travel
+from tests.support.fleet_setup import execute, rows
+from tests.support.production_site import Site, production_site
+
+NODES = 1000
+GUESTS = 20
+USAGE_GUESTS = 10_000
+USAGE_PER_SECOND = 56  # of 200,000 guests
+SWEEPS = 3
+LOAD_BUCKETS = load_history.KEPT_SECONDS // load_history.BUCKET_SECONDS
+SIZES = """
+    SELECT table_name AS name, data_length + index_length AS bytes FROM information_schema.tables
+    WHERE table_schema = DATABASE()
+"""
+LOAD = f"""
+    INSERT INTO node_load (slot, node_id, began_at, readings, cpu, memory)
+    SELECT seq, id, {{now}}, 10, 0.5, 0.5 FROM seq_1_to_{LOAD_BUCKETS} JOIN nodes ORDER BY seq, id
+"""
+HOUR_OF_USAGE = f"""
+    INSERT INTO events (object_type, object_id, at, level, message, payload)
+    SELECT 'instance', instance_uuid, {{now}}, 'info', 'usage', :payload FROM charges ORDER BY id LIMIT {USAGE_GUESTS}
+"""
+USAGE_PAYLOAD = '{"rss kb":3145728,"actual kb":4194304}'
+BASES = "SELECT LENGTH(body) AS bytes FROM decision_bases ORDER BY created_at DESC LIMIT 1"
+
+
+def measure() -> list[Figure]:
+    with production_site() as site:
+        empty = _sizes(site)
+        large_fleet.build(site, NODES, guests=0)
+        execute(site.database, LOAD)
+        bare = _sizes(site)
+    with production_site() as site:
+        large_fleet.build(site, NODES, GUESTS)
+        running = _sizes(site)
+        for _ in range(24):
+            execute(site.database, HOUR_OF_USAGE, payload=USAGE_PAYLOAD)
+        after_a_day = _sizes(site)
+        base_bytes = _base_bytes(site)
+        usage_rate = _retention_rate(site, ClusterConfig(usage_retention_days=1), 2, "checked_for_usage")
+    with production_site() as site:
+        large_fleet.build(site, NODES, GUESTS, deleted=True)
+        deleted = _sizes(site)
+        operations_rate = _retention_rate(site, ClusterConfig(), 100, "operations")
+    return [
+        _figure("a node, with its day of load", bare - empty, NODES),
+        _figure("a running instance, with its create", running - bare, NODES * GUESTS),
+        _figure("a create and its delete", deleted - bare, NODES * GUESTS),
+        _figure("a guest's usage events of a day", after_a_day - running, USAGE_GUESTS),
+        Figure(name=f"database: a stored snapshot of {NODES:,} equal nodes", value=base_bytes, unit="B"),
+        Figure(name="retention of usage events", value=usage_rate, unit="/s", at_least=USAGE_PER_SECOND),
+        Figure(name="retention of operations, with their events and decisions", value=operations_rate, unit="/s"),
+    ]
+
+
+def _sizes(site: Site) -> Counter[str]:
+    with site.database.read() as conn:
+        tables = [row["name"] for row in rows(site.database, SIZES)]
+        conn.exec_driver_sql(f"ANALYZE TABLE {', '.join(tables)}")  # the sizes are those of the last analysis
+    return Counter({row["name"]: int(row["bytes"]) for row in rows(site.database, SIZES)})
+
+
+def _base_bytes(site: Site) -> int:
+    site.start_api()
+    with closing(site.session().caller()) as admin:
+        admin.must("POST", "/instances", large_fleet.GUEST)
+    return int(rows(site.database, BASES)[0]["bytes"])
+
+
+def _retention_rate(site: Site, config: ClusterConfig, days_later: int, kind: str) -> float:
+    """Return the rows of one kind that a backlog loses in a second, with the reconciler's pauses added."""
+    db = site.database
+    with time_travel.ago(db, -days_later * retention.DAY_SECONDS):
+        lease = leases.acquire(db, "reconciler", "bench", 600)
+        began = time.monotonic()
+        count = sum(retention.sweep(db, lease, config)[kind] for _ in range(SWEEPS))
+        return count / (time.monotonic() - began + SWEEPS * RETENTION_BACKLOG_SECONDS)
+
+
+def _figure(name: str, grown: Counter[str], count: int) -> Figure:
+    detail = ", ".join(f"{table} {size // count:,}" for table, size in grown.most_common(5))
+    return Figure(name=f"database: {name}", value=grown.total() / count, unit="B", detail=detail)

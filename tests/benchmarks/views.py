@@ -1,0 +1,216 @@
+"""The views of a large fleet: beside the peer at 10,000 nodes, and at 10,000 nodes against 1,000.
+
+Both releases serve the same database. The reconciler's duties for the views run between the turns, and are timed too.
+"""
+
+import http.client
+import json
+import ssl
+import statistics
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+
+import psutil
+
+from fleet.ledger.checks import event_counts
+from fleet.ledger.claims import namespace_use
+from fleet.ledger.records import cluster_config, leases, summaries
+from fleet.ledger.records.summaries import Subject
+from fleet.services.monitoring import overview, rule_check, verification
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, in_rotation
+from tests.benchmarks.stage import token_of
+from tests.servers import HOST
+from tests.support import fleet_history, large_fleet
+from tests.support.production_site import Site, production_site
+from tests.support.releases import Release
+
+SMALL = 1000
+LARGE = 10_000
+PEER_RATIO_MAX = 0.25
+GROWTH_MAX = 1.5
+WORKER_MB_BELOW = 250
+MARIADB_OPTIONS = ("--innodb-buffer-pool-size=3G", "--innodb-log-file-size=1G")  # the pool holds the large fleet
+CREATES = 200  # before any view, so that the worker has the memory of one that places instances
+LEASE_SECONDS = 3600
+TENANT = "tenant-1"
+WHOLE_FLEET = ("/metrics", "/admin/resources")
+LATEST = ("/instances?limit=8", "/decisions?limit=8")
+ADMIN_LISTS = (
+    *("/nodes", "/admin/load", "/instances", "/instances?state=deleted", "/instances?state=paused"),
+    *("/instances?node=node-00007", "/instances?name=node-00007-guest-1", "/instances?tag=role"),
+    *("/operations", "/operations?state=failed", "/operations?node=node-00007", "/decisions"),
+    *("/decisions?outcome=refused", "/admin/events", "/nodes/node-00007/events", "/auth/namespaces"),
+    *("/snapshots", "/tasks", "/fencings", "/images", "/admin/claims"),
+)
+TEXT_SEARCH = "search for a rare part of a name"  # no bar: it reads the index of all names
+# Who asks, and for what.
+PAGES: Mapping[str, tuple[str, Sequence[str]]] = {
+    "overview poll": ("admin", ("/admin/overview", "/tasks?state=running&limit=8", *LATEST)),
+    "overview poll, tenant": ("tenant", ("/auth/namespaces", *LATEST)),
+    **{path: ("admin", (path,)) for path in ADMIN_LISTS},
+    **{f"{path}, tenant": ("tenant", (path,)) for path in ("/instances", "/operations", "/decisions")},
+    TEXT_SEARCH: ("admin", ("/instances?search=00007-guest",)),
+}
+LONGEST_PAGES = [f"{path}?limit=1000" for path in ("/nodes", "/instances", "/operations", "/admin/events")]
+
+
+@dataclass(frozen=True)
+class Viewer:
+    """One connection to an API host, so that one worker gets all requests."""
+
+    site: Site
+    connection: http.client.HTTPSConnection
+    tokens: Mapping[str, str]
+    api: Sequence[psutil.Process]
+
+    def send(self, method: str, path: str, caller: str = "admin", body: object = None) -> None:
+        headers = {"Authorization": f"Bearer {self.tokens[caller]}", "Content-Type": "application/json"}
+        self.connection.request(method, path, None if body is None else json.dumps(body), headers)
+        response = self.connection.getresponse()
+        content = response.read()
+        assert response.status < http.HTTPStatus.MULTIPLE_CHOICES, (path, content)
+        assert b"\nfleet_ledger_up 0" not in content
+
+    def milliseconds(self, caller: str, paths: Sequence[str]) -> float:
+        """Return the processor time of the API host and the database."""
+        pids = [self.site.mariadb.pid, *(process.pid for process in self.api)]
+        return _milliseconds(pids, lambda: [self.send("GET", path, caller) for path in paths])
+
+
+def measure(peer: Release | None, rounds: int) -> list[Figure]:
+    with ExitStack() as stack:
+        sites = {nodes: stack.enter_context(_fleet(nodes)) for nodes in (SMALL, LARGE)}
+        held = {
+            nodes: leases.acquire(site.database, "reconciler", "bench", LEASE_SECONDS) for nodes, site in sites.items()
+        }
+        _run_duties(sites[SMALL], held[SMALL])
+        figures = _run_duties(sites[LARGE], held[LARGE])
+        viewers = {nodes: stack.enter_context(_viewer(site)) for nodes, site in sites.items()}
+        large = viewers[LARGE]
+        for viewer in viewers.values():
+            for _ in range(CREATES):
+                viewer.send("POST", "/instances", body=large_fleet.GUEST)
+        before_mb = _largest_mb(large)
+        figures += _against_small(viewers, held, rounds)
+        releases = {FLEET: large}
+        if peer is not None:
+            releases[PEER] = stack.enter_context(_viewer(sites[LARGE], peer))
+        figures += _beside_peer(releases, rounds)
+        large.milliseconds("admin", LONGEST_PAGES)
+        name = f"memory of an API worker at {LARGE:,} nodes, after all views"
+        detail = f"{before_mb:.0f} MB before any view"
+        return [*figures, Figure(name=name, value=_largest_mb(large), unit="MB", below=WORKER_MB_BELOW, detail=detail)]
+
+
+def _against_small(viewers: Mapping[int, Viewer], held: Mapping[int, leases.LeaderLease], rounds: int) -> list[Figure]:
+    costs: dict[tuple[str, int], list[float]] = defaultdict(list)
+    for _ in range(rounds):
+        for name, (caller, paths) in PAGES.items():
+            turns = defaultdict(list)
+            for nodes in in_rotation(list(viewers), TURNS_PER_ROUND):
+                _renew_sums(viewers[nodes].site, held[nodes])
+                turns[nodes].append(viewers[nodes].milliseconds(caller, paths))
+            for nodes, own in turns.items():
+                costs[name, nodes].append(statistics.median(own))
+    figures = []
+    for name in PAGES:
+        small_ms = statistics.median(costs[name, SMALL])
+        large_ms = statistics.median(costs[name, LARGE])
+        figure = Figure(
+            name=f"{name}: {LARGE:,} / {SMALL:,} nodes",
+            value=large_ms / small_ms,
+            unit="",
+            at_most=None if name == TEXT_SEARCH else GROWTH_MAX,
+            detail=f"{large_ms:.1f} and {small_ms:.1f} ms",
+        )
+        figures.append(figure)
+    return figures
+
+
+def _renew_sums(site: Site, lease: leases.LeaderLease) -> None:
+    """At the reconciler's intervals."""
+    db = site.database
+    if summaries.get(db, Subject.NODES).age_seconds > overview.RENEW_SECONDS:
+        overview.store_sums(db, lease)
+    if summaries.get(db, Subject.NAMESPACE_USE).age_seconds > namespace_use.RENEW_SECONDS:
+        namespace_use.store_large(db, lease)
+
+
+def _beside_peer(viewers: Mapping[str, Viewer], rounds: int) -> list[Figure]:
+    costs: dict[tuple[str, str], list[float]] = defaultdict(list)
+    for viewer in viewers.values():
+        viewer.send("GET", "/metrics")  # the first scrape of the peer's worker counts all events
+    for name in in_rotation(list(viewers), rounds):
+        for path in WHOLE_FLEET:
+            costs[path, name].append(viewers[name].milliseconds("admin", [path]))
+    figures = []
+    for path in WHOLE_FLEET:
+        medians = {name: statistics.median(costs[path, name]) for name in viewers}
+        for name, median in medians.items():
+            figures.append(
+                Figure(name=f"{path} at {LARGE:,} nodes, {name}", value=median, unit="ms", rounds=costs[path, name])
+            )
+        if PEER in medians:
+            ratio = medians[FLEET] / medians[PEER]
+            figures.append(Figure(name=f"{path}: {FLEET} / {PEER}", value=ratio, unit="", at_most=PEER_RATIO_MAX))
+    return figures
+
+
+def _run_duties(site: Site, lease: leases.LeaderLease) -> list[Figure]:
+    """Store the reconciler's summaries, and return what each has cost this process and the database."""
+    db = site.database
+    while event_counts.advance_stored(db, lease):
+        pass
+    duties = {
+        "sums of the overview": partial(overview.store_sums, db, lease),
+        "sums of the namespaces": partial(namespace_use.store_large, db, lease),
+        "count of broken rules": partial(rule_check.store_count, db, lease, cluster_config.load(db)),
+        "verification": partial(verification.store_if_due, db, lease, 0),
+    }
+    pids = [site.mariadb.pid, psutil.Process().pid]
+    figures = [
+        Figure(name=f"reconciler at {LARGE:,} nodes, {name}", value=_milliseconds(pids, duty), unit="ms")
+        for name, duty in duties.items()
+    ]
+    assert verification.last(db).body["count"] == 0, verification.last(db)
+    return figures
+
+
+@contextmanager
+def _fleet(nodes: int) -> Iterator[Site]:
+    with production_site(api_hosts=2, mariadb_options=MARIADB_OPTIONS) as site:
+        large_fleet.build(site, nodes)
+        fleet_history.add(site)
+        large_fleet.refresh_samples(site, ahead_seconds=900)
+        yield site
+
+
+@contextmanager
+def _viewer(site: Site, peer: Release | None = None) -> Iterator[Viewer]:
+    host = 0 if peer is None else 1
+    name = site.start_api(host, () if peer is None else peer.daemon("api"))
+    session = site.session(host)
+    with closing(session.caller()) as admin:
+        key = admin.must("POST", f"/auth/namespaces/{TENANT}/keys", {"name": name})["key"]
+    tokens = {"admin": token_of(session), "tenant": token_of(replace(site.session(host), namespace=TENANT, key=key))}
+    master = psutil.Process(site.processes.children[name].pid)
+    tls = ssl.create_default_context(cafile=site.certificate)
+    with closing(http.client.HTTPSConnection(HOST, site.ports[host], timeout=120, context=tls)) as connection:
+        yield Viewer(site, connection, tokens, [master, *master.children(recursive=True)])
+
+
+def _milliseconds(pids: Sequence[int], work: Callable[[], object]) -> float:
+    """Processor time by the kernel's clock of each process. psutil counts in steps of 10 ms, which is a whole page."""
+    clocks = [(~pid << 3) | 2 for pid in pids]  # as clock_getcpuclockid(3) computes them
+    before = sum(map(time.clock_gettime, clocks))
+    work()
+    return (sum(map(time.clock_gettime, clocks)) - before) * 1000
+
+
+def _largest_mb(viewer: Viewer) -> float:
+    return max(process.memory_info().rss for process in viewer.api) / 1_000_000
