@@ -1,14 +1,19 @@
 """Creates with rules, labels and GPUs in a batch: what each sees of the earlier ones, and what one costs the others."""
 
+from dataclasses import replace
+
 import pytest
 
+from fleet.ledger.apply import apply
 from fleet.ledger.capacity import admission
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.plan import Postponed, SurvivalProof
+from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.base import batch_neighbours, neighbours, snapshots
-from fleet.services.operations.create import Created
+from fleet.services.operations.create import Created, Creation
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.update import update_instance
 from fleet.services.scheduling import place
@@ -193,7 +198,7 @@ def test_round_trips_do_not_grow_with_the_batch(maria, injector, within):
             assert None not in nodes_of(batch(racing, *(apart(group, within=within) for group in groups)))
         return sum(step != "next_result" for step in injector.steps)
 
-    assert round_trips("pq") == round_trips("rstuvwxyz") <= (11 if within else 8)
+    assert round_trips("pq") == round_trips("rstuvwxyz") <= (10 if within else 6)
 
 
 @pytest.mark.parametrize("kind", gpu_setup.KINDS)
@@ -223,6 +228,7 @@ def test_gpu_that_is_taken_after_the_decision_costs_only_one_create(db, kind):
     ("module", "limit", "value", "body"),
     [
         (batch_neighbours, "BUDGET", 3, NEEDS_CACHE),
+        (batch_neighbours, "STORED_BYTES_MAX", 170, NEEDS_CACHE),
         (neighbours, "CHEAP_ROWS_MAX", 3, NEEDS_CACHE),
         (batch_neighbours, "BATCH_GROUP_NODES_MAX", 1, apart("db", within="rack")),
     ],
@@ -252,3 +258,26 @@ def test_create_whose_watcher_looks_at_a_large_group_continues_alone(db, monkeyp
     monkeypatch.setattr(admission, "BATCH_GROUP_NODES_MAX", 0)
 
     assert nodes_of(batch(ctx, NOISY, CACHE, {})) == [None, "a", "a"]
+
+
+def test_batch_does_not_wait_for_a_long_read_of_neighbours(db):
+    ctx, _ = fleet(db)
+
+    with ctx.neighbours.of(NAMESPACE)._lock:
+        assert nodes_of(batch(ctx, apart("db"), {}, {})) == [None, "a", "a"]
+
+
+@pytest.mark.parametrize("is_tight", [False, True])
+def test_tight_survival_proof_does_not_outlive_a_tagged_create_that_is_left_out(db, is_tight):
+    ctx, ids = fleet(db)
+    proof = SurvivalProof(seen=0, unseen_max=0, is_tight=is_tight)
+
+    def plan_of(body):
+        new = Creation(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body), None, None)
+        plan = new.plan(new.placer.first_candidate(ctx.snapshots.view()))
+        return replace(plan, guards=replace(plan.guards, keep_reserve=True, proof=proof))
+
+    plans = [plan_of(on("a")), plan_of({**CACHE, "placement": {"labels": {"rack": "r2"}}})]
+    node_registry.update(db, "c", {"labels": {}})
+
+    assert apply(db, plans) == [Postponed() if is_tight else Admitted(ids["a"]), Postponed()]

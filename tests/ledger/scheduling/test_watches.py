@@ -46,9 +46,9 @@ def test_watchers_of_a_tag_are_found(db, written_by):
     assert {watcher.name for watcher in watches.watchers(db, NAMESPACE, NOISY)} == WATCHERS.keys()
     assert watches.watchers(db, "other", NOISY) == []
     assert watches.withins(db, NAMESPACE, NOISY) == {None, "rack"}
-    places = watches.Places(db, NAMESPACE, [{"size": "s"}, NOISY], [node_id])
-    assert places.of(NOISY) == {node_id}
-    assert places.of({"size": "s"}) == ({node_id} if written_by == "an earlier one" else set())
+    small = {"size": "s"}
+    questions = [([NOISY], {node_id}), ([NOISY], {node_id + 1}), ([small], {node_id})]
+    assert watches.Watching(db, NAMESPACE, [small, NOISY]).are_near(questions) == [True, False, False]
 
 
 def test_rest_of_an_any_of_is_judged_in_its_own_group(db):

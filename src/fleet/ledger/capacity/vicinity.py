@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import compress
 
 from sqlalchemy import Connection
 
@@ -82,6 +83,7 @@ class Vicinity:
         self._records: dict[str, InstanceRecord] = {}
         self._names: dict[str, str] = {}
         self._with_rules = any(change.with_rules for change in changes if change.tag_sets)
+        self._watching: dict[str, watches.Watching] = {}  # by namespace
         self._watchers_withins = self._read_withins(changes)
         self.unsettled = self._lock_groups(changes)
         """These cannot be judged: a group is too large, or a node of it is locked, joins or leaves."""
@@ -112,10 +114,11 @@ class Vicinity:
         """Return how far the watchers of each change may look. A change without watchers is left out."""
         found = {}
         for own in _by_namespace(change for change in changes if change.may_be_watched and change.tag_sets):
-            tag_sets = [tags for change in own for tags in change.tag_sets]
-            reach = watches.Reach(self._conn, own[0].namespace, tag_sets)
+            namespace = own[0].namespace
+            watching = watches.Watching(self._conn, namespace, (tags for change in own for tags in change.tag_sets))
+            self._watching[namespace] = watching
             for change in own:
-                if withins := set[str | None]().union(*map(reach.withins, change.tag_sets)):
+                if withins := watching.withins(*change.tag_sets):
                     found[change] = withins
         return found
 
@@ -168,15 +171,14 @@ class Vicinity:
         if not watched:
             return set()
         areas = {change: change.node_ids | self._nodes_in(self._watched_groups(change)) for change in watched}
-        tag_sets = [tags for change in watched for tags in change.tag_sets]
-        places = watches.Places(conn, namespace, tag_sets, set[int]().union(*areas.values()))
-        near = [change for change in watched if any(places.of(tags) & areas[change] for tags in change.tag_sets)]
+        are_near = self._watching[namespace].are_near([(change.tag_sets, area) for change, area in areas.items()])
+        near = list(compress(watched, are_near))
         if not near:
             return set()
         node_ids = set[int]().union(*(areas[change] for change in near))
         instances = watches.on_nodes(conn, namespace, node_ids)
         # The rest of a watcher's `any_of` may look at other groups.
-        further = _areas(conn, instances, tag_sets) - node_ids
+        further = _areas(conn, instances, [tags for change in near for tags in change.tag_sets]) - node_ids
         if self._is_too_large(further):
             self.unsettled.update(near)
             return set()

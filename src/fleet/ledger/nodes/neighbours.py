@@ -3,29 +3,34 @@
 Every create, redirect, move and delete sets the instance's `updated_at`. Reads overlap as in `snapshots.py`.
 """
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import NOW, Record, Sql, from_row
+from fleet.ledger.db.statements import NOW, Sql, from_row
 from fleet.model.admission import Charge
 
 TERMINATING = "(i.state IN ('deleting', 'deleted'))"
-TAGS_AND_STATE = f"JSON_EXTRACT(i.request, '$.tags') AS tags, {TERMINATING} AS terminating"
-_COLUMNS = f"i.uuid, {TAGS_AND_STATE}, p.node_id, m.node_id AS incoming_id"
+_TAGS = "JSON_EXTRACT(i.request, '$.tags')"
+TAGS_AND_STATE = f"{_TAGS} AS tags, {TERMINATING} AS terminating"
+# These are read before nearly every decision with rules, so each row is one JSON array (see `WideSelect`).
+_COLUMNS = f"i.uuid, {_TAGS}, {TERMINATING}, p.node_id, m.node_id"
 _CHARGES = """
     LEFT JOIN charges p ON p.instance_uuid = i.uuid AND p.role = 'primary'
     LEFT JOIN charges m ON m.instance_uuid = i.uuid AND m.role = 'incoming'
 """
 # Starts from the charges, because a namespace may have far more deleted instances than live ones.
 ALL = Sql(f"""
-    SELECT {_COLUMNS} FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace [LIMIT :limit]) c
+    SELECT JSON_ARRAY({_COLUMNS})
+    FROM (SELECT DISTINCT instance_uuid FROM charges WHERE namespace = :namespace [LIMIT :limit]) c
     JOIN instances i ON i.uuid = c.instance_uuid {_CHARGES}
 """)
 # Returns at least one row, for the database's time.
 CHANGED = Sql(f"""
-    SELECT t.now_us, {_COLUMNS} FROM (SELECT {{now}} AS now_us) t
+    SELECT JSON_ARRAY({_COLUMNS}, t.now_us) FROM (SELECT {{now}} AS now_us) t
     LEFT JOIN instances i ON i.namespace = :namespace AND i.updated_at > :since {_CHARGES} [LIMIT :limit]
 """)
 OWN = Sql(f"SELECT {TAGS_AND_STATE} FROM instances i WHERE uuid = :uuid")
@@ -62,15 +67,15 @@ class OwnCharges:
 def everyone(db: Database, namespace: str, limit: int | None = None) -> NeighbourRows:
     """Return the tagged instances that are on a node, including drafts. `limit` counts untagged ones too."""
     now_us = NOW.scalar(db)
-    rows = ALL.all(db, namespace=namespace, limit=limit)
+    rows = _arrays(ALL, db, namespace=namespace, limit=limit)
     found = [neighbour for neighbour in _tagged(rows) if neighbour.is_somewhere]
     return NeighbourRows(found, now_us, is_cut_short=len(rows) == limit)
 
 
 def changed(db: Database, namespace: str, since: int, limit: int | None = None) -> NeighbourRows:
     """Return the tagged instances that changed after `since`, including those that have left their node."""
-    rows = CHANGED.all(db, namespace=namespace, since=since, limit=limit)
-    return NeighbourRows(_tagged(rows), rows[0]["now_us"], is_cut_short=len(rows) == limit)
+    rows = _arrays(CHANGED, db, namespace=namespace, since=since, limit=limit)
+    return NeighbourRows(_tagged(rows), rows[0][-1], is_cut_short=len(rows) == limit)
 
 
 def own(db: Database, uuid: str) -> OwnCharges | None:
@@ -79,8 +84,15 @@ def own(db: Database, uuid: str) -> OwnCharges | None:
     return None if row is None else from_row(OwnCharges, row, charges=of_instance(db, uuid))
 
 
-def _tagged(rows: Sequence[Record]) -> list[Neighbour]:
-    tagged = (row for row in rows if row["tags"])
+def _arrays(statement: Sql, db: Database, **values: Any) -> list[list[Any]]:
+    with db.read() as conn:
+        rows: list[list[Any]] = json.loads(f"[{','.join(statement.run(conn, values).scalars().all())}]")
+    return rows
+
+
+def _tagged(rows: Sequence[Sequence[Any]]) -> list[Neighbour]:
     return [
-        Neighbour(row["uuid"], {}, None, None) if row["terminating"] else from_row(Neighbour, row) for row in tagged
+        Neighbour(uuid, {}, None, None) if is_terminating else Neighbour(uuid, tags, node_id, incoming_id)
+        for uuid, tags, is_terminating, node_id, incoming_id, *_ in rows
+        if tags is not None
     ]

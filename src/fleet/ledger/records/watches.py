@@ -8,7 +8,7 @@ instances, until the reconciler has listed them. A change of rules must therefor
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -50,13 +50,14 @@ ON_NODES = Sql(
 ONE = Sql(f"{_PLACED.format(source='instances i')} AND i.uuid = :uuid")
 _HAS_UNLISTED = f"EXISTS (SELECT 1 FROM instances i WHERE {_UNLISTED} AND {HAS_RULES})"
 MAY_BE_WATCHED = Sql(f"SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_digest IN :digests) OR {_HAS_UNLISTED}")
-WATCHED = Sql("SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests")
-# An unlisted instance has no digest: it may watch any tag.
-PLACES = Sql(f"""
-    SELECT w.tag_digest, c.node_id FROM rule_watches w JOIN charges c ON c.instance_uuid = w.instance_uuid
+# A row without a digest says that there are unlisted watchers.
+WATCHED = Sql(f"""
+    SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests
+    UNION ALL SELECT NULL, NULL FROM (SELECT 1) one WHERE {_HAS_UNLISTED}
+""")
+WATCHED_FROM = Sql("""
+    SELECT DISTINCT w.tag_digest, c.node_id FROM rule_watches w JOIN charges c ON c.instance_uuid = w.instance_uuid
     WHERE w.tag_digest IN :digests AND c.node_id IN :nodes
-    UNION SELECT '', c.node_id FROM instances i JOIN charges c ON c.instance_uuid = i.uuid
-    WHERE {_UNLISTED} AND {HAS_RULES} AND c.node_id IN :nodes
 """)
 INSERT = Insert("""
     INSERT INTO rule_watches (tag_digest, within_label, instance_uuid) VALUES (:tag_digest, :within_label, :uuid)
@@ -91,36 +92,38 @@ class PlacedInstance:
         return self.rules is not None and any(search.matches(tags) for search in self.rules.searches)
 
 
-class Reach:
-    """How far the watchers of some sets of tags may look."""
+class Watching:
+    """Where the watchers of some sets of tags are, and how far they look. The answers may include too much."""
 
     def __init__(self, source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]]) -> None:
+        self._source = source
         self._namespace = namespace
-        self._by_digest = defaultdict[str, set[str | None]](set)
-        for row in WATCHED.all(source, digests=digests(namespace, *tag_sets)):
-            self._by_digest[row["tag_digest"]].add(row["within_label"] or None)
-        unlisted = _placed(UNLISTED_WATCHERS.all(source, namespace=namespace, limit=None))
-        self._unlisted = {search for instance in unlisted if instance.rules for search in instance.rules.searches}
+        self._withins: dict[str, set[str | None]] = {}
+        self._unlisted: list[PlacedInstance] = []
+        for row in WATCHED.all(source, namespace=namespace, digests=digests(namespace, *tag_sets)):
+            if row["tag_digest"] is None:
+                self._unlisted = _placed(UNLISTED_WATCHERS.all(source, namespace=namespace, limit=None))
+            else:
+                self._withins.setdefault(row["tag_digest"], set()).add(row["within_label"] or None)
 
-    def withins(self, tags: Mapping[str, str]) -> set[str | None]:
-        """Return the labels of groups, and None for the watcher's own node."""
-        listed = (self._by_digest[digest] for digest in digests(self._namespace, tags))
-        return {search.within for search in self._unlisted if search.matches(tags)}.union(*listed)
+    def withins(self, *tag_sets: Mapping[str, str]) -> set[str | None]:
+        """Return the labels of the groups that they look at, and None for their own node."""
+        listed = (self._withins.get(digest, ()) for digest in digests(self._namespace, *tag_sets))
+        searches = (search for one in self._unlisted if one.rules for search in one.rules.searches)
+        return {search.within for search in searches if any(map(search.matches, tag_sets))}.union(*listed)
 
-
-class Places:
-    """Which of some nodes may have a watcher of some sets of tags."""
-
-    def __init__(
-        self, source: Source, namespace: str, tag_sets: Iterable[Mapping[str, str]], node_ids: Collection[int]
-    ) -> None:
-        self._namespace = namespace
-        self._by_digest = defaultdict[str, set[int]](set)
-        for row in PLACES.all(source, namespace=namespace, digests=digests(namespace, *tag_sets), nodes=node_ids):
-            self._by_digest[row["tag_digest"]].add(row["node_id"])
-
-    def of(self, tags: Mapping[str, str]) -> set[int]:
-        return self._by_digest[""].union(*(self._by_digest[digest] for digest in digests(self._namespace, tags)))
+    def are_near(self, questions: Sequence[tuple[Sequence[Mapping[str, str]], set[int]]]) -> list[bool]:
+        """Say for each pair of tag sets and node ids whether a watcher of the tags is on one of the nodes."""
+        all_nodes = set[int]().union(*(node_ids for _, node_ids in questions))
+        places = defaultdict(set)
+        for row in WATCHED_FROM.all(self._source, digests=self._withins, nodes=all_nodes):
+            places[row["tag_digest"]].add(row["node_id"])
+        answers = []
+        for tag_sets, node_ids in questions:
+            listed = (places[digest] for digest in digests(self._namespace, *tag_sets))
+            unlisted = ({one.node_id, one.incoming_id} for one in self._unlisted if any(map(one.watches, tag_sets)))
+            answers.append(any(not node_ids.isdisjoint(found) for found in (*listed, *unlisted)))
+        return answers
 
 
 def watchers(source: Source, namespace: str, tags: Mapping[str, str]) -> list[PlacedInstance]:
@@ -138,7 +141,7 @@ def possible_watchers(
 
 
 def withins(source: Source, namespace: str, tags: Mapping[str, str]) -> set[str | None]:
-    return Reach(source, namespace, [tags]).withins(tags)
+    return Watching(source, namespace, [tags]).withins(tags)
 
 
 def on_nodes(source: Source, namespace: str, node_ids: Iterable[int]) -> list[PlacedInstance]:
@@ -204,6 +207,7 @@ def _rows(namespace: str, rules: NeighbourRules | None) -> list[tuple[str, str]]
     return sorted({(min(_digest(namespace, tag) for tag in search.tags), search.within or "") for search in searches})
 
 
+@lru_cache(maxsize=1024)  # an admission asks for the same few several times
 def _digest(namespace: str, tag: Tag) -> str:
     """A value can be too long for an index."""
     return hashlib.blake2b(to_json([namespace, *tag]).encode(), digest_size=16).hexdigest()

@@ -19,7 +19,8 @@ from fleet.services.base.context import Context
 from fleet.services.base.neighbours import Searches, records_of, searches_of
 from fleet.services.base.snapshots import View
 
-BUDGET = 2000  # for each namespace: the searches, committed neighbours and watchers of all its decisions together
+BUDGET = 2000  # for all creates of a namespace: their searches, committed neighbours, watchers and nodes of groups
+STORED_BYTES_MAX = 64 * 1024  # the neighbours of one decision, so that a batch stays below `max_allowed_packet`
 
 
 class BatchNeighbours:
@@ -34,10 +35,11 @@ class BatchNeighbours:
     def around(self, view: View, request: PlacementRequest) -> View | None:
         """Add the neighbours of a create to a view. None: its rules cost too much for a batch."""
         frame = view.snapshot.frame
-        groups = (frame.nodes.labelled(label) for label in within_keys(request.placement_rules))
-        if any(group.largest_group > BATCH_GROUP_NODES_MAX for group in groups):
+        group_sizes = [frame.nodes.labelled(label).largest_group for label in within_keys(request.placement_rules)]
+        if max(group_sizes, default=0) > BATCH_GROUP_NODES_MAX:
             return None
         namespace = self._namespaces[request.namespace or ""]
+        namespace.budget -= sum(group_sizes)
         watchers = namespace.watchers(request.tags) if request.tags and frame.config.enforce_neighbour_rules else []
         if watchers is None:
             return None
@@ -47,7 +49,11 @@ class BatchNeighbours:
         matches = namespace.search(searches)
         if matches is None:
             return None
-        return view.among(InstanceIndex(records_of(frame, request, searches, matches, watchers).values()))
+        view = view.among(InstanceIndex(records_of(frame, request, searches, matches, watchers).values()))
+        if len(view.neighbours) > STORED_BYTES_MAX:
+            namespace.budget = 0
+            return None
+        return view
 
     def add(self, uuid: str, request: PlacementRequest, node_id: int) -> None:
         """Let the later creates see a planned one."""
@@ -67,26 +73,26 @@ class _Namespace:
         self._name = name
         self._tag_sets = tag_sets
         self._began = began
-        self._budget = BUDGET
+        self.budget = BUDGET
         self.planned: list[PlacedInstance] = []
 
     def watchers(self, tags: Mapping[str, str]) -> list[PlacedInstance] | None:
         if len(self._possible_watchers) >= BUDGET:
             return None
         committed = [watcher for watcher in self._possible_watchers if watcher.watches(tags)]
-        self._budget -= len(committed)
+        self.budget -= len(committed)
         return committed + [planned for planned in self.planned if planned.watches(tags)]
 
     def search(self, searches: Searches) -> list[Neighbour] | None:
-        self._budget -= len(searches)
-        if self._budget < 0:
+        self.budget -= len(searches)
+        if self.budget < 0:
             return None
         tagged = self._ctx.neighbours.of(self._name)
-        committed = tagged.search_cheaply(searches, read_since=self._began, limit=self._budget)
+        committed = tagged.search_cheaply(searches, read_since=self._began, limit=self.budget)
         if committed is None:
-            self._budget = 0
+            self.budget = 0
             return None
-        self._budget -= len(committed)
+        self.budget -= len(committed)
         wanted = [Search(frozenset(tags)) for tags in searches]
         planned = (one for one in self.planned if any(search.matches(one.tags) for search in wanted))
         return committed + [Neighbour(one.uuid, one.tags, one.node_id, None) for one in planned]
