@@ -15,15 +15,18 @@ from typing import Any, NamedTuple
 
 import psutil
 
+from fleet.ledger.nodes import samples
 from fleet.ledger.records import cluster_config
+from fleet.model.sample import SampleIn
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Bodies, Load, drive, joined, median_of, plain
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_release
-from tests.benchmarks.stage import ProcessorTime, Stage, serving, stage, token_of
+from tests.benchmarks.stage import METRICS, ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 from tests.support import large_fleet
+from tests.support.gpu_setup import card
 from tests.support.production_site import production_site
 
 LARGE = "fleet with 5,000 nodes"
@@ -32,7 +35,11 @@ PRODUCTION = "fleet with TLS and the default log level"
 PLAIN = "no rule"
 APART = "apart"
 APART_IN_RACK = "apart within a rack"
+LABELLED = "a label selector"
+WITH_GPU = "one GPU"
 GROUP = 8
+RACKS = 125
+CARDS = 8
 
 
 @dataclass(frozen=True)
@@ -99,10 +106,30 @@ def with_rules(server: MariaDBServer, pace: Pace) -> list[Figure]:
             PLAIN: without,
             APART: Variant(without.port, without.token, without.processes, bodies=_apart(None)),
             APART_IN_RACK: Variant(without.port, without.token, without.processes, bodies=_apart("rack")),
+            LABELLED: Variant(without.port, without.token, without.processes, bodies=_in_some_rack),
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
-    return [*figures, _share(measured, APART, PLAIN, at_least=0.6), _share(measured, APART_IN_RACK, PLAIN)]
+    shares = [_share(measured, name, PLAIN) for name in (APART_IN_RACK, LABELLED)]
+    return [*figures, _share(measured, APART, PLAIN, at_least=0.6), *shares]
+
+
+def with_gpus(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    """Each node lists eight cards. Each variant has its own fleet: the GPUs that change slow every decision."""
+    with ExitStack() as stack:
+        built = stack.enter_context(stage(server))
+        built.grow(1000)
+        with_cards = [SampleIn(name, METRICS, gpus=[card() for _ in range(CARDS)]) for name in built.names]
+        samples.publish(built.database, with_cards, cluster_config.load(built.database))
+        plane = stack.enter_context(built.service())
+        with_gpu = Variant(plane.port, token_of(plane.session()), serving(plane), bodies=lambda *_: {**BODY, "gpus": 1})
+        variants = {PLAIN: _start(stack, stack.enter_context(stage(server)), 1000), WITH_GPU: with_gpu}
+        measured = in_turns(server, variants, CLIENTS, pace)
+    return [*measured[WITH_GPU], _share(measured, WITH_GPU, PLAIN)]
+
+
+def _in_some_rack(client: int, nth: int) -> dict[str, Any]:
+    return {**BODY, "placement": {"labels": {"rack": f"r{(nth * CLIENTS + client) % RACKS}"}}}
 
 
 def _apart(within: str | None) -> Bodies:

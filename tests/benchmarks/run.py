@@ -74,6 +74,7 @@ NAMES = (
     "races",
     "creates-1000",
     "rules",
+    "gpus",
     "drain",
     "reconcile",
     "creates-5000",
@@ -121,6 +122,8 @@ class Bench:
                 self._measure(lambda: create_comparison.beside_larger_fleet(server, self._pace))
             if "rules" in self._only:
                 self._measure(lambda: create_comparison.with_rules(server, self._pace))
+            if "gpus" in self._only:
+                self._measure(lambda: create_comparison.with_gpus(server, self._pace))
             if "peer" in self._only:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
             if "survive-creates" in self._only:

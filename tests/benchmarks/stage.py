@@ -60,7 +60,7 @@ class Stage:
     database: Database
     profile: Path | None = None
     nodes: int = 0
-    _names: list[str] = field(default_factory=list)
+    names: list[str] = field(default_factory=list)
 
     def grow(self, to: int) -> None:
         """Grow the fleet to `to` nodes, all with a fresh sample."""
@@ -68,14 +68,14 @@ class Stage:
             name = f"node-{number:05d}"
             declared = {"backend": "simulated", "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
             node_registry.register(self.database, NodeIn(name=name, declared=declared))
-            self._names.append(name)
+            self.names.append(name)
         self.nodes = max(self.nodes, to)
         self.refresh()
 
     def refresh(self) -> None:
         """Publish a sample for every node, so that none goes stale during a measurement."""
         config = cluster_config.load(self.database)
-        samples.publish(self.database, [SampleIn(name, METRICS) for name in self._names], config)
+        samples.publish(self.database, [SampleIn(name, METRICS) for name in self.names], config)
 
     def forget_instances(self) -> None:
         """Empty the nodes, so that a faster variant does not meet a fuller fleet in its next round."""
