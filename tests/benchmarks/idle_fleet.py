@@ -16,18 +16,18 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import NamedTuple
 
-import psutil
-
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
+from tests.servers import wait_until
 from tests.support import large_fleet
 from tests.support.production_site import START_SECONDS_MAX, Site
 from tests.support.releases import Release
 
 NODES = 1000
 RATIO_MAX = 1 / 6
-SETTLE_SECONDS = 3  # for the first calls of the last nodes
+SETTLE_SECONDS = 3  # for the first snapshot of an API, and the first calls of a node
+IDLE_CORES_MAX = 0.06
 SILENT_SECONDS = 3600  # nodes without daemons stay active for this long
 
 
@@ -50,7 +50,12 @@ def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
         sites = [site for site, _ in fleets]
         for site, nodes in fleets:
             site.configure_nodes(nodes[: schedule.running_nodes])
-            _start_control_plane(site)
+            large_fleet.refresh_samples(site, ahead_seconds=SILENT_SECONDS)
+            site.start_api()
+            site.start_reconciler()
+        for site in sites:
+            _await_first_pass(site)
+        _await_idle(sites)
         backgrounds = _cores(sites, schedule.background_seconds)
         for site, nodes in fleets:
             site.imitate(nodes[: schedule.running_nodes], ramp_seconds=schedule.ramp_seconds)
@@ -76,22 +81,18 @@ def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
     return figures
 
 
-def _start_control_plane(site: Site) -> None:
-    """Return when the work of the start is over, which would count as background."""
-    large_fleet.refresh_samples(site, ahead_seconds=SILENT_SECONDS)
-    site.start_api()
-    site.start_reconciler()
+def _await_first_pass(site: Site) -> None:
     log = site.folder / "log/sf-reconciler.log"
     site.processes.wait_until("the first pass", lambda: "pass complete" in log.read_text(), START_SECONDS_MAX)
-    processes = [process for server in site.servers().values() for process in server]
-    site.processes.wait_until("the servers are idle", lambda: _are_idle(processes), START_SECONDS_MAX)
 
 
-def _are_idle(processes: Sequence[psutil.Process]) -> bool:
-    """For longer than the API takes to begin its first snapshot."""
-    clock = ProcessorTime(processes)
-    time.sleep(3)
-    return clock.seconds() < 0.3
+def _await_idle(sites: Sequence[Site]) -> None:
+    """Work of the start would count as background, and so lower the nodes' share."""
+
+    def are_idle() -> bool:
+        return all(sum(cores.values()) < IDLE_CORES_MAX for cores in _cores(sites, SETTLE_SECONDS).values())
+
+    wait_until(are_idle, seconds=START_SECONDS_MAX, what="the servers are idle")
 
 
 def _cores(sites: Sequence[Site], seconds: float) -> dict[str, Cores]:

@@ -35,7 +35,7 @@ COPIED: Mapping[str, Mapping[str, str]] = {
     "node_labels": {"value": RACK},
     "node_metrics": {},
     "scheduler_node_capacity": {},
-    "instances": {},
+    "instances": {"addresses_listed": "'yes'"},  # else the reconciler would begin with a backlog
     "instance_addresses": {"address": NEW_MAC},
     "charges": {"id": "NULL"},
     "operations": {"finished_at": EARLIER},
