@@ -26,7 +26,8 @@ from tests.support.releases import Release
 
 NODES = 1000
 RATIO_MAX = 1 / 6
-SETTLE_SECONDS = 3  # for the first snapshot of an API, and the first calls of a node
+SETTLE_SECONDS = 3  # for the first calls of the last nodes
+IDLE_SECONDS = 6  # an API reads new samples once in this time
 IDLE_CORES_MAX = 0.06
 SILENT_SECONDS = 3600  # nodes without daemons stay active for this long
 
@@ -39,7 +40,7 @@ class Schedule(NamedTuple):
     round_seconds: float  # all rounds together last for the longest period of a node's calls
 
 
-WHOLE = Schedule(running_nodes=250, background_seconds=60, ramp_seconds=45, rounds=5, round_seconds=36)
+WHOLE = Schedule(running_nodes=250, background_seconds=60, ramp_seconds=60, rounds=5, round_seconds=36)
 QUICK = Schedule(running_nodes=50, background_seconds=5, ramp_seconds=5, rounds=1, round_seconds=10)
 
 Cores = Mapping[str, float]  # by server
@@ -90,7 +91,7 @@ def _await_idle(sites: Sequence[Site]) -> None:
     """Work of the start would count as background, and so lower the nodes' share."""
 
     def are_idle() -> bool:
-        return all(sum(cores.values()) < IDLE_CORES_MAX for cores in _cores(sites, SETTLE_SECONDS).values())
+        return all(sum(cores.values()) < IDLE_CORES_MAX for cores in _cores(sites, IDLE_SECONDS).values())
 
     wait_until(are_idle, seconds=START_SECONDS_MAX, what="the servers are idle")
 

@@ -146,7 +146,9 @@ class Site:
         """Wait until that many workers listen for questions, which is the last step of their start."""
         with closing(self.redis.connect()) as client:
             self.processes.wait_until(
-                f"{count} workers have started", lambda: len(client.client_list("pubsub")) >= count, START_SECONDS_MAX
+                f"{count} workers have started",
+                lambda: client.info("stats")["pubsub_channels"] >= count,
+                START_SECONDS_MAX,
             )
 
     def servers(self) -> dict[str, list[psutil.Process]]:
