@@ -4,10 +4,13 @@ import shutil
 import threading
 from dataclasses import dataclass, field, replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from pymysql.connections import Connection
 
 from fleet.agent import preflight
+from fleet.agent.dispatch import carry_out
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
 from fleet.model.domain import DomainState
@@ -20,7 +23,7 @@ from fleet.services.operations.power import change_power
 from fleet.services.recovery.fencing import may_have_domain
 from tests.faults.operation_steps import running
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
-from tests.support.attempts import AsNode
+from tests.support.attempts import AsNode, worker_of
 from tests.support.fleet_setup import execute
 from tests.support.measured_host import Host, install
 
@@ -78,6 +81,43 @@ def test_common_operations_take_two_calls(rig: Rig, host: Host, is_measured: boo
         assert calls_of(rig, operation, machine=machine) == ["operation.begin", "power.done"]
     operation = delete_instance(rig.context, created.uuid, None).operation_id
     assert calls_of(rig, operation, machine=machine) == ["operation.begin", "delete.done"]
+
+
+def test_create_needs_few_round_trips_to_the_database(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    created = rig.create()
+    configuration = rig.context.configuration()
+    rig.context = replace(rig.context, configuration=lambda: configuration, failing=Mock())  # two caches that expire
+    control = rig.as_node(created.node)
+    sent = []
+
+    def query(connection: Connection, text: str) -> int:
+        if not text.startswith(("SET ", "SELECT @@")):  # a new connection sends these
+            sent.append(text.split(maxsplit=1)[0])
+        return real_query(connection, text)
+
+    real_query = Connection.query
+    worker = worker_of(rig.context, rig.drivers)
+    worker = replace(worker, control=control, node=created.node, monotonic=lambda: 0.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(Connection, "query", query)
+        assert carry_out(worker, created.operation_id) is WorkResult.DONE
+    # The lease, the instance and the mark; then the lease again, and the result.
+    assert sent == ["UPDATE", "SELECT", "UPDATE", "SELECT", "SELECT"]
+
+
+def test_result_wakes_the_operation_that_was_requested_meanwhile(rig: Rig) -> None:
+    created = rig.create()
+    woken = []
+    stops = []
+    rig.context = replace(rig.context, wake=lambda wake_up: woken.append(wake_up.operation_uuid))
+
+    def request_stop(point: str) -> None:
+        if point == "worker_after_hypervisor_create":
+            stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP).operation_id)
+            woken.clear()
+
+    assert rig.carry_out(created.operation_id, fault=request_stop) is WorkResult.DONE
+    assert woken == stops
 
 
 def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host) -> None:

@@ -181,6 +181,21 @@ def test_read_replaces_connection_that_server_closed(maria):
     assert NOW.scalar(maria) > 0
 
 
+def test_lost_read_replaces_the_other_connections(maria, monkeypatch):
+    session = Sql("SELECT CONNECTION_ID()")
+    with maria.read() as one, maria.read() as other:
+        before = {session.scalar(one), session.scalar(other)}
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            pymysql.connections.Connection, "query", lambda lost, *_: error_injection.lost(after=False)(lost, None)
+        )
+        with pytest.raises(DatabaseUnavailable):
+            session.scalar(maria)
+
+    with maria.read() as one, maria.read() as other:
+        assert before.isdisjoint({session.scalar(one), session.scalar(other)})
+
+
 def test_only_long_idle_connection_is_pinged(maria, monkeypatch):
     pinged = []
 

@@ -102,6 +102,8 @@ class Database:
                 except DBAPIError as error:
                     redact(error)
                     self._servers.fail_over(error, conn)
+                    if classify(error) is Trouble.LOST:
+                        self._servers.replace_connections()
                     raise
         except (DBAPIError, PoolTimeout) as error:
             if classify(error) is Trouble.BUG:

@@ -54,6 +54,7 @@ class Servers:
     def __init__(self, text: str) -> None:
         self.urls = urls_of(text)
         self._current = 0
+        self._lost_at = float("-inf")
         self._lock = threading.Lock()
 
     def connect(self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any]) -> Any:
@@ -91,6 +92,8 @@ class Servers:
             return  # a new connection; after two rejections the pool raises an error that looks like a bug
         if record.info.get("server", 0) != self._current:
             raise DisconnectionError("connected to a server that is no longer used")
+        if used_at < self._lost_at:
+            raise DisconnectionError("another connection was lost since its last use")
         if not connection.open:
             raise DisconnectionError("the driver closed the connection")
         # An idle socket is readable only if the server has closed it. A firewall drops it silently, after a long time.
@@ -103,6 +106,10 @@ class Servers:
                 connection.ping(reconnect=False)
             except pymysql.Error as error:
                 raise InvalidatePoolError("an idle connection did not answer") from error
+
+    def replace_connections(self) -> None:
+        """After one connection is lost, the others may be dead too, and each would cost its user a timeout."""
+        self._lost_at = time.monotonic()
 
     def fail_over(self, error: DBAPIError, conn: Connection) -> None:
         """Move to the next server if this one refuses writes. Of several threads, only the first moves."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
 from decimal import Decimal
 from enum import EnumType
 from functools import cache
@@ -83,8 +84,9 @@ class Sql:
     def all(self, source: Source, /, **values: Any) -> list[dict[str, Any]]:
         if isinstance(source, Database):
             with source.read() as conn:
-                return self.all(conn, **values)
-        return self._records(self.run(source, values))
+                return self.all(conn, **values) if source.is_sqlite else self._read_from_driver(conn, values)
+        result = self.run(source, values)
+        return self._records(list(result.keys()), result.fetchall())
 
     def first(self, source: Source, /, **values: Any) -> dict[str, Any] | None:
         return next(iter(self.all(source, **values)), None)
@@ -102,9 +104,18 @@ class Sql:
     def load(self, cls: type[T], source: Source, /, **values: Any) -> list[T]:
         return [from_row(cls, row) for row in self.all(source, **values)]
 
-    def _records(self, result: CursorResult[Any]) -> list[dict[str, Any]]:
-        names = list(result.keys())
-        return [dict(zip(names, row, strict=True)) for row in result.fetchall()]
+    def _read_from_driver(self, conn: Connection, values: Record) -> list[dict[str, Any]]:
+        """For a short read, SQLAlchemy's execution and its result cost about as much as the driver."""
+        text, bound = self.prepare("mysql", values)
+        try:
+            with closing(conn.connection.cursor()) as cursor:
+                cursor.execute(text, bound)
+                return self._records([column[0] for column in cursor.description], cursor.fetchall())
+        except pymysql.Error as error:
+            raise DBAPIError.instance(text, None, error, pymysql.Error, dialect=conn.dialect) from error
+
+    def _records(self, names: Sequence[str], rows: Iterable[Sequence[Any]]) -> list[dict[str, Any]]:
+        return [dict(zip(names, row, strict=True)) for row in rows]
 
 
 @cache
@@ -140,8 +151,8 @@ class WideSelect(Sql):
     def decode(self, array: str, *documents: str | None) -> dict[str, Any]:
         return dict(zip(self._names, (*json.loads(array), *documents), strict=True))
 
-    def _records(self, result: CursorResult[Any]) -> list[dict[str, Any]]:
-        return [self.decode(*row) for row in result.fetchall()]
+    def _records(self, names: Sequence[str], rows: Iterable[Sequence[Any]]) -> list[dict[str, Any]]:
+        return [self.decode(*row) for row in rows]
 
 
 class StatementResult(NamedTuple):

@@ -10,9 +10,9 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 
-_READ = "SELECT token_hash, id, {now} AS now_us FROM nodes WHERE name = :name AND state <> 'deleted'"
-READ = Sql(_READ)
-LOCK = Sql(_READ + " {for_update}")
+_FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
+READ = Sql(f"SELECT token_hash, id {_FROM}")
+LOCK = Sql(f"SELECT token_hash, id, {{now}} AS now_us {_FROM} {{for_update}}")
 SET = Sql("UPDATE nodes SET token_hash = :token_hash WHERE id = :id")
 
 

@@ -244,11 +244,14 @@ class HeldOperation:
         definition = self.definition(instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
         return replace(definition, snapshot=snapshot)
 
-    def wake_next(self) -> None:
+    def wake_next(self, *, is_alone: bool) -> None:
+        """`is_alone`: the instance has just been seen without other operations."""
         if self.leased.kind is OperationKind.DELETE:  # it has ended the others first
             return
-        sources = [self.leased.params["source"]] if self.leased.kind is OperationKind.FORK else []
-        for uuid in (self.instance_uuid, *sources):
+        uuids = [] if is_alone else [self.instance_uuid]
+        if self.leased.kind is OperationKind.FORK:
+            uuids.append(self.leased.params["source"])
+        for uuid in uuids:
             for following in operations.next_of(self.db, uuid):
                 self.ctx.wake(WakeUp(**following))
 
@@ -268,8 +271,10 @@ def operation_call(
                 raise Forbidden(f"{name} does not apply to an operation of kind {leased.kind}")
             operation = HeldOperation(scope, leased)
             result = function(operation, *args, **kwargs)
+            # A request that comes during a quick call finds the queue empty when its own wake-up arrives.
+            is_alone = isinstance(lease, Lease) and lane is not Lane.SLOW and not leased.others
             if operation.has_ended:
-                operation.wake_next()
+                operation.wake_next(is_alone=is_alone)
             return result
 
         assert name not in CALLS
