@@ -14,7 +14,7 @@ from pathlib import Path
 import fleet
 from fleet.config import load_settings
 from fleet.model.errors import WorkerSilent
-from fleet.queue.jobs import WakeUp
+from fleet.queue.jobs import NOTICE, WakeUp
 from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
@@ -139,7 +139,8 @@ class World:
 
     def put_missing(self, wake_ups: list[WakeUp]) -> int:
         for wake_up in wake_ups:
-            self.node_with(wake_up.node_id).wake_ups[wake_up.operation_uuid] = None
+            if wake_up.operation_uuid != NOTICE:  # it only hastens a round, and the steps decide when those run
+                self.node_with(wake_up.node_id).wake_ups[wake_up.operation_uuid] = None
         return len(wake_ups)
 
     def _ask(self, node_id, question):
