@@ -125,7 +125,7 @@ def application(version: str) -> FastAPI:
 def _is_behind() -> bool:
     """Whether a pool of threads has more work waiting than it runs at once."""
     pools = (anyio.to_thread.current_default_thread_limiter(), *node_calls.URGENT_POOLS)
-    return any(pool.statistics().tasks_waiting > pool.total_tokens for pool in pools)
+    return any(not pool.available_tokens and pool.statistics().tasks_waiting > pool.total_tokens for pool in pools)
 
 
 @asynccontextmanager

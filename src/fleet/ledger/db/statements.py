@@ -163,7 +163,7 @@ class StatementResult(NamedTuple):
 class Batch:
     """Statements of one transaction that are sent in one round trip. The first error ends the batch and is raised.
 
-    Only this class sends multi-statement text, and the driver escapes all its values. SQLite runs them one by one.
+    Only this class sends multi-statement text; the driver escapes all but integers. SQLite runs them one by one.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -187,14 +187,16 @@ class Batch:
         if self.connection.dialect.name == "sqlite" or not statements:
             return [self._run(statement, rows) for statement, rows in statements]
         cursor = self.connection.connection.cursor()
+        escape = cursor.connection.escape
         templates = []
         texts = []
         results = list[StatementResult]()
         for statement, rows in statements:
             (template, first), *more = (statement.prepare("mysql", row) for row in rows)
-            further_rows = (cursor.mogrify(template.partition(" VALUES ")[2], values) for _, values in more)
+            row_template = template.partition(" VALUES ")[2]
+            further_rows = (row_template % _literals(values, escape) for _, values in more)
             templates.append(template)
-            texts.append(", ".join([cursor.mogrify(template, first), *further_rows]))
+            texts.append(", ".join([template % _literals(first, escape), *further_rows]))
         try:
             cursor.execute(";\n".join(texts))
             while not results or cursor.nextset():
@@ -221,6 +223,11 @@ class Batch:
             return StatementResult(sum(result.rowcount for result in results), None)
         found = results[0].all()
         return StatementResult(len(found), found[0] if found else None)
+
+
+def _literals(values: Record, escape: Callable[[Any], str]) -> dict[str, int | str]:
+    """Like the driver's `mogrify`, which takes three calls to write each integer."""
+    return {name: value if type(value) is int else escape(value) for name, value in values.items()}
 
 
 _COMMIT = Sql("COMMIT")

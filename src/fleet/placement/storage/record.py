@@ -42,6 +42,7 @@ LEVEL: Final = 1
 STORED_NODES_MAX: Final = 200  # ranked nodes that are stored, and dropped nodes that are shown per reason
 
 _DECISION_FIELDS: Final = ("outcome", "code", "stage", "transient", "strategy", "seed")
+_to_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, default=dict).encode
 _SAMPLE_AT = LEDGER_AT["sample_at_us"]
 _ENDS: Final = {kind: (int(np.iinfo(kind).min), int(np.iinfo(kind).max)) for kind in ("i1", "i2", "i4")}
 
@@ -82,7 +83,7 @@ class RecordWriter:
         return [kind, len(data)]
 
     def finish(self, magic: bytes, header: Mapping[str, Any]) -> bytes:
-        text = json.dumps(header, separators=(",", ":"), ensure_ascii=False, default=dict).encode()
+        text = _to_json(header).encode()
         body = struct.pack("<I", len(text)) + text + b"".join(self.blobs)
         # For a short record, setting up zlib's default tables costs more than compressing it.
         stream = zlib.compressobj(LEVEL, wbits=11, memLevel=4) if len(body) < 2048 else zlib.compressobj(LEVEL)
