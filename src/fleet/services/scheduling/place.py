@@ -129,10 +129,19 @@ class Placer:
 
     def first_candidate(self, view: View) -> Candidate | None:
         """Return the candidate that `place` would try first on this view."""
+        charge = self.first_charge(view)
+        return None if charge is None else self.candidate_with(charge)
+
+    def first_charge(self, view: View) -> AddCharge | None:
+        """Decide on this view, and return the charge on the node that `place` would try first."""
         if not self._decide_on(view, self.ctx.elapsed()):
             return None
         nodes, over_demand = self._ranking()
-        return self._candidate(Try(int(nodes[0])) if len(nodes) else Try(int(over_demand[0]), waived=True))
+        self._first_try = Try(int(nodes[0])) if len(nodes) else Try(int(over_demand[0]), waived=True)
+        return self._charge(self._first_try)
+
+    def candidate_with(self, first_charge: AddCharge) -> Candidate:
+        return self._candidate(self._first_try, first_charge)
 
     def growing(self, candidate: Candidate) -> Growing:
         """Return the instance as it would be on the candidate."""
@@ -243,21 +252,26 @@ class Placer:
             self._notes.append({"outcome": outcome, **reason, "nodes": len(nodes), "first": first})
         return choice.nodes, choice.over_demand
 
-    def _candidate(self, step: Try) -> Candidate:
+    def _charge(self, step: Try) -> AddCharge:
         request = self.request
         config = self._config
         trace = self._trace
-        node_index = trace.frame.nodes
-        charge = AddCharge(
+        return AddCharge(
             instance_uuid=self.instance_uuid,
             namespace=request.namespace or "",
-            node_id=node_index.node_ids[step.index],
+            node_id=trace.frame.nodes.node_ids[step.index],
             amounts=self.charged or request.amounts(config.instance_overhead_mb),
             demand=capacity.demand_at_admission(request.cpus, config.scheduler_demand_per_vcpu),
             gpus=request.gpu_request,
             sleepy=request.is_sleepy,
             arrival=None if step.index == trace.query.resize_home else self._arrival(),
         )
+
+    def _candidate(self, step: Try, charge: AddCharge) -> Candidate:
+        request = self.request
+        config = self._config
+        trace = self._trace
+        node_index = trace.frame.nodes
         guards = Guards(
             sample_age_max_seconds=config.node_metrics_max_age_seconds,
             target_load=Decimal(0) if step.waived else config.scheduler_target_load,
@@ -291,7 +305,7 @@ class Placer:
         )
 
     def _try(self, step: Try, make_plan: Planner) -> AdmissionOutcome | Outdated | Unproven:
-        candidate = self._candidate(step)
+        candidate = self._candidate(step, self._charge(step))
         try:
             plan = make_plan(candidate)
             if plan.guards and plan.guards.keep_reserve and failure_reserve.increase(self._trace.query) != Amounts():
