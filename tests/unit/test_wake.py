@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import threading
+from types import SimpleNamespace
+
 import pytest
 from structlog.testing import capture_logs
 
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.wake import Wake
+from fleet.services.base import wake as wake_module
+from fleet.services.base.wake import BURST_WAKE_UPS, Wake
 
 SECONDS = 60.0
 
@@ -26,10 +30,12 @@ class Queue:
     def __init__(self) -> None:
         self.error: Exception | None = None
         self.taken: list[str] = []
+        self.batch_sizes: list[int] = []
 
     def put(self, *wake_ups: WakeUp) -> None:
         if self.error is not None:
             raise self.error
+        self.batch_sizes.append(len(wake_ups))
         self.taken += [wake_up.operation_uuid for wake_up in wake_ups]
 
 
@@ -54,6 +60,23 @@ def test_wake_up_is_enqueued_promptly(wake: Wake, queue: Queue) -> None:
 
     assert wake.flush(SECONDS)
     assert queue.taken == ["a", "b", "c"]
+
+
+def test_wake_ups_after_a_burst_are_sent_together(wake: Wake, queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    pause_is_over = threading.Event()
+    monkeypatch.setattr(wake_module, "time", SimpleNamespace(sleep=lambda _seconds: pause_is_over.wait(SECONDS)))
+    with wake._changed:  # so that the thread finds them all at once
+        for number in range(BURST_WAKE_UPS):
+            wake(WakeUp(str(number), 1))
+    assert wake.flush(SECONDS)
+
+    wake(WakeUp("a", 1))
+    assert not wake.flush(0.05)
+    wake(WakeUp("b", 1))
+    pause_is_over.set()
+
+    assert wake.flush(SECONDS)
+    assert queue.batch_sizes == [BURST_WAKE_UPS, 2]
 
 
 def test_enqueue_bug_loses_only_affected_wake_ups(wake: Wake, queue: Queue) -> None:

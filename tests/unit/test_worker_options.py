@@ -19,6 +19,13 @@ def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], s
     assert "--lease-seconds" in capsys.readouterr().err
 
 
+def test_api_starts_without_libraries_that_few_requests_need() -> None:
+    code = "import sys, daemons.api, fleet.api.app, fleet.api.server; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+
+    assert {"alembic", "fleet.measure", "pycdlib", "rich", "typer", "yaml"}.isdisjoint(imported)
+
+
 def test_daemons_do_not_import_unused_libraries() -> None:
     code = "import sys, daemons.worker, daemons.resources, daemons.reconciler; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()

@@ -1,6 +1,7 @@
-"""Gathers the creates that wait in one process into batches. There is no timer: a batch takes what is waiting."""
+"""Gathers the creates that wait in one process into batches. A create that comes alone does not wait."""
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from anyio.to_thread import run_sync
@@ -18,6 +19,10 @@ STALLED_SECONDS: Final = 0.25
 TURNS_OF_A_REQUEST: Final = 2
 """The event loop reads a request in one turn and runs its route in the next."""
 
+GATHER_SECONDS_EACH: Final = 0.001
+"""The clients of a batch often send their next create at once, so the next batch waits this long for each of them."""
+GATHER_SECONDS_MAX: Final = 0.01
+
 _Entry = tuple[WaitingCreate, asyncio.Future[Result]]
 
 
@@ -29,6 +34,8 @@ class Batcher:
         self._waiting: list[_Entry] = []
         self._running: set[asyncio.Task[None]] = set()
         self._dispatcher: asyncio.Task[None] | None = None
+        self._expected = 0  # the size at which the next batch stops waiting
+        self._has_expected = asyncio.Event()
 
     async def create(self, create: WaitingCreate, body_bytes: int) -> Created | Refusal:
         """Return or raise what `create_instance` does."""
@@ -36,6 +43,8 @@ class Batcher:
             return await run_sync(create_instance, self._ctx, *create)
         future: asyncio.Future[Result] = asyncio.Future()
         self._waiting.append((create, future))
+        if len(self._waiting) >= self._expected:
+            self._has_expected.set()
         if self._dispatcher is None or self._dispatcher.done():
             self._dispatcher = asyncio.create_task(self._dispatch())
         result = await asyncio.shield(future)
@@ -50,12 +59,21 @@ class Batcher:
             self._running.add(task)
             task.add_done_callback(self._running.discard)
             await asyncio.wait([task], timeout=STALLED_SECONDS)
-            # Send the answers and read the requests that have arrived first: two busy threads slow each other down.
-            seen = -1
-            while seen < len(self._waiting) < BATCH_MAX:
-                seen = len(self._waiting)
-                for _ in range(TURNS_OF_A_REQUEST):
-                    await asyncio.sleep(0)
+            await self._gather(answered=len(batch))
+
+    async def _gather(self, answered: int) -> None:
+        """Send the answers and read the next requests before the next batch: two busy threads slow each other down."""
+        self._expected = min(BATCH_MAX, len(self._waiting) + answered)
+        if answered > 1 and len(self._waiting) < self._expected:
+            self._has_expected.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(answered * GATHER_SECONDS_EACH, GATHER_SECONDS_MAX)):
+                    await self._has_expected.wait()
+        seen = -1
+        while seen < len(self._waiting) < BATCH_MAX:
+            seen = len(self._waiting)
+            for _ in range(TURNS_OF_A_REQUEST):
+                await asyncio.sleep(0)
 
     async def _run(self, batch: list[_Entry]) -> None:
         try:

@@ -1,11 +1,13 @@
 """load-aware: bands of 0.25 on the worse of load and memory, with a weighted shuffle in each band."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from fleet.placement.columns import LocalCharge
 from fleet.placement.pipeline import decide
-from fleet.placement.strategies.load_aware import LAST_BAND
+from fleet.placement.strategies.load_aware import LAST_BAND, bands, weights
 from tests.documents import a_node
 from tests.unit.placement.decisions import decision_on, request_of, snapshot_of
 
@@ -96,3 +98,15 @@ def test_burst_spreads_because_charges_count_immediately() -> None:
         used[decision_on(*nodes, memory_mb=4096, seed=seed).ranked[0]] += 4096
 
     assert all(30000 <= mb <= 50000 for mb in used.values()), used
+
+
+def test_terms_that_a_batch_shares_hide_no_charge() -> None:
+    everywhere = slice(None)
+    before = snapshot_of(a_node()).frame
+    (band_before,) = bands(before, everywhere)
+    charge = LocalCharge(at=0, cpus=1, memory_mb=150_000, disk_gb=0, instances=1, demand_milli=0, sleepy_memory_mb=0)
+    after = before.after(charge)
+    sharing_nothing = replace(after)
+
+    assert bands(after, everywhere) == bands(sharing_nothing, everywhere) > band_before
+    assert weights(after, everywhere) == weights(sharing_nothing, everywhere) < weights(before, everywhere)
