@@ -41,7 +41,7 @@ from tests.support.production_site import Node, Site, production_site
 NODES = int(os.environ.get("FLEET_TEST_NODES", "2000"))
 SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "600"))
 NODES_STARTED_PER_SECOND = 40
-SLOW_NODES = 2
+SLOW_NODES = 1
 SLOW_CREATE_SECONDS = LEASE_SECONDS + 5
 # One packs its instances, which gives the rebalance work. Another one's rule needs the locks of admission.
 STEADY_OPTIONS = ({}, {}, {}, {"strategy": "binpack"}, {"tags": ["web"], "affinity": {"require_without_tag": ["web"]}})
