@@ -20,6 +20,7 @@ from fleet.api.schemas import json_response
 from fleet.model.errors import FleetError
 
 BACKLOG: Final = 1024
+ACCEPTS_PER_TURN: Final = 32
 GRACE_SECONDS: Final = 20
 KEEP_ALIVE_SECONDS: Final = 75
 WEBSOCKET_MESSAGE_BYTES_MAX: Final = 64 * 1024
@@ -86,6 +87,15 @@ class ApiServer(uvicorn.Server):
         super().__init__(config)
         self._heartbeat = heartbeat
         self._open_files = OpenFilesWatch()
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        """libuv accepts one connection for each listening file in a turn of the loop, so give it several copies.
+
+        Otherwise a busy process takes only a few connections a second, and those of nodes time out in the backlog.
+        """
+        assert sockets is not None
+        copies = [listener.dup() for listener in sockets for _ in range(ACCEPTS_PER_TURN - 1)]
+        await super().startup([*sockets, *copies])
 
     async def on_tick(self, counter: int) -> bool:
         self._open_files.check(len(self.server_state.connections))
