@@ -79,7 +79,7 @@ class FloodResult:
 def flood(port: int, ca_file: Path, tokens: Sequence[str], connections: int, seconds: float) -> FloodResult:
     """One tenant creates and the other lists, each on half of the connections. Run this in a process of its own."""
     creator, reader = tokens
-    requests = [_request("POST", "/instances", creator, SMALL_GUEST), _request("GET", "/instances?limit=50", reader)]
+    requests = [_request("POST", "/instances", creator, SMALL_GUEST), _request("GET", "/instances?limit=500", reader)]
     tls = ssl.create_default_context(cafile=ca_file)
     result = FloodResult()
     deadline = time.monotonic() + seconds

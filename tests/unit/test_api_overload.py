@@ -40,6 +40,7 @@ def in_event_loop(test):
 class Api:
     def __init__(self) -> None:
         self.is_behind = False
+        self.method = "POST"
         self.started: list[str] = []  # the tokens of the requests that reached the application
         self.sent: list[dict] = []
         self.finish = asyncio.Event()
@@ -64,7 +65,14 @@ class Api:
         """Send requests at once, and return how many were refused after one turn of the event loop."""
         state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET))
         headers = [(b"authorization", f"Bearer {token}".encode())]
-        scope = {"type": kind, "app": SimpleNamespace(state=state), "path": path, "headers": headers, "token": token}
+        scope = {
+            "type": kind,
+            "app": SimpleNamespace(state=state),
+            "method": self.method,
+            "path": path,
+            "headers": headers,
+            "token": token,
+        }
         requests = [asyncio.create_task(self._guard(dict(scope), None, self._send)) for _ in range(count)]
         self.requests += requests
         await asyncio.sleep(0)
@@ -183,6 +191,19 @@ async def test_requests_wait_while_work_queues(monkeypatch: pytest.MonkeyPatch) 
     assert api.started == []
 
     api.is_behind = False
+    later = token_of("a", expires=YEAR_2100 + 1)
+    await api.request(later)
+    await api.until_started(65)
+    assert api.started[-1] == later
+
+
+@in_event_loop
+async def test_a_burst_of_reads_starts_one_by_one() -> None:
+    api = Api()
+    api.method = "GET"
+
+    assert await api.request(token_of("a"), 64) == 0
+    assert len(api.started) == overload.READS_AT_ONCE
     await api.until_started(64)
 
 

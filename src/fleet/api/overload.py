@@ -4,7 +4,7 @@
 |---|---|
 | a node's call or transfer, a health check, `/metrics`, a WebSocket | passes |
 | its namespace holds as many places as are still free | 503 `overloaded`, before its body is read |
-| work is queueing for threads | takes a place, and starts when its namespace has a turn |
+| work queues, others wait, or it is one of many reads at once | takes a place, and waits for its namespace's turn |
 | any other | takes a place, and starts |
 
 A request holds its place until its response begins, so a download is no load. An upload calls `release_place`.
@@ -29,6 +29,8 @@ PLACES: Final = 192
 """One namespace can take half of them, two a third each, and so on. Some therefore stay free for the next one."""
 PLACES_RESERVED: Final = 8
 """For the admin and for logins, even if no place is free."""
+READS_AT_ONCE: Final = 4
+"""Of a namespace. One page of a list can cost dozens of creates, and a burst would begin before any queue shows."""
 TURN_SECONDS_MAX: Final = 0.1
 """While work queues, one request starts in this time, so that busy nodes cannot lock everyone else out."""
 POLL_SECONDS: Final = 0.005
@@ -55,6 +57,7 @@ class OverloadGuard:
         self._free = PLACES
         self._first_of_namespace = LimitPerKey(1)
         self._turn = asyncio.Lock()
+        self._waiting = 0
         self._quiet_until = 0.0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -82,7 +85,8 @@ class OverloadGuard:
         self._held[namespace] += 1
         scope[_RELEASE] = release
         try:
-            if self._is_behind():
+            is_burst_of_reads = scope["method"] == "GET" and self._held[namespace] > READS_AT_ONCE
+            if self._waiting or is_burst_of_reads or self._is_behind():
                 await self._wait_for_turn(namespace)
             await self._app(scope, receive, releasing_send)
         finally:
@@ -107,11 +111,18 @@ class OverloadGuard:
         return held < self._free or (namespace in {SYSTEM, ANONYMOUS} and held < PLACES_RESERVED)
 
     async def _wait_for_turn(self, namespace: str) -> None:
-        """Only one request of each namespace waits for the lock, so the namespaces take turns."""
-        async with self._first_of_namespace.hold(namespace), self._turn:
-            deadline = time.monotonic() + TURN_SECONDS_MAX
-            while self._is_behind() and time.monotonic() < deadline:  # noqa: ASYNC110 - a limiter has no event for this
-                await asyncio.sleep(POLL_SECONDS)
+        """Only one request of each namespace waits for the lock, so the namespaces take turns.
+
+        The lock changes hands at most once in a round of the event loop. That keeps the rounds short for the nodes.
+        """
+        self._waiting += 1
+        try:
+            async with self._first_of_namespace.hold(namespace), self._turn:
+                deadline = time.monotonic() + TURN_SECONDS_MAX
+                while self._is_behind() and time.monotonic() < deadline:  # noqa: ASYNC110 - a limiter has no such event
+                    await asyncio.sleep(POLL_SECONDS)
+        finally:
+            self._waiting -= 1
 
     def _log_refusal(self) -> None:
         now = time.monotonic()
