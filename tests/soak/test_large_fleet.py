@@ -70,8 +70,8 @@ def test_fleet_outlasts_maintenance_a_dead_api_host_and_a_flood() -> None:
         built_at = datetime.now(UTC)
         site.start_api(0)
         doomed_host = site.start_api(1)
-        site.start_reconciler()
         start_nodes(site, nodes)
+        site.start_reconciler()  # only now: starting 4,000 daemons on one machine may outlast the built samples
         print(f"\nall workers listen after {(datetime.now(UTC) - built_at).total_seconds():.0f} s", flush=True)
         with closing(site.session().caller()) as admin:
             run = Run(site, admin, nodes)
