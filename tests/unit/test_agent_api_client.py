@@ -4,6 +4,7 @@ import hashlib
 import ssl
 import subprocess
 from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
@@ -64,6 +65,28 @@ def test_connection_is_kept_until_server_closes_it(serve, tmp_path: Path) -> Non
         for _ in range(3):
             client.call(ping)
     assert len(set(server.peers)) == 2
+
+
+def test_client_waits_longer_for_a_connection_until_a_call_succeeds(serve, tmp_path: Path, monkeypatch) -> None:
+    server = serve([OK, OK])
+    connect = HTTPConnection.connect
+    timeouts = []
+
+    def connect_at_fifth_try(connection: HTTPConnection) -> None:
+        timeouts.append(connection.timeout)
+        if len(timeouts) < 5:
+            raise TimeoutError
+        connect(connection)
+
+    monkeypatch.setattr(HTTPConnection, "connect", connect_at_fifth_try)
+    with closing(NodeApiClient(settings_of(tmp_path, server.url))) as client:
+        for _ in range(4):
+            with pytest.raises(ApiUnavailable):
+                client.call(ping)
+        client.call(ping)
+        client.close()
+        client.call(ping)
+    assert timeouts == [2, 4, 8, 8, 8, 2]
 
 
 @pytest.mark.parametrize("failure", [DROP, (502, b"<html>"), (404, b"{}"), (200, b"[")])

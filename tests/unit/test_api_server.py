@@ -9,7 +9,7 @@ import uvloop
 from fleet.api.server import ACCEPTS_PER_TURN, ApiServer, listen
 from tests.servers import HOST, free_port
 
-TURNS = 4
+TURNS = 2
 TURNS_OF_A_CONNECTION = 2  # from its accept until uvicorn knows it
 
 
@@ -34,4 +34,4 @@ def test_a_burst_of_connections_is_accepted_in_a_few_turns_of_the_loop() -> None
         await serving
         return accepted
 
-    assert uvloop.run(accept_burst()) >= 100
+    assert uvloop.run(accept_burst()) >= 50

@@ -28,6 +28,7 @@ from fleet.services.base.calls import Lane, NodeCall, P, R
 from fleet.telemetry import get_logger
 
 CONNECT_SECONDS: Final = 2.0
+CONNECT_SECONDS_MAX: Final = 8.0  # a busy API must not spend its time on handshakes that the nodes have given up
 # A heartbeat must get past two frozen hosts before its lease expires.
 ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0}
 TRANSFER_SILENCE_SECONDS: Final = 120.0  # the API syncs a large file to its store
@@ -47,6 +48,7 @@ class NodeApiClient:
         self._node = settings.node_name
         self._token_file = Path(settings.node_token_file)
         self._current = sum(self._node.encode()) % len(self._hosts)  # spreads the nodes over the hosts
+        self._connect_seconds = CONNECT_SECONDS
 
     def call(self, call: NodeCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
@@ -55,13 +57,18 @@ class NodeApiClient:
         headers = {"Authorization": f"Bearer {self._token()}", "Content-Type": "application/json"}
         failures: list[str] = []
         first = self._current
+        answer_seconds = ANSWER_SECONDS[call.lane]
+        connect_seconds = min(self._connect_seconds, answer_seconds)
         for host in self._hosts[first:] + self._hosts[:first]:
             try:
-                status, answer = host.post(path, body, headers, ANSWER_SECONDS[call.lane])
+                status, answer = host.post(path, body, headers, connect_seconds, answer_seconds)
                 result = _result(call, status, answer)
             except (OSError, HTTPException) as error:
                 failures.append(f"{host.url}: {error}")
+                if isinstance(error, TimeoutError):
+                    self._connect_seconds = min(CONNECT_SECONDS_MAX, 2 * connect_seconds)
                 continue
+            self._connect_seconds = CONNECT_SECONDS
             if failures:
                 self._current = self._hosts.index(host)
                 _log.warning("api.failed_over", to=host.url, reason="; ".join(failures))
@@ -138,12 +145,14 @@ class _Host:
         self._ca_file = ca_file
         self._idle: deque[HTTPConnection] = deque()
 
-    def post(self, path: str, body: bytes, headers: dict[str, str], seconds: float) -> tuple[int, bytes]:
+    def post(
+        self, path: str, body: bytes, headers: dict[str, str], connect_seconds: float, answer_seconds: float
+    ) -> tuple[int, bytes]:
         def send(connection: HTTPConnection) -> tuple[int, bytes]:
             try:
                 if connection.sock is None:
                     connection.connect()
-                connection.sock.settimeout(seconds)
+                connection.sock.settimeout(answer_seconds)
                 connection.request("POST", self.prefix + path, body, headers)
                 response = connection.getresponse()
                 answer = response.status, response.read()
@@ -156,13 +165,13 @@ class _Host:
 
         with suppress(IndexError, ConnectionError, ssl.SSLError):  # none is idle, or the server has closed it
             return send(self._idle.pop())
-        return send(self.new_connection())
+        return send(self.new_connection(connect_seconds))
 
-    def new_connection(self) -> HTTPConnection:
+    def new_connection(self, seconds: float = CONNECT_SECONDS) -> HTTPConnection:
         if self._parts.scheme == "http":
-            return HTTPConnection(self._parts.netloc, timeout=CONNECT_SECONDS)
+            return HTTPConnection(self._parts.netloc, timeout=seconds)
         tls = ssl.create_default_context(cafile=self._ca_file or None)
-        return HTTPSConnection(self._parts.netloc, timeout=CONNECT_SECONDS, context=tls)
+        return HTTPSConnection(self._parts.netloc, timeout=seconds, context=tls)
 
     def close(self) -> None:
         with suppress(IndexError):

@@ -19,7 +19,8 @@ from fleet.api.protocol import BoundedProtocol
 from fleet.api.schemas import json_response
 from fleet.model.errors import FleetError
 
-BACKLOG: Final = 1024
+BACKLOG: Final = 128
+"""In a longer queue, every node of a reconnecting fleet could give up before its TLS handshake begins."""
 ACCEPTS_PER_TURN: Final = 32
 GRACE_SECONDS: Final = 20
 KEEP_ALIVE_SECONDS: Final = 75
