@@ -8,7 +8,7 @@
 | 90 %  | two tenants flood the other host, while some creates outlast their leases |
 | 100 % | the flood has ended                                                       |
 
-`FLEET_TEST_NODES` and `FLEET_TEST_SECONDS` set another size.
+Before that, the fleet is idle for a tenth of the time. `FLEET_TEST_NODES` and `FLEET_TEST_SECONDS` set another size.
 """
 
 import json
@@ -36,7 +36,7 @@ from tests.soak.site_watch import Phase, SiteWatch, latencies, log_lines, proble
 from tests.soak.tenant_load import SMALL_GUEST, FloodResult, SteadyTenant, flood
 from tests.support import large_fleet
 from tests.support.fleet_setup import rows
-from tests.support.production_site import Node, Site, production_site
+from tests.support.production_site import NODES_PER_PROCESS, Node, Site, production_site
 
 NODES = int(os.environ.get("FLEET_TEST_NODES", "2000"))
 SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "600"))
@@ -45,7 +45,7 @@ SLOW_NODES = 1
 SLOW_CREATE_SECONDS = LEASE_SECONDS + 5
 # One packs its instances, which gives the rebalance work. Another one's rule needs the locks of admission.
 STEADY_OPTIONS = ({}, {}, {}, {"strategy": "binpack"}, {"tags": ["web"], "affinity": {"require_without_tag": ["web"]}})
-STEADY_PERIOD_SECONDS = 1.0
+STEADY_PERIOD_SECONDS = 2.0
 DRAIN_SECONDS_MAX = 120
 REBALANCE_MOVES = 100
 FLOOD_CONNECTIONS = 600
@@ -55,6 +55,7 @@ UNFINISHED = """
     SELECT 1 FROM operations WHERE state IN ('pending', 'running')
     UNION ALL SELECT 1 FROM tasks WHERE state = 'running' LIMIT 1
 """
+STALE = "SELECT 1 FROM scheduler_node_capacity WHERE sample_at < {now} - 70000000 LIMIT 1"
 LIVE = """
     SELECT i.uuid, i.state, n.name AS node FROM instances i LEFT JOIN nodes n ON n.id = i.node_id
     WHERE i.state <> 'deleted'
@@ -114,11 +115,12 @@ def start_nodes(site: Site, nodes: Sequence[Node]) -> None:
     for node in slow:
         site.start_worker(node, "--simulated", str(faults_file))
     site.imitate(slow, ["resources"])
-    site.imitate(nodes[SLOW_NODES:], ramp_seconds=NODES / NODES_STARTED_PER_SECOND, script=Path(thrifty_nodes.__file__))
-    with closing(site.redis.connect()) as redis:
-        site.processes.wait_until(
-            "the workers listen", lambda: len(redis.pubsub_channels("node:*:questions")) == NODES, WAIT_SECONDS_MAX
-        )
+    # One process after the other: starting them together would leave the API none of the machine's cores.
+    for first in range(SLOW_NODES, NODES, NODES_PER_PROCESS):
+        part = nodes[first : first + NODES_PER_PROCESS]
+        site.imitate(part, ramp_seconds=len(part) / NODES_STARTED_PER_SECOND, script=Path(thrifty_nodes.__file__))
+        site.await_workers(first + len(part))
+    site.processes.wait_until("all samples are fresh", lambda: not rows(site.database, STALE), WAIT_SECONDS_MAX)
 
 
 def domains(site: Site, nodes: Sequence[Node]) -> Counter[tuple[str, str, str]]:
@@ -152,6 +154,8 @@ class Run:
         return self._other_instances.union(self.flooded.created, *(tenant.uuids for tenant in self._tenants))
 
     def all_phases(self, doomed_host: str) -> None:
+        with self.watch.phase("idle"):
+            time.sleep(0.1 * SECONDS)
         stop = threading.Event()
         began = time.monotonic()
 

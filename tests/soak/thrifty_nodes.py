@@ -6,7 +6,9 @@ to the API and to Redis, and how often, stays the same.
 
 import sys
 
-from fleet.agent import sampler
+from fleet.agent import reporter, sampler
+from fleet.hypervisor.contract import GuestInfo
+from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.queue import questions, quiet_inbox, worker
 from tests.support import imitated_nodes
 
@@ -18,8 +20,10 @@ def lengthen_local_timers() -> None:
     questions.LOST_AFTER_TURNS = 2
     sampler.TURN_SECONDS = sampler.POLL_SECONDS
     sampler.PROBE_SECONDS = 3600
+    reporter.LOOK_SECONDS = reporter.REPORT_SECONDS
 
 
 if __name__ == "__main__":
     lengthen_local_timers()
+    SimulatedHypervisor.guest = lambda _driver, _uuid: GuestInfo()  # true without snapshots, and reads no file
     imitated_nodes.main(*sys.argv[1:])
