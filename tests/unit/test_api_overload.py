@@ -198,6 +198,25 @@ async def test_requests_wait_while_work_queues(monkeypatch: pytest.MonkeyPatch) 
 
 
 @in_event_loop
+async def test_request_without_a_turn_is_refused_while_the_threads_stay_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 0)
+    monkeypatch.setattr(overload, "BUSY_TURN_SECONDS_MAX", 3600)
+    monkeypatch.setattr(overload, "WAIT_SECONDS_MAX", 0.01)
+    for _ in range(overload.BUSY_THREADS):
+        anyio.to_thread.current_default_thread_limiter().acquire_on_behalf_of_nowait(object())
+    api = Api()
+    api.is_behind = True
+
+    await api.request(token_of("a"), 3)
+    await asyncio.gather(*api.requests)
+
+    assert api.started == []
+    assert [message["status"] for message in api.sent if "status" in message] == [503] * 3
+    api.is_behind = False
+    assert await api.request(token_of("a"), PLACES) == HALF
+
+
+@in_event_loop
 async def test_a_burst_of_reads_starts_one_by_one() -> None:
     api = Api()
     api.method = "GET"

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
+from anyio import move_on_after
+from anyio.to_thread import current_default_thread_limiter
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api.dependencies import TOKEN_CHARACTERS_MAX
@@ -33,6 +35,11 @@ READS_AT_ONCE: Final = 4
 """Of a namespace. One page of a list can cost dozens of creates, and a burst would begin before any queue shows."""
 TURN_SECONDS_MAX: Final = 0.1
 """While work queues, one request starts in this time, so that busy nodes cannot lock everyone else out."""
+BUSY_THREADS: Final = 2
+BUSY_TURN_SECONDS_MAX: Final = 1.0
+"""Applies while that many of the common threads work. More would only take the interpreter from the nodes."""
+WAIT_SECONDS_MAX: Final = 20.0
+"""Then a request is refused after all: its client would not wait for the answer much longer."""
 POLL_SECONDS: Final = 0.005
 LOG_EVERY_SECONDS: Final = 60
 TOKENS_CACHED_MAX: Final = 4096
@@ -66,8 +73,7 @@ class OverloadGuard:
             await self._app(scope, receive, send)
             return
         if not self._has_place(namespace):
-            self._log_refusal()
-            await problem("overloaded", _REFUSAL)(scope, receive, send)
+            await self._refuse(scope, receive, send)
             return
 
         def release() -> None:
@@ -86,9 +92,11 @@ class OverloadGuard:
         scope[_RELEASE] = release
         try:
             is_burst_of_reads = scope["method"] == "GET" and self._held[namespace] > READS_AT_ONCE
-            if self._waiting or is_burst_of_reads or self._is_behind():
-                await self._wait_for_turn(namespace)
-            await self._app(scope, receive, releasing_send)
+            must_wait = self._waiting or is_burst_of_reads or self._is_behind()
+            if must_wait and not await self._wait_for_turn(namespace):
+                await self._refuse(scope, receive, releasing_send)
+            else:
+                await self._app(scope, receive, releasing_send)
         finally:
             release_place(scope)
 
@@ -110,25 +118,33 @@ class OverloadGuard:
         held = self._held[namespace]
         return held < self._free or (namespace in {SYSTEM, ANONYMOUS} and held < PLACES_RESERVED)
 
-    async def _wait_for_turn(self, namespace: str) -> None:
-        """Only one request of each namespace waits for the lock, so the namespaces take turns.
+    async def _wait_for_turn(self, namespace: str) -> bool:
+        """False: it did not come in time. Only one request of each namespace waits for the lock, so they take turns.
 
         The lock changes hands at most once in a round of the event loop. That keeps the rounds short for the nodes.
         """
         self._waiting += 1
         try:
-            async with self._first_of_namespace.hold(namespace), self._turn:
-                deadline = time.monotonic() + TURN_SECONDS_MAX
-                while self._is_behind() and time.monotonic() < deadline:  # noqa: ASYNC110 - a limiter has no such event
-                    await asyncio.sleep(POLL_SECONDS)
+            with move_on_after(WAIT_SECONDS_MAX) as limit:
+                async with self._first_of_namespace.hold(namespace), self._turn:
+                    began = time.monotonic()
+                    while self._is_behind() and time.monotonic() - began < _turn_seconds():  # noqa: ASYNC110 - no event
+                        await asyncio.sleep(POLL_SECONDS)
+            return not limit.cancelled_caught
         finally:
             self._waiting -= 1
 
-    def _log_refusal(self) -> None:
+    async def _refuse(self, scope: Scope, receive: Receive, send: Send) -> None:
         now = time.monotonic()
         if now >= self._quiet_until:
             self._quiet_until = now + LOG_EVERY_SECONDS
             _log.warning("api.overloaded", requests_by_namespace=dict(self._held.most_common(5)))
+        await problem("overloaded", _REFUSAL)(scope, receive, send)
+
+
+def _turn_seconds() -> float:
+    is_busy = current_default_thread_limiter().borrowed_tokens >= BUSY_THREADS
+    return BUSY_TURN_SECONDS_MAX if is_busy else TURN_SECONDS_MAX
 
 
 def release_place(scope: Scope) -> None:
