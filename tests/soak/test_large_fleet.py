@@ -40,6 +40,7 @@ from tests.support.production_site import NODES_PER_PROCESS, Node, Site, product
 
 NODES = int(os.environ.get("FLEET_TEST_NODES", "2000"))
 SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "600"))
+IDLE_SECONDS = SECONDS / 10
 NODES_STARTED_PER_SECOND = 40
 SLOW_NODES = 1
 SLOW_CREATE_SECONDS = LEASE_SECONDS + 5
@@ -75,6 +76,7 @@ def test_fleet_outlasts_maintenance_a_dead_api_host_and_a_flood() -> None:
         site.start_reconciler()  # only now: starting 4,000 daemons on one machine may outlast the built samples
         print(f"\nall workers listen after {(datetime.now(UTC) - built_at).total_seconds():.0f} s", flush=True)
         with closing(site.session().caller()) as admin:
+            admin.set_timeout(WAIT_SECONDS_MAX)  # planning a rebalance reads every instance
             run = Run(site, admin, nodes)
             run.all_phases(doomed_host)
             site.processes.wait_until(
@@ -154,20 +156,20 @@ class Run:
         return self._other_instances.union(self.flooded.created, *(tenant.uuids for tenant in self._tenants))
 
     def all_phases(self, doomed_host: str) -> None:
-        with self.watch.phase("idle"):
-            time.sleep(0.1 * SECONDS)
         stop = threading.Event()
-        began = time.monotonic()
+        began = time.monotonic() + IDLE_SECONDS
 
         def seconds_until(share: float) -> float:
             return max(0.0, began + share * SECONDS - time.monotonic())
 
         with ThreadPoolExecutor(len(self._tenants) + 3) as pool:
-            threads = [pool.submit(tenant.run, stop, STEADY_PERIOD_SECONDS) for tenant in self._tenants]
-            threads.append(pool.submit(self.watch.watch_ledger, stop))
+            threads = [pool.submit(self.watch.watch_ledger, stop)]
             threads.append(pool.submit(self.watch.probe, stop, self._nodes[0]))
             threads.append(pool.submit(self.watch.scrape, stop))
             try:
+                with self.watch.phase("idle"):
+                    time.sleep(IDLE_SECONDS)
+                threads += [pool.submit(tenant.run, stop, STEADY_PERIOD_SECONDS) for tenant in self._tenants]
                 with self.watch.phase("two API hosts"):
                     time.sleep(seconds_until(0.2))
                 with self.watch.phase("drain and rebalance"):

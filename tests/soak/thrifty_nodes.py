@@ -7,6 +7,7 @@ to the API and to Redis, and how often, stays the same.
 import sys
 
 from fleet.agent import reporter, sampler
+from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.queue import questions, quiet_inbox, worker
@@ -26,4 +27,5 @@ def lengthen_local_timers() -> None:
 if __name__ == "__main__":
     lengthen_local_timers()
     SimulatedHypervisor.guest = lambda _driver, _uuid: GuestInfo()  # true without snapshots, and reads no file
+    GuestWatcher.expect_change = lambda _watcher: False  # no simulated guest will get an address
     imitated_nodes.main(*sys.argv[1:])
