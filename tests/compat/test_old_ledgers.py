@@ -19,10 +19,12 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
+from fleet.ledger.records import leases
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
 from fleet.services.explaining.decisions import replay_last
+from fleet.services.monitoring import verification
 from tests.compat.api_responses import api, login
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment
@@ -138,6 +140,8 @@ def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> It
 
 @pytest.mark.system
 def test_responses_match_old_release(ledger: Ledger) -> None:
+    # The old API verified the ledger on each request. Today's reports the reconciler's verification.
+    verification.store_if_due(ledger.database, leases.acquire(ledger.database, "test", "test", 600), 0)
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         found = [
             line for path, old in ledger.answers.items() for line in differences(old, client.get(path).json(), path)
