@@ -98,9 +98,9 @@ def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dic
         run("checked_for_usage", _delete_usage, config.usage_days * DAY_SECONDS)
     run("tasks", _delete_tasks, events_seconds)
     run("fencings", partial(_delete_oldest, "fencings"), events_seconds)
+    run("operations", _delete_operations, events_seconds)
     # Users reach events and decisions through the instance, so it stays as long as they do.
     run("instances", _delete_instances, max(events_seconds, decisions_seconds))
-    run("operations", _delete_operations, events_seconds)
     run("idempotency_keys", _delete_keys, idempotency.KEPT_SECONDS)
     run("expired_keys", namespaces.forget_expired_keys, namespaces.EXPIRED_KEPT_SECONDS)
     return deleted

@@ -62,7 +62,7 @@ _COUNTERS = f"""CASE WHEN c.node_id IS NOT NULL THEN JSON_ARRAY({each("c.limit_#
     c.pending_memory_mb, COALESCE(s.pending_disk_gb, c.pending_disk_gb), c.sleepy_memory_mb, c.expected_demand,
     c.storage) END"""
 _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :limit"
-_SAMPLED = "SELECT JSON_ARRAY(n.id, n.name, n.state, n.scheduling, ({now} - m.sample_at) / 1e6), m.metrics"
+_SAMPLED = "SELECT JSON_ARRAY(n.id, n.name, n.state, n.scheduling, ROUND(({now} - m.sample_at) / 1e6, 3)), m.metrics"
 SAMPLED = Sql(f"{_SAMPLED}, {_COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
 SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
 GAUGED = Sql(f"""
