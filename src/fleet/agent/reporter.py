@@ -179,6 +179,7 @@ class Reporter:
             _log.warning("guests.unknown", node=self._worker.node, code=error.code, reason=error.detail)
         if isinstance(error, HypervisorError):
             self._is_interrupted = True
+            self._backoff.succeeded()  # the control plane is not the cause
             return
         self._report_at = self._clock() + self._backoff.failed()
         self._is_spread = False
