@@ -57,17 +57,26 @@ def test_closed_inbox_takes_nothing_from_the_next_worker(control, inbox):
     assert control.llen(queue_key(1)) == 1
 
 
-def test_lost_connection_and_missing_reply_are_outages(control, inbox, monkeypatch):
+def test_new_id_ends_the_wait_on_the_old_queue(control, inbox):
+    inbox.serve([1])
+    inbox.take(0.01)
+    wait_until_blocked(control, 1)
+    inbox.serve([2])
+
+    wait_until_blocked(control, 0)
+
+
+def test_lost_connection_and_missing_reply_are_outages(control, inbox):
     inbox.take(0.01)
     wait_until_blocked(control, 1)
     control.client_kill_filter(user="n1")
     with pytest.raises(QueueUnavailable):
         inbox.take(SECONDS_MAX)
 
-    with monkeypatch.context() as patched:
-        patched.setattr(quiet_inbox, "LATE_SECONDS_MAX", -quiet_inbox.BLOCK_SECONDS)
-        with pytest.raises(QueueUnavailable, match="no reply"):
-            inbox.take(0.01)
+    inbox.take(0.01)
+    inbox.doubt_server()
+    with pytest.raises(QueueUnavailable, match="no reply"):
+        inbox.take(0.01)
     wait_until_blocked(control, 0)
 
     WakeUps(control).put(WakeUp(NOTICE, 1))

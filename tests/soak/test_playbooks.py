@@ -86,7 +86,7 @@ def test_unhealthy_canary_stops_rollout_and_rollback_restores_it(lab, wheel, tmp
     broken = tmp_path / wheel.name
     with zipfile.ZipFile(wheel) as source, zipfile.ZipFile(broken, "w") as target:
         for name in source.namelist():
-            fault = b"answer_questions = lambda *_: None\n" if name == "fleet/queue/questions.py" else b""
+            fault = b"answer_questions = lambda *_, **__: None\n" if name == "fleet/queue/questions.py" else b""
             target.writestr(name, source.read(name) + fault)
     before, pids = everywhere(lab, RELEASE), everywhere(lab, PIDS)
 

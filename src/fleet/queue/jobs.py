@@ -128,5 +128,8 @@ class Inbox:
     def close(self) -> None:
         """Stop waiting. This inbox waits only within `take`."""
 
+    def doubt_server(self) -> None:
+        """Another connection has found the server dead. This inbox finds that out as fast by itself."""
+
     def _pop(self, keys: list[str], seconds: float) -> Sequence[Any] | None:
         return self._client.blpop(keys, seconds)

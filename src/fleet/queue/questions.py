@@ -21,8 +21,8 @@ ANSWER_KEPT_SECONDS: Final = 30
 ANSWER_BYTES_MAX: Final = 16 * 1024**2
 MALFORMED: Final = "the node's worker (sf-worker) sent a malformed answer"
 LISTEN_SECONDS: Final = 1.0
-PING_AFTER_TURNS: Final = 4
-LOST_AFTER_TURNS: Final = 6
+PING_AFTER_TURNS: Final = 6  # pings are most of what an idle fleet costs Redis
+LOST_AFTER_TURNS: Final = 8
 PAUSE_SECONDS_MIN: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 4.0
 ANSWERING_MAX: Final = 64  # questions that a worker answers at once; it drops further ones
@@ -57,7 +57,12 @@ class Questions:
 
 
 def answer_questions(
-    client: redis.Redis, node_ids: Callable[[], Iterable[int]], answer: Callable[[Message], Message], stop: Event
+    client: redis.Redis,
+    node_ids: Callable[[], Iterable[int]],
+    answer: Callable[[Message], Message],
+    stop: Event,
+    *,
+    lost: Callable[[], None] = lambda: None,  # called when the server does not answer
 ) -> None:
     """Answer each question in its own thread, because one that needs the hypervisor can take long."""
     answering = BoundedSemaphore(ANSWERING_MAX)
@@ -92,6 +97,8 @@ def answer_questions(
                         silent_turns += 1
                         _check_server(listener, silent_turns)
         except redis.RedisError as error:
+            if isinstance(error, redis.TimeoutError | redis.ConnectionError):
+                lost()
             pause = backoff.failed()
             _log.warning("questions.lost", reason=unavailable(error).detail, pause_seconds=round(pause, 1))
             stop.wait(pause)

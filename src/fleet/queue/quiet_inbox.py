@@ -1,7 +1,7 @@
 """The inbox of a worker that has one node, of which a fleet has thousands."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import redis
@@ -9,7 +9,7 @@ from redis.connection import ConnectionInterface
 
 from fleet.queue.jobs import Inbox
 
-BLOCK_SECONDS: Final = 4  # a longer time would delay the failover from a frozen server
+BLOCK_SECONDS: Final = 20  # the blocked connection of a dead machine can take a wake-up for this long
 LATE_SECONDS_MAX: Final = 2.0
 
 
@@ -21,6 +21,16 @@ class QuietInbox(Inbox):
 
     _blocked: ConnectionInterface | None = None
     _lost_at = 0.0
+
+    def serve(self, node_ids: Iterable[int]) -> None:
+        wanted = set(node_ids)
+        if wanted != self._node_ids:
+            self.close()
+        super().serve(wanted)
+
+    def doubt_server(self) -> None:
+        """Give up an open BLPOP, because another connection has found the server dead. Any thread may call this."""
+        self._lost_at = float("-inf")
 
     def close(self) -> None:
         """End an open BLPOP, which would take a wake-up from the next worker."""
