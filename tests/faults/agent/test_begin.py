@@ -101,8 +101,8 @@ def test_create_needs_few_round_trips_to_the_database(rig: Rig, monkeypatch: pyt
     with monkeypatch.context() as patch:
         patch.setattr(Connection, "query", query)
         assert carry_out(worker, created.operation_id) is WorkResult.DONE
-    # The lease, the instance and the mark; then the lease again, and the result.
-    assert sent == ["UPDATE", "SELECT", "UPDATE", "SELECT", "SELECT"]
+    # The lease, the instance and the mark; then the lease again, the result and the next operation.
+    assert sent == ["UPDATE", "SELECT", "UPDATE", "SELECT", "SELECT", "SELECT"]
 
 
 def test_result_wakes_the_operation_that_was_requested_meanwhile(rig: Rig) -> None:
@@ -118,6 +118,28 @@ def test_result_wakes_the_operation_that_was_requested_meanwhile(rig: Rig) -> No
 
     assert rig.carry_out(created.operation_id, fault=request_stop) is WorkResult.DONE
     assert woken == stops
+
+
+def test_result_wakes_the_operation_that_began_to_wait_during_its_call(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    created = rig.create()
+    woken = []
+    stops = []
+    rig.context = replace(rig.context, wake=lambda wake_up: woken.append(wake_up.operation_uuid))
+
+    def read_lease_and_stall(*arguments):
+        monkeypatch.setattr(operations, "held", read_lease)
+        leased = read_lease(*arguments)
+        stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP).operation_id)
+        assert rig.carry_out(stops[0]) is WorkResult.WAITS
+        woken.clear()
+        return leased
+
+    read_lease = operations.held
+    monkeypatch.setattr(operations, "held", read_lease_and_stall)
+    assert calls_of(rig, created.operation_id) == ["operation.begin", "create.done"]
+    assert woken == stops != []
 
 
 def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host) -> None:

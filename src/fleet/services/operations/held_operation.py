@@ -244,11 +244,11 @@ class HeldOperation:
         definition = self.definition(instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
         return replace(definition, snapshot=snapshot)
 
-    def wake_next(self, *, is_alone: bool) -> None:
-        """`is_alone`: the instance has just been seen without other operations."""
+    def wake_next(self) -> None:
+        """Read the queue after the commit: an operation that was requested during this call may be waiting already."""
         if self.leased.kind is OperationKind.DELETE:  # it has ended the others first
             return
-        uuids = [] if is_alone else [self.instance_uuid]
+        uuids = [self.instance_uuid]
         if self.leased.kind is OperationKind.FORK:
             uuids.append(self.leased.params["source"])
         for uuid in uuids:
@@ -271,10 +271,8 @@ def operation_call(
                 raise Forbidden(f"{name} does not apply to an operation of kind {leased.kind}")
             operation = HeldOperation(scope, leased)
             result = function(operation, *args, **kwargs)
-            # A request that comes during a quick call finds the queue empty when its own wake-up arrives.
-            is_alone = isinstance(lease, Lease) and lane is not Lane.SLOW and not leased.others
             if operation.has_ended:
-                operation.wake_next(is_alone=is_alone)
+                operation.wake_next()
             return result
 
         assert name not in CALLS
