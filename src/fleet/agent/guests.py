@@ -47,9 +47,10 @@ class GuestWatcher:
         self.driver = driver
         self.report = NodeReport(control, node)
         self._monotonic = monotonic
-        self._domains: dict[str, Domain] = {}  # fleet's own; like the next three, by uuid
+        self._domains: dict[str, Domain] = {}  # fleet's own; like the next four, by uuid
         self._sights: dict[str, _Sight | None] = {}  # None: the domain is foreign
         self._facts: dict[str, Mapping[str, Any]] = {}
+        self._followed: dict[str, resize.Followed] = {}
         self._shutting_down_since: dict[str, float] = {}
 
     def poll(self) -> bool:
@@ -127,6 +128,7 @@ class GuestWatcher:
         listed = self.driver.domains()
         self._domains = {domain.uuid: domain for domain in listed if domain.owned}
         self._facts = {uuid: facts for uuid, facts in self._facts.items() if uuid in self._domains}
+        self._followed = {uuid: followed for uuid, followed in self._followed.items() if uuid in self._domains}
         self._time_shutdowns(listed)
         return {domain.uuid: self._sight_of(domain) if domain.owned else None for domain in listed}
 
@@ -155,9 +157,7 @@ class GuestWatcher:
     def _report(self, guest: Guest, domain: Domain) -> bool:
         """Report what differs from the ledger. True: poll again soon."""
         differed = self._report_state(guest, domain)
-        has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
-        if guest.next_size or has_grown:
-            resize.follow_domain(self.control, self.driver, guest.uuid, guest.node_id, has_grown=has_grown)
+        self._report_sizes(guest, domain)
         if guest.lost_user_data_sha256:  # before the facts, for which a migration waits
             user_data = self.driver.user_data(guest.uuid)
             if user_data and user_data_digest(user_data) == guest.lost_user_data_sha256:
@@ -171,6 +171,18 @@ class GuestWatcher:
             return differed
         self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
         return differed or domain.is_sleepy  # its idle time counts from the poll that shows this write
+
+    def _report_sizes(self, guest: Guest, domain: Domain) -> None:
+        """A resize can wait for a restart for months, and costs no call while neither side changes."""
+        has_grown = domain.memory_mb > guest.memory_mb and not domain.adopted
+        if not (guest.next_size or has_grown):
+            return
+        earlier = self._followed.get(guest.uuid)
+        if earlier is not None and earlier == (guest.updated_at_us, self.driver.sizes(guest.uuid)):
+            return
+        followed = resize.follow_domain(self.control, self.driver, guest.uuid, guest.node_id, has_grown=has_grown)
+        if followed is not None:
+            self._followed[guest.uuid] = followed
 
     def _report_state(self, guest: Guest, domain: Domain) -> bool:
         """False: the ledger has it already."""

@@ -4,14 +4,14 @@ The request has charged the larger of the old and the new size. However the oper
 from the domain and lowers the charge to them. While the hypervisor does not answer, the larger charge stays.
 """
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Hypervisor, HypervisorError, refused
 from fleet.model.domain import StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.model.sizes import Size
+from fleet.model.sizes import GuestSizes, Size
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import resize
 from fleet.telemetry import get_logger, logged_errors
@@ -19,6 +19,13 @@ from fleet.telemetry import get_logger, logged_errors
 TRIES_MAX: Final = 4
 
 _log = get_logger(__name__)
+
+
+class Followed(NamedTuple):
+    """Sizes that the ledger has accepted for one version of an instance."""
+
+    as_of_us: int
+    sizes: GuestSizes
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -76,12 +83,14 @@ def _keep_restart(driver: Hypervisor, uuid: str, size: Size) -> None:
 
 def follow_domain(
     control: ControlPlane, driver: Hypervisor, uuid: str, node_id: int, during: str = "", *, has_grown: bool = False
-) -> None:
-    """Update the charge of a guest that has a pending resize or has grown. If this fails, the watcher repeats it."""
+) -> Followed | None:
+    """Update the charge of a guest that has a pending resize or has grown. After None, the watcher repeats it."""
     with logged_errors(_log, "resize.not_followed", instance_id=uuid):
         for _ in range(TRIES_MAX):
             as_of_us = control.call(resize.version_to_follow, node_id, uuid, during, has_grown=has_grown)
             if as_of_us is None:
-                return
-            if control.call(resize.follow, node_id, uuid, during, as_of_us, driver.sizes(uuid)):
-                return
+                return None
+            sizes = driver.sizes(uuid)
+            if control.call(resize.follow, node_id, uuid, during, as_of_us, sizes):
+                return Followed(as_of_us, sizes)
+    return None

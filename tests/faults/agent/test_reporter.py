@@ -21,12 +21,14 @@ from fleet.measure import Paths, Reservations, ThisMachine
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.errors import ApiUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.sizes import Size
 from fleet.queue.jobs import NOTICE
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
+from fleet.services.operations.resize import resize_instance
 from fleet.services.recovery import lost_node
 from fleet.services.recovery.adopt import adopt
-from tests.faults.operation_steps import running
+from tests.faults.operation_steps import assert_sizes, running
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.support.attempts import worker_of
 from tests.support.error_injection import Injector
@@ -118,6 +120,19 @@ def test_idle_node_makes_two_calls_a_minute(rig: Rig, node: Node) -> None:
     node.live(REPORT_SECONDS + 1)
     assert Counter(node.live(10 * REPORT_SECONDS)) == {"samples.publish": 10, "nodes.report": 10}
     assert node.reporter.report.answer.guests is None
+
+
+def test_pending_resize_costs_no_call_until_the_domain_changes(rig: Rig, node: Node) -> None:
+    uuid = running(rig, "n1", max_cpus=1)
+    rig.carry_out(resize_instance(rig.context, uuid, {"cpus": 2}).operation_id)
+    assert_sizes(rig, uuid, Size(1, 512, 1), Size(2, 512, 1))
+    node.settle()
+    assert node.live(5 * REPORT_SECONDS) == ["nodes.report"] * 5
+
+    node.driver.stop(uuid)
+    node.driver.start(uuid)
+    node.live(REPORT_SECONDS)
+    assert_sizes(rig, uuid, Size(2, 512, 1))
 
 
 def test_create_costs_no_call_until_the_guest_has_its_address(rig: Rig, node: Node) -> None:
