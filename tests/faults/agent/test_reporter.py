@@ -218,6 +218,17 @@ def test_vanished_guest_is_released_at_the_second_comparison(rig: Rig, node: Nod
     assert set(node.live(2 * INTERVAL_SECONDS)) == {"nodes.report"}
 
 
+def test_guest_that_has_lost_its_charge_is_charged_again(rig: Rig, node: Node) -> None:
+    uuid = running(rig, "n1")
+    node.settle()
+    execute(rig.db, "DELETE FROM charges")
+
+    node.live(INTERVAL_SECONDS + REPORT_SECONDS)
+
+    assert rig.charges(uuid)
+    assert node.reporter.report.answer.guests_digest
+
+
 def test_node_that_is_registered_again_gets_its_guests_and_abilities_back(rig: Rig, node: Node) -> None:
     uuid = running(rig, "n1")
     node.driver.abilities = lambda: Abilities(version="9.0")

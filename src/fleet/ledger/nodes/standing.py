@@ -26,7 +26,8 @@ class Standing:
     node_id: int
     registered_at_us: int
     abilities_digest: str
-    guests_digest: str
+    guests_digest: str  # covers only these:
+    charged_uuids: frozenset[str]
     runs_sleepy_guest: bool
     needs_comparison: bool  # even if the node has a domain for each of its guests, and no other
 
@@ -45,6 +46,7 @@ def read(db: Database, name: str) -> Standing | None:
         registered_at_us=registered_at_us,
         abilities_digest=_digest(row["worker"]),
         guests_digest=_digest(f"{node_id} {row['instances']}"),
+        charged_uuids=frozenset(uuid for _, _, uuid, *_ in instances),
         runs_sleepy_guest=any(state == "running" and sleepy for state, sleepy, *_ in instances),
         needs_comparison=bool(awaits_comparison or differences or states - {"running", "stopped"}),
     )

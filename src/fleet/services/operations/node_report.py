@@ -32,12 +32,15 @@ def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities
     found = standing.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
     if found is None:
         return None
+    guests = None if found.guests_digest == guests_digest else instances.guests(scope.db, node)
+    # The digest misses the changes of a guest without a charge. So none is sent until a comparison has charged it.
+    lacks_charge = any(guest.uuid not in found.charged_uuids for guest in guests or ())
     return ReportAnswer(
         node_id=found.node_id,
         registered_at_us=found.registered_at_us,
         abilities_digest=found.abilities_digest,
-        guests_digest=found.guests_digest,
-        guests=None if found.guests_digest == guests_digest else instances.guests(scope.db, node),
+        guests_digest="" if lacks_charge else found.guests_digest,
+        guests=guests,
         awake=sleepy.awake(scope.db, [found.node_id]) if found.runs_sleepy_guest else [],
-        needs_comparison=found.needs_comparison,
+        needs_comparison=found.needs_comparison or lacks_charge,
     )
