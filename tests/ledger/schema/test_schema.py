@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import multiprocessing
 import subprocess
 import sys
@@ -44,6 +45,16 @@ def test_migrated_schema_equals_fresh_one(ledger_url: str, start: str) -> None:
     assert reflected(db) == migrated
     assert set(migrated) == set(metadata.tables)
     db.close()
+
+
+def test_each_revision_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    db = Database(f"sqlite:///{tmp_path}/ledger.db")
+    with caplog.at_level(logging.INFO, "alembic"):
+        migrate.migrate(db)
+    db.close()
+
+    steps = [message for message in caplog.messages if message.startswith("Running upgrade")]
+    assert len(steps) == len(list(migrate.MIGRATIONS.glob("versions/r*.py")))
 
 
 def test_migrating_twice_is_no_op(ledger_url: str) -> None:
