@@ -17,12 +17,13 @@ from fleet.api.metrics import PROBLEMS
 from fleet.api.overload import PLACES, PLACES_RESERVED, OverloadGuard, release_place
 from fleet.api.routers import node_calls
 from fleet.services.base.calls import Lane
-from tests.support.api_client import admin_on_sqlite
+from tests.support.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
 NODE_TOKEN = "fleet-node.n1.secret"
 YEAR_2100 = 4_102_444_800
 HALF = PLACES // 2
+THIRD = PLACES // 3
 
 
 def token_of(namespace: str, *, secret: str = SECRET, expires: int = YEAR_2100) -> str:
@@ -41,6 +42,7 @@ class Api:
     def __init__(self) -> None:
         self.is_behind = False
         self.method = "POST"
+        self.address = "192.0.2.1"
         self.started: list[str] = []  # the tokens of the requests that reached the application
         self.sent: list[dict] = []
         self.finish = asyncio.Event()
@@ -63,11 +65,13 @@ class Api:
 
     async def request(self, token: str, count: int = 1, path: str = "/instances", kind: str = "http") -> int:
         """Send requests at once, and return how many were refused after one turn of the event loop."""
-        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET))
+        context = SimpleNamespace(settings=SimpleNamespace(api_trusted_proxies=()))
+        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET), context=context)
         headers = [(b"authorization", f"Bearer {token}".encode())]
         scope = {
             "type": kind,
             "app": SimpleNamespace(state=state),
+            "client": (self.address, 1024),
             "method": self.method,
             "path": path,
             "headers": headers,
@@ -152,9 +156,22 @@ async def test_the_admin_can_log_in_and_act_when_no_place_is_free() -> None:
 async def test_invalid_tokens_share_the_places_of_requests_without_one(token: str) -> None:
     api = Api()
 
-    assert await api.request(token, PLACES) == HALF
+    assert await api.request(token, PLACES) == PLACES - THIRD
     assert await api.request("") == 1
     assert await api.request(token_of("a")) == 0
+
+
+@in_event_loop
+async def test_one_address_cannot_keep_others_from_logging_in() -> None:
+    api = Api()
+    for _ in range(2):  # the second time with the places that the first has given back
+        api.address = "192.0.2.1"
+        assert await api.request("", PLACES, "/auth") == PLACES - THIRD
+        api.address = "192.0.2.2"
+        assert await api.request("", PLACES_RESERVED, "/auth") == 0
+        api.finish.set()
+        await asyncio.gather(*api.requests)
+        api.finish.clear()
 
 
 @pytest.mark.parametrize("path", ["/download", "/upload"])
@@ -243,12 +260,16 @@ def test_real_api_stores_nothing_of_a_refused_request_and_serves_a_node(tmp_path
     with admin_on_sqlite(tmp_path) as admin:
         admin.post("/nodes", {"name": "n1", "backend": "simulated"})
         as_node = {"Authorization": f"Bearer {admin.post('/nodes/n1/token').json()['token']}"}
+        authenticator = admin.client.app.state.authenticator
+        signed = token_of("system", secret=authenticator.secret)  # the guard would not know the rig's own token
+        authenticator.cached = {TOKEN: ADMIN, signed: ADMIN}.get
+        as_admin = {"Authorization": f"Bearer {signed}"}
         refusals_before = PROBLEMS.labels("overloaded")._value.get()
 
         async def flood() -> list[int]:
             threads = anyio.to_thread.current_default_thread_limiter()
             transport = httpx.ASGITransport(admin.client.app)
-            async with httpx.AsyncClient(transport=transport, base_url="http://api", headers=admin.headers) as client:
+            async with httpx.AsyncClient(transport=transport, base_url="http://api", headers=as_admin) as client:
                 threads.total_tokens = 1
                 async with threads:  # so no request of the flood can end
                     posts = [client.post("/auth/namespaces", json={"name": f"n{at}"}) for at in range(HALF + 1)]

@@ -4,6 +4,7 @@
 |---|---|
 | a node's call or transfer, a health check, `/metrics`, a WebSocket | passes |
 | its namespace holds as many places as are still free | 503 `overloaded`, before its body is read |
+| it has no valid token, and its address has had its part of those places | likewise |
 | work queues, others wait, or it is one of many reads at once | takes a place, and waits for its namespace's turn |
 | any other | takes a place, and starts |
 
@@ -19,9 +20,10 @@ from typing import Final
 
 from anyio import move_on_after
 from anyio.to_thread import current_default_thread_limiter
+from starlette.requests import HTTPConnection
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from fleet.api.dependencies import TOKEN_CHARACTERS_MAX
+from fleet.api.dependencies import TOKEN_CHARACTERS_MAX, client_address
 from fleet.api.problems import problem
 from fleet.api.quotas import LimitPerKey
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX, SYSTEM, signed_claims
@@ -61,6 +63,7 @@ class OverloadGuard:
         self._is_behind = is_behind
         self._claims_of = lru_cache(TOKENS_CACHED_MAX)(signed_claims)
         self._held: Counter[str] = Counter()  # by namespace
+        self._held_by_address: Counter[str] = Counter()  # of requests without a valid token
         self._free = PLACES
         self._first_of_namespace = LimitPerKey(1)
         self._turn = asyncio.Lock()
@@ -72,16 +75,17 @@ class OverloadGuard:
         if namespace is None:
             await self._app(scope, receive, send)
             return
-        if not self._has_place(namespace):
+        address = client_address(HTTPConnection(scope)) if namespace == ANONYMOUS else None
+        if not self._has_place(namespace, address):
             await self._refuse(scope, receive, send)
             return
 
         def release() -> None:
             del scope[_RELEASE]
             self._free += 1
-            self._held[namespace] -= 1
-            if self._held[namespace] == 0:
-                del self._held[namespace]
+            _count_down(self._held, namespace)
+            if address is not None:
+                _count_down(self._held_by_address, address)
 
         async def releasing_send(message: Message) -> None:
             release_place(scope)
@@ -89,10 +93,12 @@ class OverloadGuard:
 
         self._free -= 1
         self._held[namespace] += 1
+        if address is not None:
+            self._held_by_address[address] += 1
         scope[_RELEASE] = release
         try:
             is_burst_of_reads = scope["method"] == "GET" and self._held[namespace] > READS_AT_ONCE
-            must_wait = self._waiting or is_burst_of_reads or self._is_behind()
+            must_wait = self._waiting > 0 or is_burst_of_reads or self._is_behind()
             if must_wait and not await self._wait_for_turn(namespace):
                 await self._refuse(scope, receive, releasing_send)
             else:
@@ -114,9 +120,13 @@ class OverloadGuard:
             return ANONYMOUS
         return str(claims["ns"])
 
-    def _has_place(self, namespace: str) -> bool:
+    def _has_place(self, namespace: str, address: str | None) -> bool:
+        """Without a token, addresses share their places as namespaces do, so that one cannot stop all logins."""
         held = self._held[namespace]
-        return held < self._free or (namespace in {SYSTEM, ANONYMOUS} and held < PLACES_RESERVED)
+        if namespace in {SYSTEM, ANONYMOUS} and held < PLACES_RESERVED:
+            return True
+        held_by_address = 0 if address is None else self._held_by_address[address]
+        return held_by_address < self._free - held
 
     async def _wait_for_turn(self, namespace: str) -> bool:
         """False: it did not come in time. Only one request of each namespace waits for the lock, so they take turns.
@@ -140,6 +150,12 @@ class OverloadGuard:
             self._quiet_until = now + LOG_EVERY_SECONDS
             _log.warning("api.overloaded", requests_by_namespace=dict(self._held.most_common(5)))
         await problem("overloaded", _REFUSAL)(scope, receive, send)
+
+
+def _count_down(counts: Counter[str], key: str) -> None:
+    counts[key] -= 1
+    if counts[key] == 0:
+        del counts[key]
 
 
 def _turn_seconds() -> float:
