@@ -154,13 +154,15 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     else:
         _change_charge(conn, first, refunds)
     refunds.finish()
-    guards = next((one.guards for one in admitted if one.guards and one.guards.keep_reserve), None)
+    all_guards = (admission.guards for admission in admitted if admission.guards)
+    guards = next((guards for guards in all_guards if guards.keep_reserve), None)
     if guards and not first.result.unguarded:
         growths = {admission.growth: admission.claim for admission in admitted}
         failure_reserve.check(conn, growths, guards.sample_age_max_seconds, shared_disk=bool(first.values["shared"]))
         if guards.proof:
             # The proof may have found room for a guest beside the tags of a plan that is left out.
-            if guards.proof.is_tight and any(one.growth.arrival for one in admissions if one not in admitted):
+            left_out = (admission for admission in admissions if admission not in admitted)
+            if guards.proof.is_tight and any(admission.growth.arrival for admission in left_out):
                 raise Rollback(Outdated("batch"))
             survival_proof.check(conn, guards.proof, len(admitted))
     if first.result.unguarded and first.guards is not None:
@@ -206,7 +208,8 @@ def _take_node_resources_together(conn: Connection, admissions: Sequence[Admissi
     charged = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
     changes = {}
     if any(admission.has_rules_to_check for admission in charged):
-        changes = {one: locked_rules.change_of(conn, one.plan, may_be_watched=one.may_be_watched) for one in charged}
+        for admission in charged:
+            changes[admission] = locked_rules.change_of(conn, admission.plan, may_be_watched=admission.may_be_watched)
     vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
     stock = gpus.Stock(conn, {admission.growth.node_id for admission in charged if admission.growth.gpus.count})
     passed = []

@@ -53,7 +53,7 @@ MAY_BE_WATCHED = Sql(f"SELECT EXISTS (SELECT 1 FROM rule_watches WHERE tag_diges
 # A row without a digest says that there are unlisted watchers.
 WATCHED = Sql(f"""
     SELECT DISTINCT tag_digest, within_label FROM rule_watches WHERE tag_digest IN :digests
-    UNION ALL SELECT NULL, NULL FROM (SELECT 1) one WHERE {_HAS_UNLISTED}
+    UNION ALL SELECT NULL, NULL FROM (SELECT 1) single_row WHERE {_HAS_UNLISTED}
 """)
 WATCHED_FROM = Sql("""
     SELECT DISTINCT w.tag_digest, c.node_id FROM rule_watches w JOIN charges c ON c.instance_uuid = w.instance_uuid
@@ -109,7 +109,7 @@ class Watching:
     def withins(self, *tag_sets: Mapping[str, str]) -> set[str | None]:
         """Return the labels of the groups that they look at, and None for their own node."""
         listed = (self._withins.get(digest, ()) for digest in digests(self._namespace, *tag_sets))
-        searches = (search for one in self._unlisted if one.rules for search in one.rules.searches)
+        searches = (search for watcher in self._unlisted if watcher.rules for search in watcher.rules.searches)
         return {search.within for search in searches if any(map(search.matches, tag_sets))}.union(*listed)
 
     def are_near(self, questions: Sequence[tuple[Sequence[Mapping[str, str]], set[int]]]) -> list[bool]:
@@ -121,7 +121,8 @@ class Watching:
         answers = []
         for tag_sets, node_ids in questions:
             listed = (places[digest] for digest in digests(self._namespace, *tag_sets))
-            unlisted = ({one.node_id, one.incoming_id} for one in self._unlisted if any(map(one.watches, tag_sets)))
+            watching = (watcher for watcher in self._unlisted if any(map(watcher.watches, tag_sets)))
+            unlisted = ({watcher.node_id, watcher.incoming_id} for watcher in watching)
             answers.append(any(not node_ids.isdisjoint(found) for found in (*listed, *unlisted)))
         return answers
 

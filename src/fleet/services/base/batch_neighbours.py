@@ -94,8 +94,8 @@ class _Namespace:
             return None
         self.budget -= len(committed)
         wanted = [Search(frozenset(tags)) for tags in searches]
-        planned = (one for one in self.planned if any(search.matches(one.tags) for search in wanted))
-        return committed + [Neighbour(one.uuid, one.tags, one.node_id, None) for one in planned]
+        planned = (create for create in self.planned if any(search.matches(create.tags) for search in wanted))
+        return committed + [Neighbour(create.uuid, create.tags, create.node_id, None) for create in planned]
 
     @cached_property
     def _possible_watchers(self) -> list[PlacedInstance]:

@@ -24,7 +24,8 @@ def now(db: Database) -> Summary:
 
 def store_if_due(db: Database, lease: leases.LeaderLease, interval_seconds: int) -> None:
     """Verify after the interval, or earlier if a pass may have corrected what the last verification found."""
-    if (previous := last(db)) is not None and previous.age_seconds < interval_seconds:
+    previous = last(db)
+    if previous is not None and previous.age_seconds < interval_seconds:
         last_pass = reconcile_history.last(db) if previous.body["count"] else None
         if last_pass is None or last_pass.at_us <= previous.updated_at_us:
             return
@@ -33,4 +34,5 @@ def store_if_due(db: Database, lease: leases.LeaderLease, interval_seconds: int)
 
 def _differences(db: Database) -> dict[str, Any]:
     differences = verify(db).differences
-    return {"count": len(differences), "differences": [asdict(one) for one in differences[:DIFFERENCES_KEPT_MAX]]}
+    kept = [asdict(difference) for difference in differences[:DIFFERENCES_KEPT_MAX]]
+    return {"count": len(differences), "differences": kept}

@@ -61,7 +61,8 @@ class ResourceReport:
                 if node.metrics.get("is_hypervisor") is True
             }
             self._hypervisors += len(page)
-            self._eligible += [{name: one[name] for name in SUMMED} for one in page.values() if one["takes_instances"]]
+            eligible = (figures for figures in page.values() if figures["takes_instances"])
+            self._eligible += [{name: figures[name] for name in SUMMED} for figures in eligible]
             if page:
                 yield page
 

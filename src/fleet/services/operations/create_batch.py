@@ -59,7 +59,8 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
         for at, new in creations.items():
             with _LeftAlone():
                 own_view = neighbours.around(view, new.placer.request)
-                if charge := own_view and new.placer.first_charge(own_view):
+                charge = None if own_view is None else new.placer.first_charge(own_view)
+                if charge is not None:
                     charged.append((at, new, charge))
                     neighbours.add(new.uuid, new.placer.request, charge.node_id)
                     view = view.after(charge)

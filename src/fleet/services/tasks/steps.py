@@ -222,8 +222,10 @@ def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: 
         ctx.fault("reconciler_before_task_end")
     write = drains.finish if task.kind is TaskKind.DRAIN else tasks.finish
     has_ended = ctx.database.unit(lambda conn: write(conn, task, state, reason, by))
-    if has_ended and task.kind is TaskKind.DRAIN and (node := node_registry.get(ctx.database, task.node)):
-        notify(ctx, node.node_id)  # the guests that have stayed may sleep again
+    if has_ended and task.kind is TaskKind.DRAIN:
+        node = node_registry.get(ctx.database, task.node)
+        if node is not None:
+            notify(ctx, node.node_id)  # the guests that have stayed may sleep again
     return has_ended
 
 
