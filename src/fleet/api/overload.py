@@ -1,4 +1,4 @@
-"""Bounds the requests that one API process works on, and lets the calls of nodes go first (docs/adr/0035).
+"""Bounds the requests that one API process works on, and lets the calls of nodes go first (docs/adr/0034).
 
 | request | treatment |
 |---|---|
