@@ -7,6 +7,7 @@ import socket
 import sys
 from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TextIO
 
@@ -33,7 +34,25 @@ def configure_logging(level: str, fmt: str, *, stream: TextIO | None = None) -> 
         raise ValueError(f"log format {fmt!r} is unknown; accepted: json, console")
     target = sys.stderr if stream is None else stream
     renderers = _JSON if fmt == "json" else [structlog.dev.ConsoleRenderer(colors=target.isatty())]
-    _configure(level, logging.StreamHandler(target), renderers)
+    handler = logging.StreamHandler(target)
+    _configure(level, handler, renderers)
+    structlog.configure(processors=[*_SHARED, *renderers], logger_factory=partial(_LineWriter, handler))
+
+
+class _LineWriter:
+    """Writes fleet's own lines to a handler's stream. Going through a `LogRecord` would double the cost of each."""
+
+    def __init__(self, handler: "logging.StreamHandler[TextIO]", name: str) -> None:
+        self._handler = handler
+        self.name = name
+
+    def write(self, line: str) -> None:
+        assert self._handler.lock is not None
+        with self._handler.lock, suppress(OSError, ValueError):  # a full or closed log must not fail the work
+            self._handler.stream.write(line + "\n")
+            self._handler.stream.flush()
+
+    debug = info = warning = error = critical = write
 
 
 @contextmanager
@@ -79,22 +98,14 @@ class _SystemLog(logging.Handler):
 
 def _configure(level: str, handler: logging.Handler, renderers: Sequence[Processor]) -> None:
     threshold = logging.getLevelNamesMapping()[level.upper()]
-    shared: list[Processor] = [
-        structlog.contextvars.merge_contextvars,
-        structlog.stdlib.add_log_level,
-        structlog.stdlib.add_logger_name,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
-        structlog.processors.StackInfoRenderer(),
-        hide_secrets,
-    ]
     structlog.configure(
-        processors=[*shared, ProcessorFormatter.wrap_for_formatter],
+        processors=[*_SHARED, ProcessorFormatter.wrap_for_formatter],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=False,
     )
     processors = [ProcessorFormatter.remove_processors_meta, *renderers]
-    handler.setFormatter(ProcessorFormatter(foreign_pre_chain=shared, processors=processors))
+    handler.setFormatter(ProcessorFormatter(foreign_pre_chain=_SHARED, processors=processors))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(threshold)
@@ -131,3 +142,13 @@ def hide_secrets(_logger: Any, _method: str, event: MutableMapping[str, Any]) ->
         elif isinstance(value, str) and "://" in value:
             event[name] = _URL_PASSWORD.sub(rf"\g<before>{HIDDEN}@", value)
     return event
+
+
+_SHARED: Final[Sequence[Processor]] = (
+    structlog.contextvars.merge_contextvars,
+    structlog.stdlib.add_log_level,
+    structlog.stdlib.add_logger_name,
+    structlog.processors.TimeStamper(fmt="iso", utc=True),
+    structlog.processors.StackInfoRenderer(),
+    hide_secrets,
+)

@@ -89,6 +89,27 @@ def test_console_format_is_human_readable() -> None:
     assert "node=n1" in stream.getvalue()
 
 
+def test_exception_is_logged_with_its_traceback() -> None:
+    stream = io.StringIO()
+    configure_logging("info", "json", stream=stream)
+
+    try:
+        int("x")
+    except ValueError:
+        get_logger("fleet.test").exception("work.failed")
+
+    (event,) = lines(stream)
+    assert event["level"] == "error"
+    assert "ValueError" in str(event["exception"])
+
+
+def test_full_or_closed_log_does_not_fail_the_caller() -> None:
+    with Path("/dev/full").open("wb", buffering=0) as device:
+        configure_logging("info", "json", stream=io.TextIOWrapper(device))
+        get_logger("fleet.test").info("to.full")
+    get_logger("fleet.test").info("to.closed")
+
+
 def test_unknown_format_is_refused() -> None:
     with pytest.raises(ValueError, match="accepted: json, console"):
         configure_logging("info", "xml")
