@@ -179,6 +179,21 @@ def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, c
         assert free(fresh_since=time.monotonic()) == 1
 
 
+def test_each_sample_is_read_once_even_if_it_commits_late(db: Database, node_id: int) -> None:
+    other_id = fleet_setup.node(db, "other", cpus=100)
+    fleet_setup.execute(db, "UPDATE nodes SET updated_at = 0")
+
+    first = rows.published_since(db, rows.THOROUGH_OVERLAP_US, {})
+    assert {record.node_id for record in first.records} == {node_id, other_id}
+    second = rows.published_since(db, first.now_us, first.sample_times)
+    assert second.records == []
+
+    with time_travel.still(db, second.now_us - NEARLY_TOO_LATE_US):
+        fleet_setup.publish(db, "n", cpus=50)
+    third = rows.published_since(db, second.now_us, second.sample_times)
+    assert [record.node_id for record in third.records] == [node_id]
+
+
 def test_thorough_read_finds_late_commit_after_many_quick_reads() -> None:
     cursor = Cursor()
     cursor.advance(100_000_000, thorough=True)

@@ -51,7 +51,8 @@ _RECORDS = f"""
     FROM {node_rows.TABLES} WHERE n.state <> 'deleted'
 """
 PAGE = Sql(f"{_RECORDS} AND n.id > :after ORDER BY n.id LIMIT :limit")
-PUBLISHED = Sql(f"{_RECORDS} AND (m.updated_at > :since OR n.updated_at > :since)")
+SAMPLED = Sql("SELECT node_id, updated_at FROM node_metrics WHERE updated_at > :since")
+PUBLISHED = Sql(f"{_RECORDS} AND (n.id IN :nodes OR n.updated_at > :since)")
 DECLARED = Sql(f"{_RECORDS} AND n.updated_at > :since")
 SOME = Sql(f"{_RECORDS} AND n.id IN :nodes")
 
@@ -66,6 +67,11 @@ class CounterChanges:
 class Records:
     records: Sequence[NodeRecord]
     now_us: int
+
+
+@dataclass(frozen=True, slots=True)
+class Published(Records):
+    sample_times: Mapping[int, int]  # by node id: when each sample of the period was stored
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +104,16 @@ def everything(db: Database) -> Iterator[Records]:
         after = records[-1].node_id
 
 
-def published_since(db: Database, cursor: int) -> Records:
-    """Return the nodes with a new sample, declaration or state."""
+def published_since(db: Database, cursor: int, known: Mapping[int, int]) -> Published:
+    """Return the nodes with a new sample, declaration or state.
+
+    `known` has the `sample_times` of the previous read. Without them, the overlap would return each sample three times.
+    """
     now_us = NOW.scalar(db)
-    return Records(_records(db, PUBLISHED, since=cursor - THOROUGH_OVERLAP_US), now_us)
+    since = cursor - THOROUGH_OVERLAP_US
+    sample_times = {row["node_id"]: row["updated_at"] for row in SAMPLED.all(db, since=since)}
+    new = [node_id for node_id, stored_us in sample_times.items() if known.get(node_id) != stored_us]
+    return Published(_records(db, PUBLISHED, nodes=new, since=since), now_us, sample_times)
 
 
 def declared_since(db: Database, cursor: int) -> Sequence[NodeRecord]:

@@ -129,6 +129,7 @@ class SnapshotCache:
         self._cursor = Cursor()
         self._gpu_cursor = Cursor()
         self._samples_us = 0
+        self._sample_times: Mapping[int, int] = {}
         self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
         self._read_numbers = itertools.count(1)
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
@@ -188,9 +189,10 @@ class SnapshotCache:
         now = self._elapsed()
         if now - self._samples_at >= float(self._configuration().scheduler_cache_timeout):
             read = next(self._read_numbers)
-            published = rows.published_since(self._db, self._samples_us)
+            published = rows.published_since(self._db, self._samples_us, self._sample_times)
             self._take_records(read, published.records)
             self._samples_us = published.now_us
+            self._sample_times = published.sample_times
             self._samples_at = now
 
     def _keep_fresh(self) -> None:
