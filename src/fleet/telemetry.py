@@ -40,7 +40,7 @@ def configure_logging(level: str, fmt: str, *, stream: TextIO | None = None) -> 
 
 
 class _LineWriter:
-    """Writes fleet's own lines to a handler's stream. Going through a `LogRecord` would double the cost of each."""
+    """Writes fleet's own lines to a handler's stream. A `LogRecord` for each would add two thirds to its cost."""
 
     def __init__(self, handler: "logging.StreamHandler[TextIO]", name: str) -> None:
         self._handler = handler
