@@ -66,7 +66,7 @@ class Api:
     async def request(self, token: str, count: int = 1, path: str = "/instances", kind: str = "http") -> int:
         """Send requests at once, and return how many were refused after one turn of the event loop."""
         context = SimpleNamespace(settings=SimpleNamespace(api_trusted_proxies=()))
-        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET), context=context)
+        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET, last_time=1000), context=context)
         headers = [(b"authorization", f"Bearer {token}".encode())]
         scope = {
             "type": kind,

@@ -114,9 +114,9 @@ class OverloadGuard:
         token = header.decode("latin-1").partition(" ")[2]
         if token.startswith(NODE_TOKEN_PREFIX) and scope["path"].startswith(_PATHS_OF_NODES):
             return None
-        secret = scope["app"].state.authenticator.secret
-        claims = self._claims_of(token, secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
-        if claims is None or claims["exp"] < time.time():
+        authenticator = scope["app"].state.authenticator
+        claims = self._claims_of(token, authenticator.secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
+        if claims is None or claims["exp"] <= authenticator.last_time:
             return ANONYMOUS
         return str(claims["ns"])
 

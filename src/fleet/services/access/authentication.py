@@ -162,6 +162,7 @@ class Authenticator:
     clock: Callable[[], float]
     failures: "FailedLogins"
     elapsed: Callable[[], float] = time.monotonic
+    last_time: float = 0.0  # of `clock`, at the last check of a token; the event loop must not wait for the database
     _cache: dict[str, tuple[Caller, float]] = field(default_factory=dict)
 
     def login(self, namespace: str, key: str, address: str) -> Token:
@@ -222,7 +223,8 @@ class Authenticator:
         if claims is None:
             return None
         read_at = self.elapsed()  # before the database read: see the module docstring
-        seconds = min(CACHE_SECONDS, claims["exp"] - self.clock())
+        self.last_time = self.clock()
+        seconds = min(CACHE_SECONDS, claims["exp"] - self.last_time)
         if seconds <= 0:
             raise Unauthenticated(INVALID_TOKEN)  # expired but validly signed: not counted as a failure
         credential = self._credential_of(claims)
