@@ -21,6 +21,7 @@ import pytest
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
+from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config
 from tests.servers import free_port, fresh_database, wait_until
 
@@ -131,8 +132,10 @@ class Served:
             assert made.status_code == 201, made.text
         return As.login(self.url, name, made.json()["key"])
 
-    def node(self, name: str, *, labels: Mapping[str, str] | None = None, **metrics: Any) -> None:
-        """Register a node with a fresh sample.
+    def node(
+        self, name: str, *, labels: Mapping[str, str] | None = None, worker: Mapping | None = None, **metrics: Any
+    ) -> None:
+        """Register a node with a fresh sample, and with the report of its `worker`.
 
         Tests share nodes: an unconstrained instance may be placed on any of them, beside other tests' charges and
         expected load. A test that needs isolation gives its nodes a unique label and requests it.
@@ -140,6 +143,9 @@ class Served:
         declared = {"name": name, "backend": "simulated", **({"labels": labels} if labels else {})}
         with self.admin() as admin:
             assert admin.post("/nodes", declared).status_code in {200, 201}
+            if worker is not None:  # before the sample: else the API may cache the node as usable without it
+                with closing(Database(self.database_url)) as db:
+                    assert node_registry.report_worker(db, name, worker)
             answer = admin.put(f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
             assert answer.status_code == 200, answer.text
 

@@ -1,10 +1,7 @@
 """Fixed addresses through the API and the command line."""
 
 import re
-from contextlib import closing
 
-from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
 from tests.e2e.served import assert_problem
 
 WORKER = {"version": "libvirt 9.0", "networks": ["lan"], "features": ["addresses"]}
@@ -13,9 +10,7 @@ SMALL = {"cpus": 1, "memory_mb": 64, "networks": ["lan"]}
 
 def test_only_the_admin_names_an_address_and_only_once(served, owner, admin, fleet, new_name):
     node = new_name("addresses")
-    served.node(node)
-    with closing(Database(served.database_url)) as db:
-        node_registry.report_worker(db, node, WORKER)
+    served.node(node, worker=WORKER)
     name = new_name("web")
     network = "lan,address=192.0.2.50/24,gateway=192.0.2.1,mac=02:00:00:12:34:56"
     body = SMALL | {"placement": {"node": node}, "fixed_addresses": {"lan": {"addresses": ["192.0.2.50/24"]}}}

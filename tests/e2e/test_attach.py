@@ -79,11 +79,9 @@ def rig(tmp_path_factory, redis_server):
         api = stack.enter_context(Served(folder, f"sqlite:///{folder}/fleet.db", redis.url(), workers=1))
         db = stack.enter_context(closing(Database(api.database_url)))
         admin = stack.enter_context(api.admin())
-        for name in ("real", "old", "silent", "simulated"):
-            api.node(name, cpu_threads=512, cpu_schedulable=500)
-        for name in ("real", "silent"):
-            node_registry.report_worker(db, name, WORKER)
-        node_registry.report_worker(db, "old", {**WORKER, "features": []})
+        workers = {"real": WORKER, "old": {**WORKER, "features": []}, "silent": WORKER, "simulated": None}
+        for name, worker in workers.items():
+            api.node(name, worker=worker, cpu_threads=512, cpu_schedulable=500)
         driver = stack.enter_context(serving_consoles(redis.url(), node_registry.get(db, "real").node_id))
         yield Rig(api, redis, db, admin, driver)
         assert '"level": "error"' not in api.log.read_text()

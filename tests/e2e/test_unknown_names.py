@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from typing import Any
 
 import pytest
 
-from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
 from tests.e2e.served import As, Names, Served, assert_problem
 
 WORKER = {"version": "libvirt 9.0", "networks": ["lan", "nat"], "machines": [], "cpu_models": []}
@@ -18,9 +15,7 @@ WORKER = {"version": "libvirt 9.0", "networks": ["lan", "nat"], "machines": [], 
 def real(served: Served, new_name: Names) -> dict[str, Any]:
     """A request that only a node with a reported worker can serve."""
     name = new_name("real")
-    served.node(name)
-    with closing(Database(served.database_url)) as db:
-        assert node_registry.report_worker(db, name, WORKER)
+    served.node(name, worker=WORKER)
     return {"name": name, "cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": name}}
 
 

@@ -102,8 +102,9 @@ def test_service_is_awaited_with_backoff() -> None:
             raise failures.pop()
 
     assert DaemonContext(Namespace(), {}, "test", stop, Notifier("")).wait_for("it", probe) is True
-    assert stop.waits == sorted(stop.waits)
-    assert (stop.waits[0], stop.waits[-1]) == (0.5, PAUSE_SECONDS_MAX)
+    limits = [0.5, 1, 2, 4, 8, *[PAUSE_SECONDS_MAX] * 5]
+    for pause, limit in zip(stop.waits, limits, strict=True):
+        assert limit / 2 <= pause <= limit
 
 
 def test_stop_request_ends_waiting() -> None:
