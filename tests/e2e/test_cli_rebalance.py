@@ -1,0 +1,12 @@
+"""`fleet rebalance` against a real API. `tests/faults/tasks/test_rebalance.py` has the plans."""
+
+from fleet.cli import api_client
+
+
+def test_plan_may_take_longer_than_other_answers(fleet, monkeypatch):
+    monkeypatch.setattr(api_client, "ANSWER_SECONDS_MAX", 1e-6)
+
+    planned = fleet("rebalance", "--max-moves", "1")
+
+    assert planned.code == 0, planned.err
+    assert "imbalance" in planned.out
