@@ -1,6 +1,6 @@
 """When the worker of one node talks to the control plane between operations (docs/adr/0031-quiet-nodes.md).
 
-A *look* reads libvirt and calls nobody. A *report* is one call, followed by one for each difference that it shows.
+A *look* reads libvirt and makes no call. A *report* is one call, followed by one for each difference that it shows.
 
 | when                                                         | the worker                                         |
 |--------------------------------------------------------------|----------------------------------------------------|
