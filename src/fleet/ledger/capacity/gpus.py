@@ -149,7 +149,7 @@ class Stock:
     ) -> tuple[str, ...] | None:
         """Allocate GPUs. Return the bound units, nothing if they come from a pool, or None if too few are free.
 
-        `required` are the units that the domain has already: it gets exactly these or none, and nobody follows it.
+        `required` are the units that the domain has already: it gets exactly these or none. It is never in a batch.
         """
         conn = self._conn
         inventory = self._inventories.get(node_id, NO_GPUS)
