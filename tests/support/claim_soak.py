@@ -20,6 +20,8 @@ from dataclasses import dataclass, field
 from itertools import chain, cycle, repeat
 from typing import Any, TypeVar
 
+from pymysql.constants import ER
+from pymysql.err import OperationalError
 from sqlalchemy.engine import make_url
 
 from fleet.ledger.checks.reconcile import reconcile
@@ -335,7 +337,14 @@ def killer(server: MariaDBServer, url: str, seen: Seen, draw: random.Random) -> 
         with server.connect() as connection, connection.cursor() as cursor:
             cursor.execute(SESSIONS, (make_url(url).database,))
             found = [int(row[0]) for row in cursor.fetchall()]
-            cursor.execute(f"KILL HARD CONNECTION {draw.choice(found)}" if found else "SELECT 1")
+            if not found:
+                return
+            try:
+                cursor.execute(f"KILL HARD CONNECTION {draw.choice(found)}")
+            except OperationalError as error:
+                if error.args[0] == ER.NO_SUCH_THREAD:  # it ended after it was listed
+                    return
+                raise
         seen.note("session killed")
 
     return turn
