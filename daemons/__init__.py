@@ -1,4 +1,4 @@
-"""One module per daemon, installed as `sf-<name>` (docs/adr/0001-packaging.md)."""
+"""One module per daemon, installed as `sf-<name>` (docs/adr/0001)."""
 
 import gc
 import os

@@ -25,13 +25,14 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
 
 class Release(NamedTuple):
+    name: str
     commit: str
     revision: str
     has_node_tokens: bool
 
 
-FIRST = Release("3580f2e", "r0009", has_node_tokens=False)
-SECOND = Release("5c5a996", "r0012", has_node_tokens=True)
+FIRST = Release("0.1.0-preview", "3580f2e", "r0009", has_node_tokens=False)
+SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
@@ -126,10 +127,10 @@ class Installation:
         self.restart(node)
 
     def prepare_rollback(self, *releases: Release) -> None:
-        """Run the statements that the upgrade page has for these releases."""
-        page = (REPOSITORY / "docs/operator/upgrade.md").read_text()
+        """Run the statements that the rollback page has for these releases."""
+        page = (REPOSITORY / "docs/operator/rollback.md").read_text()
         for release in releases:
-            [script] = re.findall(rf"(?s)### To `{release.commit}`.*?```sql\n(.*?);\s*```", page)
+            [script] = re.findall(rf"(?s)## To {re.escape(release.name)}\n.*?```sql\n(.*?);\s*```", page)
             for statement in script.split(";"):
                 execute(self.rig.db, statement)
 

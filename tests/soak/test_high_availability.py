@@ -127,7 +127,7 @@ def restore(c1, c2, c3):
 
 def lose_database(c1, c2, c3, packages):
     sql(c2, "DROP DATABASE fleet")
-    restart, rebuild = blocks("ground-truth.md", "Rebuilding after a database loss")
+    restart, rebuild = blocks("backup.md", "Rebuild without a backup")
     follow(c1, restart)
     add_image(c1, packages)
     follow(c1, rebuild)

@@ -157,7 +157,7 @@ def test_guests_survive_restore_and_database_loss(host_packages):
 
         site.mariadb.drop_database(site.database)
         sql(site.mariadb, f"CREATE DATABASE {site.database}")
-        restart, rebuild = blocks("ground-truth.md", "Rebuilding after a database loss")
+        restart, rebuild = blocks("backup.md", "Rebuild without a backup")
         site.follow(restart)
         site.request("POST", "/images", {"name": IMAGE, "path": str(site.folder / IMAGE)})
         site.follow(rebuild)

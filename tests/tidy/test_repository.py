@@ -67,7 +67,18 @@ def test_decision_record_numbers_are_unique() -> None:
     refuse(
         f"docs/adr: {number} is used twice" for number in {number for number in numbers if numbers.count(number) > 1}
     )
-    refuse(f"{path}: does not begin with its title" for path in records if not text_of(path).startswith("# "))
+
+
+def test_decision_records_are_named_after_their_titles() -> None:
+    expected = {path: file_name_for(text_of(path).partition("\n")[0]) for path in files() if ADR.fullmatch(str(path))}
+
+    refuse(f"{path}: its title asks for {name}" for path, name in expected.items() if path.name != name)
+
+
+def file_name_for(heading: str) -> str:
+    """`# 18. Services write through plans` is in `0018-services-write-through-plans.md`."""
+    number, *words = re.findall(r"[a-z0-9]+", heading.lower().replace("'", ""))
+    return "-".join([number.zfill(4), *words]) + ".md"
 
 
 def test_decision_records_are_in_their_index() -> None:

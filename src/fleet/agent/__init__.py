@@ -1,1 +1,1 @@
-"""The code that runs on a node. It reaches the ledger only through node calls (docs/adr/0020-node-calls.md)."""
+"""The code that runs on a node. It reaches the ledger only through node calls (docs/adr/0020)."""

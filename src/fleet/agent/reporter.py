@@ -1,4 +1,4 @@
-"""When the worker of one node talks to the control plane between operations (docs/adr/0031-quiet-nodes.md).
+"""When the worker of one node talks to the control plane between operations (docs/adr/0031).
 
 A *look* reads libvirt and makes no call. A *report* is one call, followed by one for each difference that it shows.
 

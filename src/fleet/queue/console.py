@@ -1,4 +1,4 @@
-"""One attached console over Redis pub/sub, between an API process and a node's worker (docs/adr/0027-attach.md).
+"""One attached console over Redis pub/sub, between an API process and a node's worker (docs/adr/0027).
 
 Redis stores nothing of a channel, but it also never slows a sender down, and drops a message without telling. So every
 frame starts with its kind, its number, and the count of the other end's bytes that this end has passed on.

@@ -1,4 +1,4 @@
-"""Wake-ups: RQ jobs whose only argument is an operation's uuid, on one queue per node (docs/adr/0005-worker.md).
+"""Wake-ups: RQ jobs whose only argument is an operation's uuid, on one queue per node (docs/adr/0005).
 
 A job may be lost, duplicated or late: the operation's lease decides which worker runs it, and the sweeper repeats lost
 wake-ups.

@@ -1,4 +1,4 @@
-"""Which operation a worker starts next, so that no namespace can delay another (docs/adr/0005-worker.md).
+"""Which operation a worker starts next, so that no namespace can delay another (docs/adr/0005).
 
 An operation needs a slot while it works, and gives it up while it waits for a guest, a download or a copy. Each
 namespace has two groups of operations: the urgent ones (deletes and forced stops) and the others.

@@ -1,4 +1,4 @@
-"""The worker's loop: it takes wake-ups and runs several operations at once, in threads (docs/adr/0005-worker.md).
+"""The worker's loop: it takes wake-ups and runs several operations at once, in threads (docs/adr/0005).
 
 It takes every wake-up at once, even if no slot is free, because an urgent one may be at the end of Redis's list.
 `slots.py` decides which operation starts next.

@@ -1,0 +1,80 @@
+"""The manual has an index, its links lead somewhere, and it calls releases by their names."""
+
+import os
+import re
+from pathlib import Path
+
+import fleet
+from tests.tidy.tree import ROOT, files, refuse, text_of
+
+INDEX = Path("docs/README.md")
+UPGRADE_PAGE = Path("docs/operator/upgrade.md")
+RELEASE_TABLE = "\n## Releases and ledger formats\n"
+CODE_BLOCK = re.compile(r"(?ms)^ *```.*?^ *```")
+HEADING = re.compile(r"(?m)^#+ (.+)$")
+LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]+))?\)")
+MENTION = re.compile(r"\b(docs/(?:operator|reference|adr)/[\w-]+\.md)(?:#([\w-]+))?")
+# Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
+COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
+
+
+def pages() -> list[Path]:
+    return [path for path in files() if path.suffix == ".md"]
+
+
+def prose_of(page: Path) -> str:
+    return CODE_BLOCK.sub("", text_of(page))
+
+
+def anchors_of(page: Path) -> set[str]:
+    """As GitHub derives them from the headings."""
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in HEADING.findall(prose_of(page))}
+
+
+def links_of(page: Path) -> list[tuple[Path, str]]:
+    """The file and the anchor of each link into the repository."""
+    return [
+        (Path(os.path.normpath(page.parent / target)) if target else page, anchor)
+        for target, anchor in LINK.findall(prose_of(page))
+    ]
+
+
+def exists(target: Path, anchor: str) -> bool:
+    return anchor in anchors_of(target) if anchor else (ROOT / target).exists()
+
+
+def test_every_page_is_in_the_index() -> None:
+    listed = {target for target, _ in links_of(INDEX)}
+    folders = {Path("docs"), Path("docs/operator"), Path("docs/reference")}
+
+    refuse(f"{INDEX}: {page} is missing" for page in pages() if page.parent in folders and page not in {INDEX, *listed})
+
+
+def test_links_lead_to_files_and_headings() -> None:
+    refuse(
+        f"{page}: {target} {anchor}"
+        for page in pages()
+        for target, anchor in links_of(page)
+        if not exists(target, anchor)
+    )
+
+
+def test_pages_that_code_and_alerts_name_exist() -> None:
+    refuse(
+        f"{path}: {target} {anchor}"
+        for path in files()
+        for target, anchor in MENTION.findall(text_of(path))
+        if not exists(Path(target), anchor) and not target.endswith("/NAME.md")
+    )
+
+
+def test_only_the_table_of_releases_names_commits() -> None:
+    prose = {page: prose_of(page) for page in pages() if page.parts[0] != "tests"}
+    prose[UPGRADE_PAGE], table = prose[UPGRADE_PAGE].split(RELEASE_TABLE)
+
+    assert COMMIT.search(table)
+    refuse(f"{page}: {commit}" for page, text in prose.items() for commit in COMMIT.findall(text))
+
+
+def test_changelog_has_the_version() -> None:
+    assert f"\n## {fleet.__version__}\n" in text_of(Path("CHANGELOG.md"))
