@@ -1,0 +1,64 @@
+"""The session with a typed collection for each kind of object."""
+
+from typing import Any
+
+from fleet.client.images import Images
+from fleet.client.instances import Instances, Operations
+from fleet.client.namespaces import Claims, Keys, Namespaces
+from fleet.client.nodes import Nodes, Tasks
+from fleet.client.session import Session
+from fleet.client.snapshots import Snapshots
+
+
+class Client(Session):
+    """A connection to one cluster, as one namespace. Threads may share it.
+
+    with Client.from_env() as client:
+        web = client.instances.create("web", cpus=2, memory_mb=2048, image="debian").wait()
+
+    `request` reaches the routes that have no method.
+    """
+
+    @property
+    def instances(self) -> Instances:
+        return Instances(self)
+
+    @property
+    def operations(self) -> Operations:
+        return Operations(self)
+
+    @property
+    def images(self) -> Images:
+        return Images(self)
+
+    @property
+    def snapshots(self) -> Snapshots:
+        return Snapshots(self)
+
+    @property
+    def nodes(self) -> Nodes:
+        return Nodes(self)
+
+    @property
+    def tasks(self) -> Tasks:
+        return Tasks(self)
+
+    @property
+    def namespaces(self) -> Namespaces:
+        return Namespaces(self)
+
+    @property
+    def keys(self) -> Keys:
+        return Keys(self)
+
+    @property
+    def claims(self) -> Claims:
+        return Claims(self)
+
+    def get_cluster_resources(self) -> dict[str, Any]:
+        """Return the free capacity in `total` and `per_node`. Admin only.
+
+        The result is plain JSON, because scripts that were written for Shaken Fist index it.
+        """
+        resources: dict[str, Any] = self.get("/admin/resources")
+        return resources

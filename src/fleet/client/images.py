@@ -1,0 +1,91 @@
+"""`client.images`."""
+
+import hashlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from fleet.client.errors import ApiError, InvalidArgument, reason
+from fleet.client.file_body import FileBody
+from fleet.client.records import Image
+from fleet.client.routes import segment, without_none
+from fleet.client.session import Session, StrPath
+
+ANSWER_SECONDS: Final = 1000  # longer than the API's own limit for reading a URL
+UPLOADS_MAX: Final = 3  # another client's failed `add` of the same file can delete an upload
+
+
+class Images:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def add(
+        self,
+        name: str,
+        source: StrPath,
+        *,
+        sha256: str | None = None,
+        initrd: StrPath | None = None,
+        arch: str | None = None,
+        firmware: str | None = None,
+        min_disk_gb: int | None = None,
+    ) -> Image:
+        """Upload a local file, or have the API download a URL. `sha256` checks either. A kernel needs its `initrd`.
+
+        An uploaded disk gets the architecture of the API's host unless `arch` names another.
+        """
+        fields = without_none(name=name, arch=arch, firmware=firmware, min_disk_gb=min_disk_gb)
+        files = {}
+        for prefix, location, expected in (("", source, sha256 and sha256.lower()), ("initrd_", initrd, None)):
+            if location is None:
+                continue
+            if "://" in os.fspath(location):
+                fields[f"{prefix}url"] = location
+                fields[f"{prefix}sha256"] = expected or ""
+                continue
+            path = Path(location).expanduser()
+            digest = file_sha256(path)
+            if expected and digest != expected:
+                message = f"{path} has the SHA-256 {digest}, not {expected}"
+                raise InvalidArgument(message, "it may be damaged; download it again")
+            fields[f"{prefix}sha256"] = digest
+            files[digest] = FileBody(path, path.stat().st_size)
+        return self.register(fields, files)
+
+    def register(self, fields: Mapping[str, Any], files: Mapping[str, FileBody]) -> Image:
+        """Send the body of `POST /images`, and upload those of `files`, by SHA-256, that the API lacks."""
+        uploads = 0
+        while True:
+            try:
+                return Image.of(self._session.request("POST", "/images", fields, timeout=ANSWER_SECONDS))
+            except ApiError as refusal:
+                missing = refusal.problem.get("not_uploaded")
+                if not missing or not set(missing) <= set(files) or uploads == UPLOADS_MAX:
+                    raise
+            for sha256 in missing:
+                self.upload(sha256, files[sha256])
+            uploads += 1
+
+    def upload(self, sha256: str, file: FileBody) -> None:
+        self._session.request("PUT", f"/images/files/{segment(sha256)}", file, timeout=ANSWER_SECONDS)
+
+    def get(self, name: str) -> Image:
+        return Image.of(self._session.get(f"/images/{segment(name)}"))
+
+    def delete(self, name: str) -> None:
+        """Free its name at once. Its files stay as long as instances use them."""
+        self._session.request("DELETE", f"/images/{segment(name)}")
+
+    def list(self) -> list[Image]:
+        return [Image.of(document) for document in self._session.iterate("/images")]
+
+
+def file_sha256(path: Path) -> str:
+    try:
+        if path.exists() and not path.is_file():
+            raise InvalidArgument(f"{path} is not a regular file")
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    except OSError as error:
+        raise InvalidArgument(f"{path} cannot be read: {reason(error)}") from None

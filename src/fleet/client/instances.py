@@ -1,0 +1,294 @@
+"""`client.instances` and `client.operations`."""
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Required, TypedDict, Unpack
+
+from fleet.client import waiting
+from fleet.client.errors import AmbiguousName, ApiError, ClientError, UnexpectedResponse
+from fleet.client.events import EventSearch, events_of
+from fleet.client.records import ConsoleText, Event, Explanation, Instance, Operation, UpdatedInstance
+from fleet.client.routes import segment, without_none
+from fleet.client.session import Session
+from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, OnPoll
+
+InstanceReference = str | Instance
+"""A uuid, a name or a record. For the admin, a name must be unique among all namespaces."""
+
+
+class InstanceFields(TypedDict, total=False):
+    """What `POST /instances` takes besides the name."""
+
+    cpus: Required[int]
+    memory_mb: Required[int]
+    disk_gb: int
+    namespace: str | None
+    max_cpus: int
+    max_memory_mb: int
+    image: str
+    snapshot: str
+    snapshot_every_seconds: int
+    snapshot_keep: int
+    ssh_keys: list[str]
+    user_data: str
+    networks: list[str]
+    fixed_addresses: dict[str, dict[str, Any]]
+    tags: dict[str, str] | list[str]
+    affinity: dict[str, Any] | None
+    metadata: dict[str, Any] | None
+    placement: dict[str, Any]
+    placement_rules: list[dict[str, Any]] | None
+    region: str
+    arch: str
+    gpus: int
+    gpu_kind: str
+    gpu_profile: str
+    strategy: str
+    sleep_after_idle_seconds: int
+    restart: str
+    wait_for_capacity_seconds: int
+    make_room: bool
+    unique_name: bool
+    external: bool
+
+
+class InstanceChanges(TypedDict, total=False):
+    """What `PATCH /instances/{uuid}` takes. None removes a value, also as the value of a tag."""
+
+    name: str
+    tags: Mapping[str, str | None] | None
+    metadata: dict[str, Any] | None
+    placement: dict[str, Any]
+    placement_rules: list[dict[str, Any]] | None
+    affinity: dict[str, Any] | None
+    protected: bool
+    snapshot_every_seconds: int
+    snapshot_keep: int
+    restart: str
+    force: bool
+    dry_run: bool
+
+
+class Accepted:
+    """Work on an instance that the API has accepted. `operation_id` is None if it is done, or waits for capacity."""
+
+    def __init__(self, session: Session, answer: Any, name: str, timeout: float = WAIT_SECONDS) -> None:
+        if not isinstance(answer, dict) or "uuid" not in answer:
+            raise UnexpectedResponse("the answer is not that of fleet: it names no instance")
+        self.raw: dict[str, Any] = answer
+        self.uuid: str = answer["uuid"]
+        self.state: str = answer["state"]
+        self.operation_id: str | None = answer.get("operation_id")
+        self.warnings: list[str] = answer.get("warnings", [])
+        self._session = session
+        self._name = name
+        self._timeout = timeout
+
+    def __repr__(self) -> str:
+        return f"Accepted(uuid={self.uuid!r}, state={self.state!r}, operation_id={self.operation_id!r})"
+
+    def wait(self, timeout: float | None = None, on_poll: OnPoll[Operation] = None) -> Instance:
+        """Return the instance once the work is done, or raise `WaitFailed` or `WaitTimeout`.
+
+        The default is 5 minutes, or 6 hours for work that may copy a disk, plus `wait_for_capacity_seconds`.
+        """
+        timeout = self._timeout if timeout is None else timeout
+        operation_id = self.operation_id
+        if operation_id is None and self.state == "pending":
+            deadline = time.monotonic() + timeout
+            waiting.for_node(self._session, self.uuid, timeout)
+            operation_id = waiting.create_operation(self._session, self.uuid)
+            timeout = max(0.0, deadline - time.monotonic())
+        if operation_id is not None:
+            waiting.for_operation(self._session, operation_id, timeout, on_poll, name=self._name)
+        return Instance.of(self._session.get(instance_path(self.uuid)))
+
+
+class Instances:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(self, name: str, *, idempotency_key: str | None = None, **fields: Unpack[InstanceFields]) -> Accepted:
+        """Reserve capacity on the best node. With the same `idempotency_key`, a second call gets the first answer."""
+        answer = self._place("/instances", without_none(name=name, **fields), idempotency_key)
+        timeout = DISK_WAIT_SECONDS if fields.get("snapshot") or fields.get("make_room") else WAIT_SECONDS
+        return Accepted(self._session, answer, name, timeout + (fields.get("wait_for_capacity_seconds") or 0))
+
+    def explain(self, name: str = "instance", **fields: Unpack[InstanceFields]) -> Explanation:
+        """Say where `create` would place it, and change nothing. A refusal is a result too."""
+        return Explanation.of(self._session.request("POST", "/placements/explain", without_none(name=name, **fields)))
+
+    def get(self, instance: InstanceReference) -> Instance:
+        """A deleted instance is found only by its uuid."""
+        return Instance.of(self._session.get(instance_path(instance)))
+
+    def find(self, name: str, *, namespace: str | None = None) -> Instance | None:
+        """Return the instance of that name in one namespace, by default the client's own, or None."""
+        segment(name)  # an empty filter would match every instance
+        namespace = namespace or self._session.namespace
+        found = self.list(name=name, namespace=namespace)
+        if len(found) > 1:
+            problem = {
+                "code": "ambiguous_name",
+                "status": 409,
+                "detail": f"several instances of {namespace} have the name {name}: a uuid is needed",
+                "instances": [instance.raw for instance in found],
+            }
+            raise AmbiguousName(problem, *(f"{instance.uuid} is {instance.state}" for instance in found))
+        return found[0] if found else None
+
+    def update(self, instance: InstanceReference, /, **changes: Unpack[InstanceChanges]) -> UpdatedInstance:
+        """Change what is given, without touching the guest. Tags and metadata are merged with those that it has."""
+        return UpdatedInstance.of(self._session.request("PATCH", instance_path(instance), changes))
+
+    def resize(
+        self,
+        instance: InstanceReference,
+        *,
+        cpus: int | None = None,
+        memory_mb: int | None = None,
+        disk_gb: int | None = None,
+        deadline_seconds: int | None = None,
+    ) -> Accepted:
+        """It migrates if its node has no room. What cannot apply live stays in `pending_resize` until a reboot."""
+        body = without_none(cpus=cpus, memory_mb=memory_mb, disk_gb=disk_gb, deadline_seconds=deadline_seconds)
+        return self._act(instance, "resize", body, DISK_WAIT_SECONDS)
+
+    def explain_resize(
+        self,
+        instance: InstanceReference,
+        *,
+        cpus: int | None = None,
+        memory_mb: int | None = None,
+        disk_gb: int | None = None,
+    ) -> Explanation:
+        return self._explain_again(instance, reason="resize", cpus=cpus, memory_mb=memory_mb, disk_gb=disk_gb)
+
+    def migrate(self, instance: InstanceReference, *, node: str | None = None) -> Accepted:
+        """Move it to the best other node. Only the admin can name one."""
+        return self._act(instance, "migrate", without_none(node=node), DISK_WAIT_SECONDS)
+
+    def explain_migration(self, instance: InstanceReference, *, node: str | None = None) -> Explanation:
+        return self._explain_again(instance, reason="migrate", node=node)
+
+    def start(self, instance: InstanceReference) -> Accepted:
+        return self._act(instance, "start")
+
+    def stop(self, instance: InstanceReference, *, force: bool = False) -> Accepted:
+        """Ask the guest to shut down, and cut its power after 60 s. `force` cuts it at once."""
+        return self._act(instance, "stop", {"force": True} if force else None)
+
+    def reboot(self, instance: InstanceReference, *, hard: bool = False) -> Accepted:
+        return self._act(instance, "reboot", {"hard": True} if hard else None)
+
+    def fork(self, instance: InstanceReference, *, name: str | None = None) -> Accepted:
+        """Create an instance on the same node from a copy of this one's disk."""
+        answer = self._place(f"{instance_path(instance)}/fork", without_none(name=name))
+        return Accepted(self._session, answer, name or f"{_name_of(instance)}-fork", DISK_WAIT_SECONDS)
+
+    def restore(self, instance: InstanceReference, snapshot: str) -> Accepted:
+        """Replace the disk of a stopped instance with a snapshot."""
+        return self._act(instance, "restore", {"snapshot": snapshot}, DISK_WAIT_SECONDS)
+
+    def delete(self, instance: InstanceReference, *, delete_disks: bool = False) -> Accepted:
+        """An adopted guest keeps its disks unless `delete_disks` is set."""
+        answer = self._session.request("DELETE", instance_path(instance), query={"delete_disks": delete_disks or None})
+        return Accepted(self._session, answer, _name_of(instance))
+
+    def wait_for_address(self, instance: InstanceReference, timeout: float = WAIT_SECONDS) -> Instance:
+        """Return the instance once `known_addresses` has one."""
+        return waiting.for_address(self._session, self.get(instance).uuid, timeout)
+
+    def events(self, instance: InstanceReference, **search: Unpack[EventSearch]) -> Iterator[Event]:
+        return events_of(self._session, instance_path(instance), search)
+
+    def console(self, instance: InstanceReference, *, offset: int = 0, limit: int | None = None) -> ConsoleText:
+        """Read `limit` bytes of the console log. A negative `offset` counts from its end."""
+        return ConsoleText.of(self._session.get(f"{instance_path(instance)}/console", offset=offset, limit=limit))
+
+    def list(
+        self,
+        *,
+        namespace: str | None = None,
+        name: str | None = None,
+        state: str | None = None,
+        node: str | None = None,
+        search: str | None = None,
+        tags: Mapping[str, str | None] | None = None,
+        limit: int | None = None,
+    ) -> list[Instance]:
+        """List instances, newest first. All `tags` must match, and None matches any value."""
+        tag = [key if value is None else f"{key}={value}" for key, value in (tags or {}).items()]
+        found = self._session.iterate(
+            "/instances", namespace=namespace, name=name, state=state, node=node, search=search, tag=tag, limit=limit
+        )
+        return [Instance.of(document) for document in found]
+
+    def _act(self, instance: InstanceReference, verb: str, body: Any = None, timeout: float = WAIT_SECONDS) -> Accepted:
+        answer = self._place(f"{instance_path(instance)}/{verb}", body)
+        return Accepted(self._session, answer, _name_of(instance), timeout)
+
+    def _place(self, path: str, body: Any, idempotency_key: str | None = None) -> Any:
+        try:
+            return self._session.request("POST", path, body, idempotency_key=idempotency_key)
+        except ApiError as refusal:
+            fetch_remedies(self._session, refusal)
+            raise
+
+    def _explain_again(self, instance: InstanceReference, **fields: Any) -> Explanation:
+        body = without_none(instance=reference_of(instance), **fields)
+        return Explanation.of(self._session.request("POST", "/placements/explain", body))
+
+
+class Operations:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def get(self, uuid: str) -> Operation:
+        return Operation.of(self._session.get(f"/operations/{segment(uuid)}"))
+
+    def wait(self, uuid: str, timeout: float = WAIT_SECONDS, on_poll: OnPoll[Operation] = None) -> Operation:
+        """Return the operation once it is done, or raise `WaitFailed` or `WaitTimeout`."""
+        return waiting.for_operation(self._session, uuid, timeout, on_poll)
+
+    def retry(self, uuid: str) -> Operation:
+        return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/retry"))
+
+    def cancel(self, uuid: str) -> Operation:
+        return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/cancel"))
+
+    def list(
+        self,
+        *,
+        instance: InstanceReference | None = None,
+        state: str | None = None,
+        node: str | None = None,
+        limit: int | None = None,
+    ) -> list[Operation]:
+        """List operations, newest first."""
+        reference = None if instance is None else reference_of(instance)
+        found = self._session.iterate("/operations", instance=reference, state=state, node=node, limit=limit)
+        return [Operation.of(document) for document in found]
+
+
+def fetch_remedies(session: Session, refusal: ApiError) -> bool:
+    """Add the remedies that a busy API has left out of a refusal. Return whether it has added them."""
+    decision_id = refusal.problem.get("decision_id")
+    if not decision_id or "remedies" in refusal.problem:
+        return False
+    with suppress(ClientError, KeyError):
+        refusal.problem["remedies"] = session.get(f"/decisions/{decision_id}")["record"]["remedies"]
+    return "remedies" in refusal.problem
+
+
+def reference_of(instance: InstanceReference) -> str:
+    return instance.uuid if isinstance(instance, Instance) else instance
+
+
+def instance_path(instance: InstanceReference) -> str:
+    return f"/instances/{segment(reference_of(instance))}"
+
+
+def _name_of(instance: InstanceReference) -> str:
+    return instance.name if isinstance(instance, Instance) else instance

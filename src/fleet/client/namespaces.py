@@ -1,0 +1,118 @@
+"""`client.namespaces`, `client.keys` and `client.claims`."""
+
+from collections.abc import Iterator
+from typing import TypedDict, Unpack
+
+from fleet.client.events import EventSearch, events_of
+from fleet.client.records import Claim, Event, Key, Namespace, NewKey
+from fleet.client.routes import segment, without_none
+from fleet.client.session import Session
+
+
+class RotateOptions(TypedDict, total=False):
+    """Without `expires_in_seconds`, the key gets its previous lifetime; with None, it never expires."""
+
+    grace_seconds: int
+    expires_in_seconds: int | None
+
+
+class ClaimChanges(TypedDict, total=False):
+    """With `expires_in_seconds=None`, the claim never expires."""
+
+    limit_cpus: int
+    limit_memory_mb: int
+    limit_disk_gb: int
+    expires_in_seconds: int | None
+
+
+class Namespaces:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(self, name: str) -> Namespace:
+        return Namespace.of(self._session.request("POST", "/auth/namespaces", {"name": name}))
+
+    def get(self, name: str) -> Namespace:
+        return Namespace.of(self._session.get(_path(name)))
+
+    def delete(self, name: str) -> None:
+        """Delete a namespace that has no instances, with its keys."""
+        self._session.request("DELETE", _path(name))
+
+    def events(self, name: str, **search: Unpack[EventSearch]) -> Iterator[Event]:
+        return events_of(self._session, _path(name), search)
+
+    def list(self) -> list[Namespace]:
+        return [Namespace.of(document) for document in self._session.iterate("/auth/namespaces")]
+
+
+class Keys:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(
+        self, namespace: str, name: str, *, expires_in_seconds: int | None = None, read_only: bool = False
+    ) -> NewKey:
+        """Only this result has the secret, in `key`."""
+        body = without_none(name=name, expires_in_seconds=expires_in_seconds, read_only=read_only or None)
+        return NewKey.of(self._session.request("POST", f"{_path(namespace)}/keys", body))
+
+    def rotate(self, namespace: str, name: str, **options: Unpack[RotateOptions]) -> NewKey:
+        """Give a key a new secret. The old one ends after `grace_seconds`."""
+        return NewKey.of(self._session.request("POST", f"{_path(namespace)}/keys/{segment(name)}/rotate", options))
+
+    def delete(self, namespace: str, name: str) -> None:
+        self._session.request("DELETE", f"{_path(namespace)}/keys/{segment(name)}")
+
+    def list(self, namespace: str) -> list[Key]:
+        return [Key.of(document) for document in self._session.iterate(f"{_path(namespace)}/keys")]
+
+
+class Claims:
+    """Only the admin can use claims."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def create(
+        self,
+        namespace: str,
+        *,
+        limit_cpus: int,
+        limit_memory_mb: int,
+        limit_disk_gb: int,
+        expires_in_seconds: int | None,
+    ) -> Claim:
+        """Reserve capacity for a namespace. With `expires_in_seconds=None`, the claim never expires."""
+        body = {
+            "limit_cpus": limit_cpus,
+            "limit_memory_mb": limit_memory_mb,
+            "limit_disk_gb": limit_disk_gb,
+            "expires_in_seconds": expires_in_seconds,
+        }
+        return Claim.of(self._session.request("POST", f"{_path(namespace)}/claims", body))
+
+    def get(self, namespace: str, uuid: str) -> Claim:
+        return Claim.of(self._session.get(_claim_path(namespace, uuid)))
+
+    def update(self, namespace: str, uuid: str, **changes: Unpack[ClaimChanges]) -> Claim:
+        return Claim.of(self._session.request("PUT", _claim_path(namespace, uuid), changes))
+
+    def delete(self, namespace: str, uuid: str) -> None:
+        self._session.request("DELETE", _claim_path(namespace, uuid))
+
+    def events(self, namespace: str, uuid: str, **search: Unpack[EventSearch]) -> Iterator[Event]:
+        return events_of(self._session, _claim_path(namespace, uuid), search)
+
+    def list(self, namespace: str | None = None) -> list[Claim]:
+        """List the active and expired claims of one namespace or of all, newest first."""
+        path = "/admin/claims" if namespace is None else f"{_path(namespace)}/claims"
+        return [Claim.of(document) for document in self._session.iterate(path)]
+
+
+def _path(namespace: str) -> str:
+    return f"/auth/namespaces/{segment(namespace)}"
+
+
+def _claim_path(namespace: str, uuid: str) -> str:
+    return f"{_path(namespace)}/claims/{segment(uuid)}"

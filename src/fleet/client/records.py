@@ -1,0 +1,315 @@
+"""What the API returns. docs/reference/rest.md and `/openapi.json` describe the fields.
+
+States are plain strings, so that a later release can add one.
+"""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from ipaddress import ip_address
+from typing import Any
+
+from fleet.client.decoding import Record
+from fleet.client.errors import Remedy
+
+
+@dataclass(frozen=True, kw_only=True)
+class Amounts(Record):
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class PendingResize(Record):
+    current: Amounts
+    target: Amounts
+
+
+@dataclass(frozen=True, kw_only=True)
+class Placement(Record):
+    node: str | None
+    labels: dict[str, str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Waiting(Record):
+    reason: str
+    deadline_at: datetime
+
+
+@dataclass(frozen=True, kw_only=True)
+class Instance(Record):
+    uuid: str
+    name: str
+    namespace: str
+    state: str
+    pause_reason: str | None
+    panicked: bool
+    node: str | None
+    node_missing: bool
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+    max_cpus: int
+    max_memory_mb: int
+    pending_resize: PendingResize | None
+    image: str
+    snapshot: str | None
+    snapshot_every_seconds: int
+    snapshot_keep: int
+    tags: dict[str, str]
+    metadata: dict[str, Any]
+    protected: bool
+    placement: Placement
+    placement_rules: list[dict[str, Any]]
+    affinity: dict[str, Any] | None
+    region: str
+    arch: str
+    strategy: str
+    ssh_keys: list[str]
+    user_data_sha256: str | None
+    gpus: int
+    gpu_kind: str
+    gpu_profile: str
+    gpu_uuids: list[str]
+    networks: list[str]
+    fixed_addresses: dict[str, dict[str, Any]]
+    mac_addresses: list[str]
+    addresses: list[str]
+    ports: dict[str, str]
+    machine: str
+    sleep_after_idle_seconds: int
+    restart: str
+    wait_for_capacity_seconds: int
+    external: bool
+    origin: str
+    placement_attempts: int
+    decision_id: str | None
+    error: str | None
+    waiting: Waiting | None
+    created_at: datetime
+    updated_at: datetime
+
+    @property
+    def known_addresses(self) -> list[str]:
+        """The addresses that its node has seen, or else its fixed ones."""
+        networks = self.fixed_addresses.values()
+        fixed = [address.partition("/")[0] for network in networks for address in network["addresses"]]
+        return list(filter(_is_address, self.addresses or fixed))
+
+
+def _is_address(text: str) -> bool:
+    """An older API passes on whatever a guest has reported. Python accepts almost any text as a zone, after `%`."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return "%" not in text
+
+
+@dataclass(frozen=True, kw_only=True)
+class UpdatedInstance(Instance):
+    changed: list[str]
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Explanation(Record):
+    """Where an instance would go. `ranked` has the best node first; `raw` has each stage."""
+
+    outcome: str
+    summary: str
+    code: str | None
+    ranked: list[str]
+    remedies: list[Remedy]
+    warnings: list[str]
+    charged_to: dict[str, Any]
+
+    @property
+    def fits(self) -> bool:
+        """Whether a node has room, and the namespace's claim allows it."""
+        return not (self.code or self.charged_to.get("refuses"))
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConsoleText(Record):
+    content: str
+    next_offset: int
+
+
+@dataclass(frozen=True, kw_only=True)
+class Event(Record):
+    id: int
+    at: datetime
+    level: str
+    message: str
+    payload: dict[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Operation(Record):
+    uuid: str
+    kind: str
+    state: str
+    instance_uuid: str
+    namespace: str
+    node: str | None
+    step: str
+    attempts: int
+    attempts_max: int
+    error: str | None
+    progress: str
+    progress_percent: int | None
+    created_at: datetime
+    updated_at: datetime
+    finished_at: datetime | None
+    deadline_at: datetime | None
+    cancel_requested_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Image(Record):
+    name: str
+    format: str
+    arch: str
+    firmware: str
+    min_disk_gb: int
+    size_bytes: int
+    sha256: str
+    url: str | None
+    initrd_size_bytes: int | None
+    initrd_sha256: str | None
+    initrd_url: str | None
+    has_copy: bool | None
+    created_at: datetime
+
+
+@dataclass(frozen=True, kw_only=True)
+class Snapshot(Record):
+    uuid: str
+    name: str
+    namespace: str
+    state: str
+    instance_uuid: str
+    instance_name: str
+    cpus: int
+    memory_mb: int
+    disk_gb: int
+    image: str
+    firmware: str
+    size_bytes: int
+    sha256: str | None
+    frozen: bool
+    scheduled: bool
+    rotating: bool
+    operation_id: str
+    created_at: datetime
+    taken_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Node(Record):
+    name: str
+    state: str
+    scheduling: str
+    labels: dict[str, str]
+    region: str
+    arch: str
+    backend: str
+    sleepy_pool: bool
+    max_instances: int | None
+    gpu_kind: str
+    gpu_count: int
+    gpu_count_used: int
+    mig_profiles: dict[str, int]
+    mig_profiles_used: dict[str, int]
+    gpus: list[dict[str, Any]]
+    mig_instances: list[dict[str, Any]]
+    worker: dict[str, Any] | None
+    ranks_last_until: datetime | None
+    registered_at: datetime
+    sample_at: datetime | None
+    sample_age_seconds: float | None
+    metrics: dict[str, Any] = field(repr=False)
+    failed_collectors: dict[str, str]
+    capacity: dict[str, Any] | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Move(Record):
+    instance: str
+    name: str
+    namespace: str
+    source: str = field(metadata={"key": "from"})
+    destination: str | None = field(metadata={"key": "to"})
+    state: str
+    why: str | None
+    operation_id: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Task(Record):
+    """A drain, an evacuation or a rebalance. A dry run has no `id`. `raw` has the fields of its kind."""
+
+    id: str | None
+    kind: str
+    node: str | None
+    state: str
+    reason: str | None
+    by: str | None
+    created_at: datetime | None
+    deadline_at: datetime | None
+    finished_at: datetime | None
+    expected_seconds: int | None
+    progress: dict[str, int]
+    moves: list[Move]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Namespace(Record):
+    name: str
+    created_at: datetime
+    limit_cpus: int | None
+    limit_memory_mb: int | None
+    limit_disk_gb: int | None
+    used_cpus: int | None
+    used_memory_mb: int | None
+    used_disk_gb: int | None
+    claim_enforcement: str | None
+    claim_expires_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Key(Record):
+    namespace: str
+    name: str
+    state: str
+    read_only: bool
+    created_at: datetime
+    expires_at: datetime | None
+    former_ends_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class NewKey(Key):
+    key: str = field(repr=False)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Claim(Record):
+    uuid: str
+    namespace: str
+    state: str
+    coverage_state: str
+    expired: bool
+    limit_cpus: int
+    limit_memory_mb: int
+    limit_disk_gb: int
+    used_cpus: int
+    used_memory_mb: int
+    used_disk_gb: int
+    expires_at: datetime | None
+    created_at: datetime
+    updated_at: datetime
+    namespace_deleted_at: datetime | None
+    warnings: list[str]

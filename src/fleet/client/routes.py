@@ -1,0 +1,56 @@
+"""How a request names its object, and whether it may be sent twice.
+
+| request                         | after a lost answer                                       |
+|---------------------------------|-----------------------------------------------------------|
+| GET, PUT, PATCH, DELETE         | sent again: it names the state that it wants              |
+| a POST in `HARMLESS`            | likewise                                                  |
+| a POST in `KEYED`, with its key | sent again: the API repeats its first answer              |
+| any other POST                  | not sent again: a second reboot or migration would happen |
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from fleet.client.errors import InvalidArgument
+
+KEYED: Final = re.compile(
+    r"/instances(/[^/]+/(fork|snapshots))?"
+    r"|/images"
+    r"|/nodes(/[^/]+/token)?"
+    r"|/auth/namespaces(/[^/]+/(claims|keys|keys/[^/]+/rotate))?"
+)
+HARMLESS: Final = re.compile(
+    r"/auth|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
+)
+
+
+def honours_key(method: str, path: str) -> bool:
+    return method == "POST" and KEYED.fullmatch(path.partition("?")[0]) is not None
+
+
+def is_repeatable(method: str, path: str, *, has_key: bool) -> bool:
+    if method != "POST" or HARMLESS.fullmatch(path.partition("?")[0]):
+        return True
+    return has_key and honours_key(method, path)
+
+
+def segment(name: str) -> str:
+    """Quote a name for a path. An empty name would address the parent resource."""
+    if not name:
+        raise InvalidArgument("the name is empty", "give a name or a uuid; is a variable unset?")
+    return quote(name, safe="")
+
+
+def with_query(path: str, query: Mapping[str, Any]) -> str:
+    """Leave out what is None, and repeat a parameter for each item of a list."""
+    encoded = urlencode(without_none(**query), doseq=True)
+    if not encoded:
+        return path
+    return f"{path}&{encoded}" if "?" in path else f"{path}?{encoded}"
+
+
+def without_none(**values: Any) -> dict[str, Any]:
+    """The API refuses unknown fields, so an older one works only if no unused field is sent."""
+    return {name: value for name, value in values.items() if value is not None}

@@ -1,0 +1,377 @@
+"""Requests to any route: the login, several hosts, retries and paging.
+
+| what happens                      | the session                                                    |
+|-----------------------------------|----------------------------------------------------------------|
+| a host cannot be reached          | tries the next one, and stays with the one that answers        |
+| the answer is lost                | likewise, if `routes.py` allows the request to be sent twice   |
+| a proxy answers 502, 503 or 504   | likewise                                                       |
+| the token is refused              | logs in again, once                                            |
+| 409, 429 or 503 has `Retry-After` | waits that long, and repeats the request if that is safe       |
+"""
+
+import json
+import os
+import secrets
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Self
+
+from fleet.client import credentials, routes
+from fleet.client.credentials import SYSTEM, TOKEN_SYNTAX, URL_DEFAULT, TokenFile
+from fleet.client.errors import InvalidArgument, UnexpectedResponse, Unreachable, UntrustedCertificate, reason
+from fleet.client.file_body import FileBody
+from fleet.client.response import Response, decoded
+from fleet.client.transport import Host, NoAnswer, chunks
+
+ANSWER_SECONDS: Final = 30.0
+FAILOVER_CONNECT_SECONDS: Final = 5.0
+BUSY_RETRIES_MAX: Final = 8
+RETRY_WAIT_SECONDS_MAX: Final = 300.0
+LOST_RETRIES_MAX: Final = 2  # after each host has had one try
+LOST_PAUSE_SECONDS: Final = 0.1
+PAGE_ITEMS: Final = 500
+GATEWAY_STATUSES: Final = frozenset({502, 503, 504})
+HOST_TROUBLES: Final = frozenset({"overloaded", "database_unavailable", "queue_unavailable", "strategy_unavailable"})
+
+StrPath = str | os.PathLike[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Request:
+    method: str
+    path: str
+    repeatable: bool
+    timeout: float
+    body: bytes | FileBody | None = field(default=None, repr=False)
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+    write: Callable[[bytes], object] | None = None  # receives the body of a download
+
+
+class Session:
+    """Logs in at the first request. Threads may share it."""
+
+    def __init__(
+        self,
+        url: str | Sequence[str],
+        namespace: str = SYSTEM,
+        key: str = "",
+        ca_file: StrPath | None = None,
+        *,
+        timeout: float | None = None,
+        retries: bool = True,
+        token_folder: Path | None = None,
+        sleep: Callable[[float], None] = time.sleep,
+    ) -> None:
+        """`url` may name several hosts of one cluster, as a list or with commas.
+
+        `timeout` is how many seconds a host may stay silent; the default is 30. Without `retries`, each host gets one
+        try. `token_folder` keeps the token for later processes. `sleep` makes the pause before a retry.
+        """
+        if not key.strip():
+            raise credentials.missing_key(namespace)
+        self.namespace = namespace
+        self.ca_file = os.fspath(ca_file) if ca_file else None
+        self.timeout = ANSWER_SECONDS if timeout is None else timeout
+        if not self.timeout > 0:
+            raise InvalidArgument(f"the timeout must be above 0, not {timeout}")
+        self._hosts = _hosts(url, self.ca_file)
+        self._current = self._hosts[0]
+        self._key = key.strip()
+        self._key_source: str | None = None
+        self._retries = retries
+        self._sleep = sleep
+        self._token: str | None = None
+        self._token_file = token_folder and TokenFile(token_folder, ",".join(self.urls), namespace, self._key)
+        self._login_lock = threading.Lock()
+
+    @classmethod
+    def from_env(
+        cls,
+        *,
+        url: str | Sequence[str] | None = None,
+        namespace: str | None = None,
+        key: str | None = None,
+        key_file: StrPath | None = None,
+        ca_file: StrPath | None = None,
+        environ: Mapping[str, str] = os.environ,
+        cache_token: bool = False,
+        **options: Any,
+    ) -> Self:
+        """Take what is not given from where `fleet` takes it, and pass `options` to the constructor.
+
+        That is FLEET_URL, FLEET_NAMESPACE, FLEET_CA_FILE, and FLEET_KEY or else FLEET_KEY_FILE or else the admin's key
+        file of this machine. `cache_token` shares the tokens of the command line.
+        """
+        namespace = namespace or environ.get("FLEET_NAMESPACE") or SYSTEM
+        key_source = None
+        if not key:
+            key, key_source = credentials.find_key(namespace, Path(key_file) if key_file else None, environ)
+        if cache_token:
+            options["token_folder"] = credentials.token_folder(environ)
+        url = url or environ.get("FLEET_URL") or URL_DEFAULT
+        session = cls(url, namespace, key, ca_file or environ.get("FLEET_CA_FILE"), **options)
+        session._key_source = key_source
+        return session
+
+    @property
+    def urls(self) -> list[str]:
+        return [host.url for host in self._hosts]
+
+    @property
+    def url(self) -> str:
+        """The host that gets the next request."""
+        return self._current.url
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self.namespace} at {', '.join(self.urls)}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connections. A later request opens a new one."""
+        for host in self._hosts:
+            host.close()
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        query: Mapping[str, Any] | None = None,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """Return the JSON of a successful answer, or raise `ApiError`.
+
+        A route that honours `Idempotency-Key` gets a random one, unless the caller has its own.
+        """
+        method = method.upper()
+        path = routes.with_query(path, query or {})
+        if idempotency_key is None and routes.honours_key(method, path):
+            idempotency_key = secrets.token_hex(16)
+        response = self.send(method, path, body, idempotency_key=idempotency_key, timeout=timeout)
+        if not response.ok:
+            raise response.error(path)
+        return response.body
+
+    def get(self, path: str, /, **query: Any) -> Any:
+        return self.request("GET", path, query=query)
+
+    def iterate(self, path: str, /, *, limit: int | None = None, **query: Any) -> Iterator[Any]:
+        """Yield all items of a list, or the first `limit`. Each page is read when it is needed."""
+        cursor = None
+        count = 0
+        while limit is None or count < limit:
+            size = PAGE_ITEMS if limit is None else min(PAGE_ITEMS, limit - count)
+            page = self.get(path, limit=size, cursor=cursor, **query)
+            if not isinstance(page, Mapping) or "items" not in page:
+                raise UnexpectedResponse(f"{self.url}{path} did not answer with a list")
+            yield from page["items"]
+            count += len(page["items"])
+            cursor = page.get("next_cursor")
+            if cursor is None:
+                return
+
+    def get_all(self, path: str, /, *, limit: int | None = None, **query: Any) -> list[Any]:
+        return list(self.iterate(path, limit=limit, **query))
+
+    def download(self, path: str, write: Callable[[bytes], object]) -> None:
+        """Pass a file to `write` in chunks. A download that breaks off is not repeated."""
+        request = _Request(method="GET", path=path, repeatable=True, timeout=self.timeout, write=write)
+        response = self._patiently(request, self._with_token)
+        if not response.ok:
+            raise response.error(path)
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+    ) -> Response:
+        """Like `request`, but return a refusal too, and make up no key. A failed login still raises."""
+        if not path.startswith("/"):
+            raise InvalidArgument(f"the path {path!r} must start with a slash")
+        headers = {"Idempotency-Key": idempotency_key} if idempotency_key else {}
+        if isinstance(body, FileBody):
+            headers |= {"Content-Type": "application/octet-stream", "Content-Length": str(body.size)}
+        elif body is not None:
+            headers["Content-Type"] = "application/json"
+            body = json.dumps(body).encode()
+        request = _Request(
+            method=method.upper(),
+            path=path,
+            body=body,
+            headers=headers,
+            repeatable=routes.is_repeatable(method.upper(), path, has_key=bool(idempotency_key)),
+            timeout=timeout or self.timeout,
+        )
+        return self._patiently(request, self._with_token)
+
+    def token(self, *, refused: str | None = None) -> str:
+        """Return the bearer token. Log in if there is none, or if it is the `refused` one."""
+        with self._login_lock:
+            if self._token is None and self._token_file:
+                self._token = self._token_file.read()
+            if self._token is None or self._token == refused:
+                self._token = self._log_in()
+                if self._token_file:
+                    self._token_file.write(self._token)
+            return self._token
+
+    def _log_in(self) -> str:
+        request = _Request(
+            method="POST",
+            path="/auth",
+            body=json.dumps({"namespace": self.namespace, "key": self._key}).encode(),
+            headers={"Content-Type": "application/json"},
+            repeatable=True,
+            timeout=self.timeout,
+        )
+        response = self._patiently(request, self._to_any_host)
+        if response.code:
+            source = f" with the key from {self._key_source}" if self._key_source else ""
+            raise response.error("/auth", f"login failed at {self.url} for the namespace {self.namespace}{source}")
+        token = response.body.get("token") if isinstance(response.body, Mapping) else None
+        if not (
+            isinstance(token, str) and TOKEN_SYNTAX.fullmatch(token)
+        ):  # the body may echo the key, so it is not shown
+            message = f"no token from {self.url}/auth: it answered {response.status}, and does not answer as fleet does"
+            raise UnexpectedResponse(message, status=response.status)
+        return token
+
+    def _patiently(self, request: _Request, send: Callable[[_Request], Response]) -> Response:
+        """Repeat a request after its `Retry-After`, unless the waits would add up to more than the limit."""
+        waits: list[float] = []
+        while True:
+            response = replace(send(request), repeats=len(waits))
+            if not (self._retries and _may_retry(request, response)):
+                return response
+            waits.append(response.retry_seconds)
+            if len(waits) > BUSY_RETRIES_MAX or sum(waits) > RETRY_WAIT_SECONDS_MAX:
+                return response
+            self._sleep(waits[-1])
+
+    def _with_token(self, request: _Request) -> Response:
+        def send(token: str) -> Response:
+            return self._to_any_host(replace(request, headers={**request.headers, "Authorization": f"Bearer {token}"}))
+
+        token = self.token()
+        response = send(token)
+        return send(self.token(refused=token)) if response.refuses_token else response
+
+    def _to_any_host(self, request: _Request) -> Response:
+        first = self._hosts.index(self._current)
+        count = len(self._hosts)
+        failures: dict[str, NoAnswer] = {}
+        was_sent = False
+        for attempt in range(count + LOST_RETRIES_MAX if self._retries else count):
+            host = self._hosts[(first + attempt) % count]
+            following = self._hosts[(first + attempt + 1) % count]
+            if attempt >= count:
+                if all(map(_is_untrusted, failures.values())):
+                    break
+                self._sleep(LOST_PAUSE_SECONDS * (attempt - count + 1))
+            try:
+                response = _exchange(host, request)
+            except NoAnswer as failure:
+                failures[host.url] = failure
+                was_sent = was_sent or failure.was_sent
+                self._current = following
+                if was_sent and not request.repeatable:
+                    break
+                continue
+            is_from_proxy = response.code is None and response.status in GATEWAY_STATUSES
+            self._current = following if is_from_proxy or response.code in HOST_TROUBLES else host
+            if not (is_from_proxy and request.repeatable and attempt + 1 < count):
+                return response
+        raise _unreachable(request, failures, was_sent=was_sent)
+
+
+def _exchange(host: Host, request: _Request) -> Response:
+    started = time.perf_counter()
+    answer = host.request(
+        request.method,
+        request.path,
+        request.body,
+        request.headers,
+        answer_seconds=request.timeout,
+        repeatable=request.repeatable,
+        stream=request.write is not None,
+    )
+    body = None
+    if request.write is None:
+        body = decoded(answer.data)
+    elif answer.status != 200:
+        body = decoded(b"".join(chunks(answer)))
+    else:
+        try:
+            for chunk in chunks(answer):
+                request.write(chunk)
+        except NoAnswer as failure:  # `write` has a part already, so no other host may start again
+            raise _unreachable(request, {host.url: failure}, was_sent=True) from None
+    retry_after = answer.headers.get("Retry-After", "")
+    if retry_after and isinstance(body, dict):
+        body["retry_after"] = retry_after
+    return Response(answer.status, body, time.perf_counter() - started, retry_after=retry_after)
+
+
+def _may_retry(request: _Request, response: Response) -> bool:
+    if not response.retry_after:
+        return False
+    if response.status == 429:
+        return request.path != "/auth"  # there it means that this address has sent too many wrong keys
+    if response.status == 503:  # the ledger may have failed just after the commit, and a proxy cannot know
+        return request.repeatable or response.code not in {"database_unavailable", None}
+    return response.status == 409  # the first request with this Idempotency-Key is still running
+
+
+def _hosts(url: str | Sequence[str], ca_file: str | None) -> list[Host]:
+    urls = [one.strip() for one in (url.split(",") if isinstance(url, str) else url) if one.strip()] or [""]
+    new_host = partial(Host, connect_seconds=FAILOVER_CONNECT_SECONDS if len(urls) > 1 else ANSWER_SECONDS)
+    hosts = []
+    for one in urls:
+        try:
+            hosts.append(new_host(one, ca_file))
+        except ValueError:
+            shown = one.rpartition("@")[2]  # without a password
+            raise InvalidArgument(
+                f"{shown!r} is not a http:// or https:// address", f"for example {URL_DEFAULT}"
+            ) from None
+    if ca_file and any(host.url.startswith("https:") for host in hosts):
+        try:
+            ssl.create_default_context(cafile=ca_file)
+        except OSError as error:
+            raise InvalidArgument(f"the CA file {ca_file} cannot be read: {reason(error)}") from None
+    return hosts
+
+
+def _is_untrusted(failure: NoAnswer) -> bool:
+    return isinstance(failure.cause, ssl.SSLCertVerificationError)
+
+
+def _unreachable(request: _Request, failures: Mapping[str, NoAnswer], *, was_sent: bool) -> Unreachable:
+    parts = []
+    for url, failure in failures.items():
+        if isinstance(failure.cause, ssl.SSLCertVerificationError):
+            parts.append(f"the certificate of {url} is not trusted: {failure.cause.verify_message}")
+        else:
+            parts.append(f"{url} does not answer ({request.method} {request.path}): {reason(failure.cause)}")
+    message = "; ".join(parts)
+    if all(map(_is_untrusted, failures.values())):
+        return UntrustedCertificate(message, "name the file of its CA in FLEET_CA_FILE")
+    if was_sent and request.method != "GET" and request.path != "/auth":
+        return Unreachable(message, "the request was sent, and may have taken effect", was_sent=True)
+    return Unreachable(message, was_sent=was_sent)

@@ -1,0 +1,173 @@
+"""HTTP to one API host, for the client and for the agent. It uses no proxy and follows no redirect."""
+
+import ssl
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPResponse, HTTPSConnectionPool
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import ClosedPoolError, HTTPError, IncompleteRead
+
+from fleet import __version__
+
+CHUNK_BYTES: Final = 1024 * 1024
+IDLE_CONNECTIONS_MAX: Final = 128
+USER_AGENT: Final = f"fleet/{__version__}"
+
+
+class NoAnswer(Exception):
+    """The connection failed. `cause` is the system's error.
+
+    Unless `was_sent`, the host has seen nothing of the request. With `is_stale`, a new connection may work.
+    """
+
+    def __init__(self, error: BaseException, *, was_sent: bool = True, is_stale: bool = False) -> None:
+        while isinstance(error, HTTPError) and not isinstance(error, IncompleteRead):
+            wrapped = next((part for part in error.args if isinstance(part, Exception)), error.__cause__)
+            if wrapped is None:
+                break
+            error = wrapped
+        self.cause = ConnectionError("the connection was closed early") if isinstance(error, IncompleteRead) else error
+        self.was_sent = was_sent
+        self.is_stale = is_stale
+        super().__init__(str(self.cause))
+
+
+class Host:
+    """Keeps its connections open between requests. Threads may share it, and it can be used after `close`."""
+
+    def __init__(self, url: str, ca_file: str | None, *, connect_seconds: float) -> None:
+        """Raise ValueError unless `url` is an http:// or https:// address."""
+        parts = urlsplit(url)
+        if parts.scheme not in {"http", "https"} or not parts.hostname:
+            raise ValueError("not a http:// or https:// address")
+        self.connect_seconds = connect_seconds
+        self._prefix = parts.path.rstrip("/")
+        self.url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{self._prefix}"  # messages show no password
+        self._new_pool: Callable[[], HTTPConnectionPool] = partial(
+            _TlsPool if parts.scheme == "https" else _Pool,
+            parts.hostname,
+            parts.port,
+            maxsize=IDLE_CONNECTIONS_MAX,
+            connect_seconds=lambda: self.connect_seconds,
+            ca_file=ca_file or None,
+        )
+        self._pool = self._new_pool()
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: bytes | Iterable[bytes] | None,
+        headers: Mapping[str, str],
+        *,
+        answer_seconds: float,
+        repeatable: bool,
+        stream: bool = False,
+    ) -> BaseHTTPResponse:
+        """Return a response of any status, or raise NoAnswer. With `stream`, `chunks` must read its body.
+
+        urllib3 replaces an idle connection that the host has closed. If the host closes it just as the request leaves,
+        that looks like a crash after the request arrived, so only a `repeatable` request is sent again.
+        """
+
+        def attempt() -> BaseHTTPResponse:
+            try:
+                return self._pool.urlopen(
+                    method,
+                    self._prefix + path,
+                    body=body,
+                    headers={"User-Agent": USER_AGENT, **headers},
+                    timeout=answer_seconds,
+                    retries=False,
+                    redirect=False,
+                    preload_content=not stream,
+                )
+            except ClosedPoolError as error:  # another thread has just called `close`
+                raise NoAnswer(error, was_sent=False, is_stale=True) from error
+            except NoAnswer:
+                self.close()  # the idle connections are probably dead too
+                raise
+            except HTTPError as error:
+                self.close()
+                raise NoAnswer(error) from error
+
+        try:
+            return attempt()
+        except NoAnswer as failure:
+            if not failure.is_stale or (failure.was_sent and not repeatable):
+                raise
+        return attempt()
+
+    def close(self) -> None:
+        """Close the idle connections now, and the others when their requests end."""
+        old = self._pool
+        self._pool = self._new_pool()
+        old.close()
+
+
+def chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
+    """Yield the body of a streamed response. Raise NoAnswer if it ends before its `Content-Length`."""
+    try:
+        yield from response.stream(CHUNK_BYTES)
+    except HTTPError as error:
+        raise NoAnswer(error) from error
+    finally:
+        response.close()
+        response.release_conn()
+
+
+class _Connection(HTTPConnection):
+    """Says whether a failed request can have arrived, and gives only the handshake the short time limit.
+
+    urllib3's own connect timeout also applies to sending the body, which would break an upload at its first pause.
+    """
+
+    def __init__(self, *args: Any, connect_seconds: Callable[[], float], ca_file: str | None, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._connect_seconds = connect_seconds
+        self._ca_file = ca_file
+        self._has_answered = False
+
+    def connect(self) -> None:
+        answer_seconds = self.timeout
+        assert isinstance(answer_seconds, int | float)
+        self._has_answered = False
+        self.timeout = min(self._connect_seconds(), answer_seconds)
+        try:
+            if isinstance(self, HTTPSConnection):  # read the file each time, so that a new CA needs no restart
+                self.ssl_context = ssl.create_default_context(cafile=self._ca_file)
+            super().connect()
+        except (HTTPError, OSError) as error:
+            raise NoAnswer(error, was_sent=False) from error
+        self.timeout = answer_seconds
+        self.sock.settimeout(answer_seconds)
+
+    def request(self, *args: Any, **options: Any) -> None:
+        with suppress(
+            ssl.SSLEOFError
+        ):  # as urllib3 does for a broken pipe: the answer says why the host stopped reading
+            super().request(*args, **options)
+
+    def getresponse(self) -> HTTPResponse:  # type: ignore[override]
+        try:
+            response = super().getresponse()
+        except (ConnectionError, ssl.SSLError) as error:
+            raise NoAnswer(error, is_stale=self._has_answered) from error
+        self._has_answered = True
+        return response
+
+
+class _TlsConnection(_Connection, HTTPSConnection):
+    pass
+
+
+class _Pool(HTTPConnectionPool):
+    ConnectionCls = _Connection
+
+
+class _TlsPool(HTTPSConnectionPool):
+    ConnectionCls = _TlsConnection
