@@ -97,6 +97,19 @@ def test_drain_and_delete_cancel_a_scheduled_snapshot(site: Outage) -> None:
     assert listed(site) == []
 
 
+@pytest.mark.parametrize("was_begun", [False, True])
+def test_drain_names_no_operator_for_the_snapshot_that_it_cancels(site: Outage, *, was_begun: bool) -> None:
+    site.fill(1, snapshot_every_seconds=DAY)
+    start_scheduled(site)
+    if was_begun:  # then only its worker can end it
+        execute(site.db, "UPDATE operations SET lease_number = 1, attempts = 1 WHERE kind = 'snapshot'")
+
+    assert site.run(site.drain()).state == "done"
+
+    (snapshot,) = rows(site.db, "SELECT state, error FROM operations WHERE kind = 'snapshot'")
+    assert snapshot == {"state": "cancelled", "error": "cancelled; its schedule takes another snapshot later"}
+
+
 def test_start_times_are_spread_and_a_node_takes_one_at_a_time(site: Outage) -> None:
     site.fill(8, snapshot_every_seconds=DAY)
     times = [row["due_at"] for row in rows(site.db, "SELECT due_at FROM snapshot_schedules")]

@@ -19,7 +19,7 @@ from fleet.model.operation import STALE_MEMORY, OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations import undo
-from fleet.services.operations.held_operation import CANCELLED
+from fleet.services.operations.held_operation import cancel_reason
 from fleet.services.operations.kinds import KINDS, Cancel
 from fleet.services.operations.submit import submit
 
@@ -39,7 +39,8 @@ def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int
 
     message = "migration cancel requested" if operation.kind is OperationKind.MIGRATE else "operation cancel requested"
     requested = event_of(operation, message, by)
-    plan = ending_plan(ctx.database, operation, OperationState.CANCELLED, CANCELLED, by=by)
+    why = cancel_reason(operation.kind, operation.step)
+    plan = ending_plan(ctx.database, operation, OperationState.CANCELLED, why, by=by)
     if plan is not None and (operation.kind is OperationKind.MIGRATE or operation.deadline_at is not None):
         plan = replace(plan, events=(requested, *plan.events))  # readers of the audit trail expect it for these
     has_ended = plan is not None and submit(ctx, plan)

@@ -48,6 +48,7 @@ DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hype
 DETAILS_CHARACTERS_MAX: Final = 16_384  # as JSON
 FACT_LENGTH_MAX: Final = 100  # of each text and list
 CANCELLED: Final = "cancelled by an operator"
+SCHEDULED_CANCELLED: Final = "cancelled; its schedule takes another snapshot later"
 OVERDUE: Final = "it was not done by its deadline"
 BEING_DELETED: Final = "its instance is being deleted"
 GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
@@ -415,6 +416,12 @@ def outlasts_delete(kind: OperationKind, step: str) -> bool:
     return kind in {OperationKind.DELETE, OperationKind.CLEAN}
 
 
+def cancel_reason(kind: OperationKind, step: str) -> str:
+    """A drain or a restart cancels a scheduled snapshot too, and the operation does not record who asked."""
+    is_scheduled = kind is OperationKind.SNAPSHOT and step == SCHEDULED
+    return SCHEDULED_CANCELLED if is_scheduled else CANCELLED
+
+
 @node_call("operation.interruption", Lane.POLL)
 def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     """Return why an operation must end early. This needs no lease: a driver asks in the middle of a copy."""
@@ -428,7 +435,7 @@ def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
     if operation.kind is OperationKind.SLEEP and operation.others:
         return Interruption(OperationState.CANCELLED, "another operation was requested")
     if operation.cancel_requested_at is not None or operation.step == MigrationStep.CANCEL:
-        return Interruption(OperationState.CANCELLED, CANCELLED)
+        return Interruption(OperationState.CANCELLED, cancel_reason(operation.kind, operation.step))
     if operation.is_overdue:
         return Interruption(OperationState.FAILED, OVERDUE)
     return None
