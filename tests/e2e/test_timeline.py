@@ -277,3 +277,35 @@ def test_all_timelines_share_filters_and_format(
             assert all(event["message"].startswith(first[:4]) for event in chosen)
             assert fleet(noun, "events", of, "--until", "1d").out.strip() == "no events"
             assert fleet(noun, "events", of, "--since", "yesterday").code == 2
+
+
+def test_without_stages_a_placement_is_one_event(tenant: As) -> None:
+    path = f"/instances/{created(tenant)['uuid']}/events"
+
+    stored = tenant.get(f"{path}?stages=false").json()["items"]
+
+    whole = tenant.get(path).json()["items"]
+    assert [event["message"] for event in stored] == [event["message"] for event in whole if event["part"] == 0]
+    assert PLACED in {event["message"] for event in stored}
+    assert len(stored) < len(whole)
+
+
+def test_decisions_and_operations_have_the_present_name_of_their_instance(tenant: As) -> None:
+    uuid = created(tenant, name="before")["uuid"]
+    tenant.call("PATCH", f"/instances/{uuid}", {"name": "after"}).raise_for_status()
+    refusal = tenant.post("/instances", {"name": "huge", "cpus": 1, "memory_mb": 2**24, "placement": {"labels": OWN}})
+
+    for path in ("/decisions", "/operations"):
+        assert {row["instance_name"] for row in tenant.get(f"{path}?instance={uuid}").json()["items"]} == {"after"}
+    assert tenant.get(f"/decisions/{refusal.json()['decision_id']}").json()["instance_name"] == "huge"
+
+
+def test_list_by_uuid_has_only_those_that_the_caller_sees_and_the_other_filters_allow(tenant: As, admin: As) -> None:
+    first = created(tenant, name="picked")["uuid"]
+    second = created(tenant)["uuid"]
+    created(tenant, name="picked")
+    foreign = created(admin)["uuid"]
+    query = f"/instances?uuid={first}&uuid={second}&uuid={foreign}"
+
+    assert [one["uuid"] for one in tenant.get(query).json()["items"]] == [second, first]
+    assert [one["uuid"] for one in tenant.get(f"{query}&name=picked").json()["items"]] == [first]

@@ -1,13 +1,14 @@
 """The bodies, queries and answers of `/instances`."""
 
 from typing import Annotated, Any, Literal
+from uuid import UUID
 
 from pydantic import AfterValidator, Field
 
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, InstanceFilters
+from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
 from fleet.model.disk_snapshot import KEEP_DEFAULT
@@ -131,6 +132,7 @@ class InstanceSearch(Paging):
     state: InstanceState | Literal["sleeping", "paused"] | None = None
     node: Name | None = None
     name: Name | None = None
+    uuid: list[UUID] = Field([], max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")
     namespace: Name | None = None
     search: str = Field("", max_length=255, description="a part of the name, or a uuid prefix of 8+ characters")
     tag: list[Annotated[str, Field(max_length=2000)]] = Field(
@@ -142,7 +144,10 @@ class InstanceSearch(Paging):
         tags = [(key.strip(), value.strip() if equals else None) for key, equals, value in parts]
         if not all(key for key, _ in tags):
             raise invalid("tag", "must be `key` or `key=value`")
-        return {"state": self.state, "node": self.node, "name": self.name, "search": self.search, "tags": tags}
+        filters = InstanceFilters(state=self.state, node=self.node, name=self.name, search=self.search, tags=tags)
+        if self.uuid:
+            filters["uuids"] = [str(uuid) for uuid in self.uuid]
+        return filters
 
 
 class StopBody(StrictModel):

@@ -44,6 +44,7 @@ LISTS: dict[str, dict[str, list[Any]]] = {
         "state": ["running", "stopped", "deleted", "error", "pending", "sleeping", "paused"],
         "node": [NODE],
         "name": ["rare", "common", "absent"],
+        "uuid": [INSTANCE],
         "namespace": [TENANT],
         "search": ["ommo"],  # a rare text has its own test
         "tag": ["role", "role=rare", "role=common", "absent"],
@@ -65,7 +66,7 @@ LISTS: dict[str, dict[str, list[Any]]] = {
     "/auth/namespaces/{namespace}/claims": {"cursor": [OLD_POSITION]},
     "/admin/claims": {"cursor": [OLD_POSITION]},
     "/admin/load": {"cursor": ["node-900"], "seconds": [600], "node": [NODE]},
-    "/instances/{uuid}/events": EVENTS,
+    "/instances/{uuid}/events": {**EVENTS, "stages": [False]},
     "/nodes/{name}/events": {**EVENTS, "scheduling": [False]},  # true: it replays a limited number of decisions
     "/auth/namespaces/{namespace}/events": EVENTS,
     "/auth/namespaces/{namespace}/claims/{uuid}/events": EVENTS,

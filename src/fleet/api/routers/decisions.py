@@ -3,6 +3,7 @@
 from typing import Literal
 from uuid import UUID
 
+from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
@@ -22,6 +23,7 @@ Outcome = Literal["placed", "refused"]
 class DecisionLine(ResponseModel):
     id: str
     instance_uuid: str | None
+    instance_name: str | None = Field(description="Its current name, or else the one in the request")
     namespace: str
     reason: str
     outcome: str
@@ -39,7 +41,12 @@ def list_decisions(
     limit = paging.limit + 1
     cursor = paging.position()
     rows = listing(ctx.database, limit=limit, namespace=caller.scope, instance=instance, outcome=outcome, cursor=cursor)
-    return paging.page(rows, DecisionLine.of, lambda row: f"{row.created_at}.{row.id}")
+    names = decisions.instance_names(ctx.database, rows)
+    return paging.page(
+        rows,
+        lambda row: DecisionLine.of(row, instance_name=names.get(row.id)),
+        lambda row: f"{row.created_at}.{row.id}",
+    )
 
 
 @router.get("/{uuid}", response_model=DecisionAnswer, responses=errors(404))
@@ -47,7 +54,8 @@ def show_decision(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
     """Show a decision: stages, reasons, ranking, seed and admission attempts."""
     row = decisions.get(ctx, str(uuid), caller.scope)
     details = {"seed": row.seed, "version": row.version, "request": row.request, "walk": row.walk}
-    return json_response({**DecisionLine.of(row).model_dump(), **details, "record": decisions.record(ctx, row)})
+    line = DecisionLine.of(row, instance_name=decisions.instance_names(ctx.database, [row]).get(row.id))
+    return json_response({**line.model_dump(), **details, "record": decisions.record(ctx, row)})
 
 
 @router.get("/{uuid}/events", responses=errors(404))

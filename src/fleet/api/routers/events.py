@@ -69,11 +69,17 @@ class EventSearch(Paging):
         )
         return Page(items=[model.of(event) for event in found.events], next_cursor=found.next_cursor)
 
-    def instance_timeline(self, ctx: Context, uuid: str) -> Page[TimelineAnswer]:
+    def instance_timeline(self, ctx: Context, uuid: str, *, stages: bool) -> Page[TimelineAnswer]:
         cursor = self.match(rf"{NUMBER}(?:\.(\d{{1,6}}))?")
         after = (int(cursor[1]), int(cursor[2] or 0)) if cursor else None
         found = timeline.of_instance(
-            ctx, uuid, limit=self.limit, newest_first=self.newest_first, after=after, wanted=self.filter()
+            ctx,
+            uuid,
+            limit=self.limit,
+            newest_first=self.newest_first,
+            after=after,
+            wanted=self.filter(),
+            stages=stages,
         )
         items = [TimelineAnswer.of(item.event, id=item.row, part=item.part, at=item.at_us) for item in found.events]
         return Page(items=items, next_cursor=found.next_position)

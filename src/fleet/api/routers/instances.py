@@ -203,11 +203,16 @@ def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_dis
 
 
 @router.get("/{uuid}/events", responses=errors(404))
-def instance_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, search: EventQuery) -> Page[TimelineAnswer]:
-    """List an instance's events, including each stage of its placements. Also works for a refused create."""
+def instance_events(
+    ctx: ContextDep, caller: CallerDep, uuid: InstancePath, search: EventQuery, *, stages: bool = True
+) -> Page[TimelineAnswer]:
+    """List an instance's events. Also works for a refused create.
+
+    With `stages=false`, a placement is one event, and `GET /decisions/{uuid}/events` has its stages.
+    """
     if refused_create(ctx.database, uuid, caller.scope) is None:
         visible_instance(ctx, caller, uuid)
-    return search.instance_timeline(ctx, uuid)
+    return search.instance_timeline(ctx, uuid, stages=stages)
 
 
 @router.get("/{uuid}/why", response_model=WhyAnswer, responses=errors(404))

@@ -9,7 +9,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
-from fleet.ledger.records import operations
+from fleet.ledger.records import instances, operations
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.lifecycle import OperationState
 from fleet.model.operation import OperationView
@@ -26,6 +26,7 @@ class OperationAnswer(ResponseModel):
     kind: str
     state: str
     instance_uuid: str
+    instance_name: str | None = Field(None, description="Its current name; null once its record is removed")
     namespace: str
     node: str | None
     step: str
@@ -39,6 +40,11 @@ class OperationAnswer(ResponseModel):
     cancel_requested_at: Timestamp | None
     progress: str = Field(description="Progress of the current attempt, for people; may be empty")
     progress_percent: int | None = Field(description="How much of the activity in `progress` is done; null: unknown")
+
+
+def _answer(ctx: Context, operation: OperationView) -> OperationAnswer:
+    names = instances.names_by_uuid(ctx.database, [operation.instance_uuid])
+    return OperationAnswer.of(operation, instance_name=names.get(operation.instance_uuid))
 
 
 def _visible(ctx: Context, caller: Caller, uuid: UUID) -> OperationView:
@@ -69,13 +75,18 @@ def list_operations(
         node=caller.node or node,
         before=paging.position(),
     )
-    return paging.page(found, OperationAnswer.of, lambda view: f"{view.created_at}.{view.uuid}")
+    names = instances.names_by_uuid(ctx.database, {view.instance_uuid for view in found})
+    return paging.page(
+        found,
+        lambda view: OperationAnswer.of(view, instance_name=names.get(view.instance_uuid)),
+        lambda view: f"{view.created_at}.{view.uuid}",
+    )
 
 
 @router.get("/{uuid}", responses=errors(404))
 def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: UUID) -> OperationAnswer:
     """Show an operation."""
-    return OperationAnswer.of(_visible(ctx, caller, uuid))
+    return _answer(ctx, _visible(ctx, caller, uuid))
 
 
 @router.post("/{uuid}/retry", responses=errors(404, 409))
@@ -85,7 +96,7 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Oper
     A failed resize, fork, migration or evacuation has released its reservation, so request it again instead.
     """
     operation = _visible(ctx, caller, uuid)
-    return OperationAnswer.of(retry.retry(ctx, operation, by=caller.by, node_id=caller.node_id))
+    return _answer(ctx, retry.retry(ctx, operation, by=caller.by, node_id=caller.node_id))
 
 
 @router.post("/{uuid}/cancel", responses=errors(404, 409))
@@ -96,4 +107,4 @@ def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Ope
     migration whose guest has left cannot be cancelled.
     """
     operation = _visible(ctx, caller, uuid)
-    return OperationAnswer.of(cancel.cancel(ctx, operation, by=caller.by, node_id=caller.node_id))
+    return _answer(ctx, cancel.cancel(ctx, operation, by=caller.by, node_id=caller.node_id))

@@ -69,6 +69,7 @@ RECENT_CREATES = Sql(f"""
     SELECT d.instance_uuid, d.namespace, d.created_at, JSON_ARRAY({_SIZE}) AS size FROM decisions d
     WHERE d.created_at >= :since AND d.reason = 'create' AND d.instance_uuid IS NOT NULL {_NEWEST_FIRST}
 """)
+REQUESTED_NAMES = Sql("SELECT id, JSON_ARRAY(JSON_EXTRACT(request, '$.name')) AS name FROM decisions WHERE id IN :ids")
 PLACED_ON = Sql("SELECT DISTINCT node_id FROM decisions WHERE instance_uuid = :instance AND outcome = 'placed'")
 _LIST = f"""
     SELECT d.id, d.instance_uuid, d.namespace, d.reason, d.outcome, d.code, n.name AS node, d.summary, d.created_at
@@ -116,6 +117,12 @@ def get(db: Database, decision_id: str) -> DecisionRow | None:
 def placed_on(db: Database, instance_uuid: str) -> frozenset[int]:
     """Return the ids of all nodes that stored decisions placed the instance on."""
     return frozenset(PLACED_ON.scalars(db, instance=instance_uuid))
+
+
+def requested_names(db: Database, ids: Sequence[str]) -> dict[str, str | None]:
+    """Return the name in the request of each decision, by its id."""
+    rows = REQUESTED_NAMES.all(db, ids=ids) if ids else []
+    return {row["id"]: json.loads(row["name"])[0] for row in rows}
 
 
 def recent_creates(db: Database, *, since_us: int, limit: int) -> list[RecentCreate]:

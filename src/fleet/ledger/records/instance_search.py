@@ -1,6 +1,7 @@
 """Finds the newest instances that match the filters of a list, without reading all instances.
 
     filters                                          rows that are read
+    uuids                                            those instances
     a name, text, tag, sleeping or paused that       those few, from the filter's own index
         at most `FEW` instances have
     else a node                                      the instances of that node
@@ -18,6 +19,7 @@ from fleet.ledger.records.instance_states import ALL_PAUSED, ALL_SLEEPING, LIVE,
 from fleet.model.lifecycle import PAUSED, SLEEPING
 
 TAG_FILTERS_MAX = 8
+UUID_FILTERS_MAX = 100
 FEW = 500
 UUID_PREFIX_CHARACTERS_MIN = 8
 
@@ -102,6 +104,8 @@ def _candidates(db: Database, selection: Record) -> Iterator[list[str]]:
     """Yield the instances that single filters allow. A list of more than `FEW` is incomplete."""
     limit = FEW + 1
     is_scoped = selection["namespace"] is not None
+    if selection["uuids"] is not None:
+        yield selection["uuids"]
     if selection["name"] is not None:
         yield (OWN_NAMED if is_scoped else NAMED).scalars(db, limit=limit, **selection)
     if selection["node"] is not None:

@@ -42,6 +42,7 @@ LIST = WideSelect(
     _DOCUMENTS,
 )
 NAMES = Sql("SELECT name FROM instances WHERE uuid IN :uuids ORDER BY created_at DESC, uuid DESC")
+NAMES_BY_UUID = Sql("SELECT uuid, name FROM instances WHERE uuid IN :uuids")
 IN_ERROR = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :namespace AND state = 'error'")
 GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :instances ORDER BY position, uuid")
 GUESTS = Sql(f"""
@@ -251,6 +252,11 @@ def page(
 def names(db: Database, namespace: str | None, limit: int) -> list[str]:
     newest = instance_search.positions(db, instance_search.selection_of(namespace, None, {}), limit)
     return NAMES.scalars(db, uuids=[position.uuid for position in newest])
+
+
+def names_by_uuid(db: Database, uuids: Collection[str]) -> dict[str, str]:
+    """Deleted instances are included, until retention removes them."""
+    return {row["uuid"]: row["name"] for row in NAMES_BY_UUID.all(db, uuids=uuids)} if uuids else {}
 
 
 def count_in_error(db: Database, namespace: str) -> int:

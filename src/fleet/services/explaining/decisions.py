@@ -1,6 +1,6 @@
 """Reads and replays stored decisions, and exports the inputs for `fleet decide`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -9,8 +9,8 @@ import numpy as np
 
 from fleet.ledger.capacity import charge_export
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import decisions
-from fleet.ledger.records.decisions import DecisionRow
+from fleet.ledger.records import decisions, instances
+from fleet.ledger.records.decisions import DecisionRow, DecisionSummary
 from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
@@ -29,6 +29,13 @@ def get(ctx: Context, decision_id: str, namespace: str | None) -> DecisionRow:
     if row is None or namespace not in {None, row.namespace}:
         raise NoSuch("decision")
     return row
+
+
+def instance_names(db: Database, rows: Sequence[DecisionSummary]) -> dict[str, str | None]:
+    """Return the current name of each decision's instance. A refused create has only the name that it asked for."""
+    current = instances.names_by_uuid(db, {row.instance_uuid for row in rows if row.instance_uuid})
+    names = {row.id: current[row.instance_uuid] for row in rows if row.instance_uuid in current}
+    return {**names, **decisions.requested_names(db, [row.id for row in rows if row.id not in names])}
 
 
 class SnapshotReader:

@@ -101,8 +101,12 @@ def of_instance(
     newest_first: bool,
     after: tuple[int, int] | None = None,
     wanted: EventFilter = EVERYTHING,
+    stages: bool = True,
 ) -> TimelinePage[TimelineEvent]:
-    """Return the page after a position. A page that reaches `ROWS_MAX` or `DECISIONS_MAX` may be short or empty."""
+    """Return the page after a position. A page that reaches `ROWS_MAX` or `DECISIONS_MAX` may be short or empty.
+
+    Without `stages`, it has only the stored rows, and no decision is replayed.
+    """
     window = wanted.within(cluster.now_us(ctx.database)) if wanted.has_window else Window()
     found: list[TimelineEvent] = []
     rendered: dict[str, RenderedDecision | None] = {}
@@ -113,7 +117,7 @@ def of_instance(
     for row in _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction):
         if rows == ROWS_MAX or len(rendered) - exempt >= DECISIONS_MAX:
             return TimelinePage(tuple(found), end)
-        parts = _parts(ctx, row, rendered)[::direction]
+        parts = _parts(ctx, row, rendered)[::direction] if stages else [_as_stored(row)]
         end = parts[-1].position
         if after and row.event_id == after[0]:
             # The position's own row does not count towards the limits, so every page makes progress.
@@ -142,6 +146,10 @@ def _rows(db: Database, uuid: str, count: int, after: tuple[int, int] | None, di
         cursor = rows[-1].event_id
     if cursor is None and (refusal := refused_create(db, uuid)):
         yield EventView(0, refusal.created_at, "warning", FAILED, {"decision": refusal.id}, "instance", uuid)
+
+
+def _as_stored(row: EventView) -> TimelineEvent:
+    return TimelineEvent(row.event_id, 0, row.at_us, AuditEvent(row.message, row.payload, row.level))
 
 
 def _parts(ctx: Context, row: EventView, cache: dict[str, RenderedDecision | None]) -> list[TimelineEvent]:

@@ -169,7 +169,7 @@ def problem(document: Document) -> Document:
 # Decisions
 
 _DECISION: Final = fields(
-    *("id", "instance_uuid", "namespace", "reason", "node", "created_at", "version"),
+    *("id", "instance_uuid", "instance_name", "namespace", "reason", "node", "created_at", "version"),
     *("outcome", "code", "stage", "transient", "strategy", "seed", "nodes", "ranked_total", "warnings"),
     counts=whole,
     ranked=blank,
