@@ -373,4 +373,8 @@ def _no_service_starts() -> Iterator[None]:
 if __name__ == "__main__":
     print("what the tests need:", flush=True)
     provide(SYSTEM_NEEDS if "--system" in sys.argv else NEEDS)
+    if "--system" in sys.argv:
+        from tests.support.outside_tools import provide_all  # it imports this module
+
+        provide_all()
     sys.exit(0)

@@ -5,7 +5,7 @@ import tomllib
 from itertools import chain
 from pathlib import Path
 
-from tests.tidy.tree import text_of
+from tests.tidy.tree import ROOT, text_of
 
 PIN = re.compile(r"^([a-z0-9][a-z0-9-]*)==([^ ;\\]+)", re.MULTILINE)
 REQUIREMENTS = (Path("requirements/run.txt"), Path("requirements/dev.txt"))
@@ -23,7 +23,7 @@ def test_both_files_pin_same_versions() -> None:
 
 
 def test_files_contain_only_pins_with_hashes() -> None:
-    for path in REQUIREMENTS:
+    for path in (Path("requirements", found.name) for found in (ROOT / "requirements").glob("*.txt")):
         for entry in re.split(r"\n(?=\S)", text_of(path).strip()):
             first, *others = entry.split(" \\\n")
 
