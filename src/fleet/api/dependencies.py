@@ -17,6 +17,7 @@ from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from pydantic import Field, PlainValidator
 from starlette.requests import HTTPConnection
 
+from fleet.api import read_only
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, NoSuch, Unauthenticated
@@ -89,9 +90,10 @@ async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
     if not token or len(token) > TOKEN_CHARACTERS_MAX:
         raise Unauthenticated(INVALID_TOKEN)
     auth: Authenticator = request.app.state.authenticator
-    if caller := auth.cached(token):
-        return caller
-    return await run_sync(auth.verify, token, client_address(request))
+    caller = auth.cached(token) or await run_sync(auth.verify, token, client_address(request))
+    if caller.read_only:
+        await read_only.require_access(request, caller)
+    return caller
 
 
 class _Authentication(HTTPBearer):

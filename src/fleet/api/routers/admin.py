@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, PagingQuery
+from fleet.api.read_only import reads_only
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
 from fleet.api.routers.nodes import NodeAnswer, node_answer
@@ -239,7 +240,8 @@ def _key_name(text: str) -> str:
 KeyPath = Annotated[str, AfterValidator(_key_name), Path(max_length=64)]
 
 
-@router.get("/resources", response_model=ResourcesAnswer)
+@router.get("/resources", operation_id="cluster_resources", response_model=ResourcesAnswer)
+@reads_only
 def resources(ctx: ContextDep, caller: AdminDep, *, verify: bool = False) -> Response:
     """Show free capacity per node and for the cluster, as placement computes it, and the ledger's health.
 
@@ -252,7 +254,8 @@ def resources(ctx: ContextDep, caller: AdminDep, *, verify: bool = False) -> Res
     return response_in_parts([summary, b',"per_node":{', *members[1:], b"}}"], "application/json")
 
 
-@router.get("/overview")
+@router.get("/overview", operation_id="cluster_overview")
+@reads_only
 def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
     """Show sums over all nodes, and the six nodes that most need attention. The cost does not grow with the fleet."""
     found = overview.read(ctx.database)
@@ -264,43 +267,49 @@ def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
     )
 
 
-@router.get("/cluster-capacity")
+@router.get("/cluster-capacity", operation_id="cluster_capacity")
+@reads_only
 def cluster_capacity(ctx: ContextDep, caller: AdminDep) -> ClusterCapacityAnswer:
     """Show the cluster's total, claimed and remaining capacity."""
     return ClusterCapacityAnswer.of(views.cluster_capacity(ctx.database))
 
 
-@router.get("/claims")
+@router.get("/claims", operation_id="cluster_claims")
+@reads_only
 def list_claims(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[ClaimAnswer]:
     """List the claims of all namespaces, including deleted namespaces, newest first."""
     return claims_page(ctx, caller, None, paging)
 
 
-@router.get("/snapshot", response_model=Anything)
+@router.get("/snapshot", operation_id="cluster_export", response_model=Anything)
+@reads_only
 def snapshot(ctx: ContextDep, caller: AdminDep) -> Response:
     """Export everything that a decision can see, in the format of `fleet decide`."""
     return json_response(with_instances(ctx.database, ctx.snapshots.export()).to_json())
 
 
-@router.post("/ledger/verify", response_model=Anything)
+@router.post("/ledger/verify", operation_id="ledger_verify", response_model=Anything)
+@reads_only
 def verify_ledger(ctx: ContextDep, caller: AdminDep) -> Response:
     """Recompute every counter from the charges; list differences and nodes over their limit. Changes nothing."""
     return json_response(asdict(verify(ctx.database)))
 
 
-@router.get("/config")
+@router.get("/config", operation_id="config_list")
+@reads_only
 def list_config(ctx: ContextDep, caller: AdminDep) -> Page[ConfigAnswer]:
     """List the cluster-wide keys."""
     return Page(items=[ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)], next_cursor=None)
 
 
-@router.get("/config/{key}")
+@router.get("/config/{key}", operation_id="config_show")
+@reads_only
 def show_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
     """Show a cluster-wide key. For a node-local key, the error says where to set it."""
     return ConfigAnswer.of(cluster_config.get(ctx.database, key))
 
 
-@router.put("/config/{key}")
+@router.put("/config/{key}", operation_id="config_set")
 def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody) -> ConfigAnswer:
     """Set a key. This process uses it at once, all others within `SCHEDULER_CACHE_TIMEOUT` seconds."""
     entry = cluster_config.put(
@@ -310,7 +319,7 @@ def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody
     return ConfigAnswer.of(entry)
 
 
-@router.delete("/config/{key}")
+@router.delete("/config/{key}", operation_id="config_reset")
 def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
     """Reset a key to its default."""
     entry = cluster_config.reset(ctx.database, key, by=caller.by, reservations=ctx.configuration.reservations)
@@ -318,7 +327,8 @@ def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswe
     return ConfigAnswer.of(entry)
 
 
-@router.get("/events")
+@router.get("/events", operation_id="cluster_events")
+@reads_only
 def list_events(ctx: ContextDep, caller: AdminDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
     """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
     return search.stored(ctx, AuditEventAnswer)

@@ -8,6 +8,7 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import backtests
@@ -70,7 +71,7 @@ class BacktestList(BaseModel):
     items: list[BacktestAnswer]
 
 
-@router.post("", status_code=202, responses=errors(409))
+@router.post("", operation_id="backtest_start", status_code=202, responses=errors(409))
 def start_backtest(ctx: ContextDep, caller: AdminDep, body: BacktestRequest, response: Response) -> BacktestAnswer:
     """Start to place the past requests again in a model. Poll until `state` is not `running`. One runs at a time."""
     backtest = jobs.start(ctx, caller, body)
@@ -78,19 +79,21 @@ def start_backtest(ctx: ContextDep, caller: AdminDep, body: BacktestRequest, res
     return BacktestAnswer.of(backtest)
 
 
-@router.get("")
+@router.get("", operation_id="backtest_list")
+@reads_only
 def list_backtests(ctx: ContextDep, _caller: AdminDep) -> BacktestList:
     """List the back-tests, newest first. The last 20 are kept."""
     return BacktestList(items=[BacktestAnswer.of(backtest) for backtest in backtests.newest(ctx.database)])
 
 
-@router.get("/{uuid}", responses=errors(404))
+@router.get("/{uuid}", operation_id="backtest_show", responses=errors(404))
+@reads_only
 def show_backtest(ctx: ContextDep, _caller: AdminDep, uuid: UUID) -> BacktestAnswer:
     """Show the progress of a back-test, or its report."""
     return BacktestAnswer.of(jobs.get(ctx.database, str(uuid)))
 
 
-@router.post("/{uuid}/cancel", responses=errors(404))
+@router.post("/{uuid}/cancel", operation_id="backtest_cancel", responses=errors(404))
 def cancel_backtest(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> BacktestAnswer:
     """End a running back-test. One that has ended stays as it is."""
     return BacktestAnswer.of(jobs.cancel(ctx.database, caller, str(uuid)))

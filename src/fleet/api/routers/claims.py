@@ -8,6 +8,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, ContextDep, RetryKeyDep
 from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
@@ -66,13 +67,14 @@ def claims_page(ctx: Context, caller: Caller, namespace: str | None, paging: Pag
     return paging.page(found, ClaimAnswer.of, lambda claim: f"{claim.created_at_us}.{claim.uuid}")
 
 
-@router.get("", responses=errors(404))
+@router.get("", operation_id="claim_list", responses=errors(404))
+@reads_only
 def list_claims(ctx: ContextDep, caller: AdminDep, namespace: str, paging: PagingQuery) -> Page[ClaimAnswer]:
     """List a namespace's active and expired claims, newest first. The namespace may be deleted."""
     return claims_page(ctx, caller, namespace, paging)
 
 
-@router.post("", status_code=201, responses=errors(404, 409, 422, 507))
+@router.post("", operation_id="claim_create", status_code=201, responses=errors(404, 409, 422, 507))
 def create_claim(
     ctx: ContextDep, caller: AdminDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep, response: Response
 ) -> ClaimAnswer:
@@ -85,13 +87,14 @@ def create_claim(
     return ClaimAnswer.of(claim, warnings=warnings)
 
 
-@router.get("/{uuid}", responses=errors(404))
+@router.get("/{uuid}", operation_id="claim_show", responses=errors(404))
+@reads_only
 def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> ClaimAnswer:
     """Show a claim."""
     return ClaimAnswer.of(claims.get(ctx.database, caller, namespace, uuid))
 
 
-@router.put("/{uuid}", responses=errors(404, 409, 507))
+@router.put("/{uuid}", operation_id="claim_update", responses=errors(404, 409, 507))
 def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
     """Grow, shrink or extend an active claim."""
     limits = {name.removeprefix("limit_"): value for name, value in body.model_dump(exclude_unset=True).items()}
@@ -102,13 +105,14 @@ def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, b
     return ClaimAnswer.of(claims.update(ctx.database, caller, namespace, uuid, limits, lifetime), warnings=warnings)
 
 
-@router.delete("/{uuid}", responses=errors(404))
+@router.delete("/{uuid}", operation_id="claim_delete", responses=errors(404))
 def delete_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> ClaimAnswer:
     """Delete a claim and release its capacity at once. Returns the claim as it was."""
     return ClaimAnswer.of(claims.delete(ctx.database, caller, namespace, uuid))
 
 
-@router.get("/{uuid}/events", responses=errors(404))
+@router.get("/{uuid}/events", operation_id="claim_events", responses=errors(404))
+@reads_only
 def claim_events(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, search: EventQuery) -> Page[EventAnswer]:
     """List a claim's events, also after its deletion."""
     uuid = claims.uuid_for_events(ctx.database, caller, namespace, uuid)

@@ -9,6 +9,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.routers.placements import DecisionAnswer
 from fleet.api.routing import make_router
@@ -33,7 +34,8 @@ class DecisionLine(ResponseModel):
     created_at: Timestamp
 
 
-@router.get("")
+@router.get("", operation_id="decision_list")
+@reads_only
 def list_decisions(
     ctx: ContextDep, caller: CallerDep, paging: PagingQuery, instance: InstanceQuery, outcome: Outcome | None = None
 ) -> Page[DecisionLine]:
@@ -49,7 +51,8 @@ def list_decisions(
     )
 
 
-@router.get("/{uuid}", response_model=DecisionAnswer, responses=errors(404))
+@router.get("/{uuid}", operation_id="decision_show", response_model=DecisionAnswer, responses=errors(404))
+@reads_only
 def show_decision(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
     """Show a decision: stages, reasons, ranking, seed and admission attempts."""
     row = decisions.get(ctx, str(uuid), caller.scope)
@@ -58,7 +61,8 @@ def show_decision(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
     return json_response({**line.model_dump(), **details, "record": decisions.record(ctx, row)})
 
 
-@router.get("/{uuid}/events", responses=errors(404))
+@router.get("/{uuid}/events", operation_id="decision_events", responses=errors(404))
+@reads_only
 def decision_events(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Page[RenderedEvent]:
     """List a decision's schedule events on one page, oldest first."""
     row = decisions.get(ctx, str(uuid), caller.scope)
@@ -67,7 +71,8 @@ def decision_events(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Page[Rend
     return Page(items=items, next_cursor=None)
 
 
-@router.get("/{uuid}/inputs", response_model=Anything, responses=errors(404))
+@router.get("/{uuid}/inputs", operation_id="decision_inputs", response_model=Anything, responses=errors(404))
+@reads_only
 def decision_inputs(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> Response:
     """Export a decision's snapshot, request and seed for `fleet decide`. Admin only."""
     return json_response(decisions.saved_inputs(ctx.database, decisions.get(ctx, str(uuid), None)))

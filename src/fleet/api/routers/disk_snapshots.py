@@ -24,6 +24,7 @@ from fleet.api.dependencies import (
 from fleet.api.instance_schemas import AcceptedAnswer
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import disk_snapshots
@@ -127,7 +128,9 @@ def _find(ctx: Context, caller: Caller, reference: str, namespace: str | None) -
     return catalogue.find(ctx.database, reference, _scope(ctx, caller, namespace))
 
 
-@router.post("/instances/{uuid}/snapshots", status_code=202, responses=errors(404, 409, 422))
+@router.post(
+    "/instances/{uuid}/snapshots", operation_id="snapshot_create", status_code=202, responses=errors(404, 409, 422)
+)
 async def take(
     ctx: ContextDep,
     caller: CallerDep,
@@ -144,7 +147,11 @@ async def take(
 
 
 @router.post(
-    "/instances/{uuid}/restore", status_code=202, response_model_exclude={"warnings"}, responses=errors(404, 409)
+    "/instances/{uuid}/restore",
+    operation_id="instance_restore",
+    status_code=202,
+    response_model_exclude={"warnings"},
+    responses=errors(404, 409),
 )
 def restore(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RestoreBody, response: Response
@@ -155,7 +162,8 @@ def restore(
     return AcceptedAnswer.of(accepted)
 
 
-@router.get("/snapshots")
+@router.get("/snapshots", operation_id="snapshot_list")
+@reads_only
 def list_snapshots(
     ctx: ContextDep, caller: CallerDep, query: Annotated[SnapshotSearch, Query()]
 ) -> Page[SnapshotAnswer]:
@@ -167,7 +175,8 @@ def list_snapshots(
     return query.page(found, SnapshotAnswer.of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
 
 
-@router.get("/snapshots/{snapshot}", responses=errors(404, 409))
+@router.get("/snapshots/{snapshot}", operation_id="snapshot_show", responses=errors(404, 409))
+@reads_only
 def show_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> SnapshotAnswer:
@@ -175,7 +184,13 @@ def show_snapshot(
     return SnapshotAnswer.of(_find(ctx, caller, snapshot, namespace))
 
 
-@router.delete("/snapshots/{snapshot}", status_code=204, response_class=Response, responses=errors(404, 409))
+@router.delete(
+    "/snapshots/{snapshot}",
+    operation_id="snapshot_delete",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404, 409),
+)
 async def delete_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> None:
@@ -184,7 +199,12 @@ async def delete_snapshot(
     await run_sync(partial(catalogue.delete, ctx, found, by=caller.by), limiter=_requests)
 
 
-@router.get("/snapshots/{snapshot}/disk", response_class=Response, responses={200: _FILE, **errors(404, 409)})
+@router.get(
+    "/snapshots/{snapshot}/disk",
+    operation_id="snapshot_export",
+    response_class=Response,
+    responses={200: _FILE, **errors(404, 409)},
+)
 async def export_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> Response:

@@ -8,6 +8,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.ledger.nodes import fencings
@@ -41,7 +42,7 @@ class FencingAnswer(ResponseModel):
 DEFAULT_FENCE = FenceBody()
 
 
-@router.post("/nodes/{name}/fence", status_code=202, responses=errors(404))
+@router.post("/nodes/{name}/fence", operation_id="node_fence", status_code=202, responses=errors(404))
 def fence_node(
     ctx: ContextDep, caller: AdminDep, name: Name, response: Response, body: FenceBody = DEFAULT_FENCE
 ) -> FencingAnswer:
@@ -51,7 +52,8 @@ def fence_node(
     return FencingAnswer.of(fencing)
 
 
-@router.get("/fencings")
+@router.get("/fencings", operation_id="fencing_list")
+@reads_only
 def list_fencings(
     ctx: ContextDep, caller: AdminDep, paging: PagingQuery, node: Name | None = None
 ) -> Page[FencingAnswer]:
@@ -60,7 +62,8 @@ def list_fencings(
     return paging.page(found, FencingAnswer.of, lambda fencing: f"{fencing.created_at}.{fencing.id}")
 
 
-@router.get("/fencings/{uuid}", responses=errors(404))
+@router.get("/fencings/{uuid}", operation_id="fencing_show", responses=errors(404))
+@reads_only
 def show_fencing(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> FencingAnswer:
     """Show a fencing. It has ended unless its state is `requested` or `running`."""
     fencing = fencings.get(ctx.database, str(uuid))

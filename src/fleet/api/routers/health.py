@@ -9,6 +9,7 @@ from starlette.responses import PlainTextResponse, Response
 
 from fleet.api.dependencies import BearerDep, ContextDep
 from fleet.api.metrics import exposition
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import response_in_parts
 from fleet.ledger.records import cluster_config
@@ -23,14 +24,16 @@ class HealthAnswer(BaseModel, extra="allow"):
 
 
 @router.head("/healthz", include_in_schema=False)
-@router.get("/healthz")
+@router.get("/healthz", operation_id="healthz")
+@reads_only
 async def healthz(ctx: ContextDep) -> HealthAnswer:
     """Check that the process serves. Its dependencies are not checked. HEAD works too."""
     return HealthAnswer(status="ok", version=ctx.version)
 
 
 @router.head("/readyz", include_in_schema=False)
-@router.get("/readyz")
+@router.get("/readyz", operation_id="readyz")
+@reads_only
 def readyz(ctx: ContextDep) -> HealthAnswer:
     """Check that the database answers. Redis is not checked: an outage only delays work. HEAD works too.
 
@@ -42,7 +45,8 @@ def readyz(ctx: ContextDep) -> HealthAnswer:
     return HealthAnswer(status="ok", database="ok", placement_strategy=problem or "ok")
 
 
-@router.get("/metrics", response_class=PlainTextResponse)
+@router.get("/metrics", operation_id="metrics", response_class=PlainTextResponse)
+@reads_only
 def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     """Return the Prometheus metrics. They name namespaces, so `METRICS_TOKEN` can protect them."""
     token = ctx.settings.metrics_token

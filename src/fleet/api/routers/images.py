@@ -19,6 +19,7 @@ from fleet.api.overload import release_place
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors, problem
 from fleet.api.protocol import UPLOAD
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.hypervisor.image_file import BadImage
@@ -98,7 +99,9 @@ class ImageAnswer(ResponseModel):
     min_disk_gb: int
     size_bytes: int = source("file.size_bytes")
     sha256: str = source("file.sha256")
-    url: NullIfEmpty = source("file.url", description="null for an upload. Only the admin sees its query")
+    url: NullIfEmpty = source(
+        "file.url", description="null for an upload. Tenants and read-only keys do not see its query"
+    )
     initrd_size_bytes: int | None = source("initrd.size_bytes", None)
     initrd_sha256: str | None = source("initrd.sha256", None)
     initrd_url: NullIfEmpty = source("initrd.url", None)
@@ -113,7 +116,7 @@ class FileAnswer(ResponseModel):
 
 def _answer(ctx: Context, caller: Caller, image: Image) -> ImageAnswer:
     answer = ImageAnswer.of(image, has_copy=copies.has_copy(ctx, image))
-    if not caller.is_admin:
+    if caller.read_only or not caller.is_admin:  # the query of a signed URL gives access to the file
         answer.url = answer.url and without_queries(answer.url)
         answer.initrd_url = answer.initrd_url and without_queries(answer.initrd_url)
     return answer
@@ -129,14 +132,15 @@ async def clean_periodically(ctx: Context) -> None:
             _log.warning("images.not_cleaned", reason=str(error))
 
 
-@router.get("")
+@router.get("", operation_id="image_list")
+@reads_only
 def list_images(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[ImageAnswer]:
     """List images by name."""
     found = ledger.listing(ctx.database, paging.limit + 1, paging.last_name())
     return paging.page(found, lambda image: _answer(ctx, caller, image), lambda image: image.name)
 
 
-@router.post("", status_code=201, responses=errors(409, 422))
+@router.post("", operation_id="image_add", status_code=201, responses=errors(409, 422))
 async def add_image(
     ctx: ContextDep, caller: AdminDep, body: ImageBody, retry_key: RetryKeyDep, response: Response
 ) -> ImageAnswer:
@@ -158,19 +162,25 @@ async def add_image(
     return await run_sync(_answer, ctx, caller, image)
 
 
-@router.get("/{name}", responses=errors(404))
+@router.get("/{name}", operation_id="image_show", responses=errors(404))
+@reads_only
 def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
     """Show an image."""
     return _answer(ctx, caller, registry.get(ctx, name))
 
 
-@router.delete("/{name}", responses=errors(404))
+@router.delete("/{name}", operation_id="image_remove", responses=errors(404))
 def remove_image(ctx: ContextDep, caller: AdminDep, name: Name) -> ImageAnswer:
     """Remove an image. Its name is free at once; its files stay while an instance uses them."""
     return _answer(ctx, caller, registry.remove(ctx, caller, name))
 
 
-@router.put("/files/{sha256}", responses=errors(409), openapi_extra={"requestBody": {"required": True, **_FILE}})
+@router.put(
+    "/files/{sha256}",
+    operation_id="image_file_upload",
+    responses=errors(409),
+    openapi_extra={"requestBody": {"required": True, **_FILE}},
+)
 async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha256: DigestPath) -> FileAnswer:
     """Upload a file, which `POST /images` must name within a day. An upload can be repeated.
 
@@ -226,8 +236,8 @@ async def _receive(request: Request, store: ImageStore, sha256: str, declared_by
         await run_sync(draft.close, limiter=_files)
 
 
-@router.head("/files/{sha256}", responses=errors(404))
-@router.get("/files/{sha256}", responses={200: _FILE, 206: _FILE, **errors(404)})
+@router.head("/files/{sha256}", operation_id="image_file_check", responses=errors(404))
+@router.get("/files/{sha256}", operation_id="image_file_download", responses={200: _FILE, 206: _FILE, **errors(404)})
 async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, sha256: DigestPath) -> Response:
     """Download an uploaded file, or a `Range` of it. For the admin and for nodes."""
     path = ImageStore(ctx.settings.blobs_path).path(sha256)

@@ -27,6 +27,7 @@ from fleet.api.instance_schemas import (
 from fleet.api.paging import Page
 from fleet.api.problems import errors, problem
 from fleet.api.quotas import ConsoleThreads, ExplainQuota
+from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.resize_schemas import ResizeAnswer, ResizeBody
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
@@ -121,6 +122,7 @@ def _accepted(result: object) -> Response:
 
 @router.post(
     "",
+    operation_id="instance_create",
     status_code=201,
     response_model=CreatedAnswer,
     responses={202: {"model": CreatedAnswer, "description": "It waits for capacity"}, **errors(404, 409, 422, 507)},
@@ -160,7 +162,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
 
 
-@router.get("")
+@router.get("", operation_id="instance_list")
+@reads_only
 def list_instances(
     ctx: ContextDep, caller: CallerDep, query: Annotated[InstanceSearch, Query()]
 ) -> Page[InstanceAnswer]:
@@ -173,13 +176,15 @@ def list_instances(
     return Page(items=[instance_answer(view) for view in views], next_cursor=cursor)
 
 
-@router.get("/{uuid}", responses=errors(404))
+@router.get("/{uuid}", operation_id="instance_show", responses=errors(404))
+@reads_only
 def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> InstanceAnswer:
     """Show an instance."""
     return instance_answer(visible_instance(ctx, caller, uuid))
 
 
-@router.patch("/{uuid}", response_model=UpdatedAnswer, responses=errors(404, 409))
+@router.patch("/{uuid}", operation_id="instance_update", response_model=UpdatedAnswer, responses=errors(404, 409))
+@has_dry_run
 def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: InstanceUpdate) -> Response:
     """Change an instance's name, tags, metadata, constraints, protection or restart policy. The guest is not touched.
 
@@ -192,7 +197,7 @@ def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: Instanc
     return json_response(answer | {"changed": result.changed, "warnings": result.warnings})
 
 
-@router.delete("/{uuid}", **OPERATION)
+@router.delete("/{uuid}", operation_id="instance_delete", **OPERATION)
 def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_disks: bool = False) -> Response:
     """Delete an instance. Its capacity is released when the guest is gone, or at once if it is external or lost.
 
@@ -202,7 +207,8 @@ def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_dis
     return _accepted(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
 
 
-@router.get("/{uuid}/events", responses=errors(404))
+@router.get("/{uuid}/events", operation_id="instance_events", responses=errors(404))
+@reads_only
 def instance_events(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, search: EventQuery, *, stages: bool = True
 ) -> Page[TimelineAnswer]:
@@ -215,32 +221,39 @@ def instance_events(
     return search.instance_timeline(ctx, uuid, stages=stages)
 
 
-@router.get("/{uuid}/why", response_model=WhyAnswer, responses=errors(404))
+@router.get("/{uuid}/why", operation_id="instance_why", response_model=WhyAnswer, responses=errors(404))
+@reads_only
 def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
     """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
     hide_nodes = not (caller.is_admin or ctx.configuration().show_nodes_to_tenants)
     return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected, hide_nodes=hide_nodes).model_dump())
 
 
-@router.post("/{uuid}/start", **OPERATION)
+@router.post("/{uuid}/start", operation_id="instance_start", **OPERATION)
 def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     """Start an instance, restore a sleeping one, or resume a paused one. Does nothing if it is running or starting."""
     return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.START, by=caller.by))
 
 
-@router.post("/{uuid}/stop", **OPERATION)
+@router.post("/{uuid}/stop", operation_id="instance_stop", **OPERATION)
 def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody = GRACEFUL) -> Response:
     """Ask the guest to shut down, and cut its power after 60 s. It keeps its capacity. The body is optional."""
     return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.STOP, force=body.force, by=caller.by))
 
 
-@router.post("/{uuid}/reboot", **OPERATION)
+@router.post("/{uuid}/reboot", operation_id="instance_reboot", **OPERATION)
 def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootBody = SOFT) -> Response:
     """Restart the guest. A stopped instance is refused. The body is optional."""
     return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, force=body.hard, by=caller.by))
 
 
-@router.post("/{uuid}/fork", status_code=201, response_model=CreatedAnswer, responses=errors(404, 409, 422, 507))
+@router.post(
+    "/{uuid}/fork",
+    operation_id="instance_fork",
+    status_code=201,
+    response_model=CreatedAnswer,
+    responses=errors(404, 409, 422, 507),
+)
 def fork_instance(
     ctx: ContextDep,
     caller: CallerDep,
@@ -261,6 +274,7 @@ def fork_instance(
 
 @router.post(
     "/{uuid}/resize",
+    operation_id="instance_resize",
     status_code=202,
     response_model=ResizeAnswer,
     responses={200: {"model": ResizeAnswer, "description": "Nothing is left to do"}, **errors(404, 409, 507)},
@@ -289,7 +303,7 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
     return json_response(content, 202, {"Location": f"/operations/{result.operation_id}"})
 
 
-@router.get("/{uuid}/console", responses=errors(404, 409))
+@router.get("/{uuid}/console", operation_id="instance_console", responses=errors(404, 409))
 async def console(
     request: Request,
     ctx: ContextDep,
@@ -308,10 +322,12 @@ async def console(
 
 @router.post(
     "/{uuid}/migrate",
+    operation_id="instance_migrate",
     status_code=202,
     response_model=AcceptedAnswer,
     responses={200: {"model": MigrationPreview, "description": "A preview"}, **errors(404, 409, 507)},
 )
+@has_dry_run
 async def migrate(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE
 ) -> Response:

@@ -8,6 +8,7 @@ from pydantic import Field
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.nodes import load_history
@@ -40,7 +41,8 @@ class LoadSearch(Paging):
     node: list[Name] = Field([], max_length=NODES_MAX, description="only this node; repeatable")
 
 
-@router.get("/nodes/{name}/load", responses=errors(404))
+@router.get("/nodes/{name}/load", operation_id="node_load", responses=errors(404))
+@reads_only
 def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = KEPT_SECONDS) -> LoadAnswer:
     """Show a node's CPU and memory load over the last day."""
     found = load_history.listing(ctx.database, seconds, 1, names=[name])
@@ -49,7 +51,8 @@ def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = 
     return LoadAnswer.of(found[0])
 
 
-@router.get("/admin/load")
+@router.get("/admin/load", operation_id="cluster_load")
+@reads_only
 def list_load(ctx: ContextDep, caller: AdminDep, query: Annotated[LoadSearch, Query()]) -> Page[LoadAnswer]:
     """List the load history of many nodes, with the order and the cursors of `GET /nodes`."""
     found = load_history.listing(ctx.database, query.seconds, query.limit + 1, query.last_name(), query.node or None)

@@ -14,6 +14,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep, client_address
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
@@ -42,6 +43,7 @@ class NamespaceBody(StrictModel):
 class KeyBody(StrictModel):
     name: Name
     expires_in_seconds: Lifetime | None = None
+    read_only: bool = Field(False, description="It changes nothing, and reads no user data, consoles or disks")
 
 
 class RotateBody(StrictModel):
@@ -52,6 +54,7 @@ class RotateBody(StrictModel):
 class TokenAnswer(ResponseModel):
     token: str
     expires_in: int = Field(description="seconds")
+    read_only: bool = Field(description="Whether its key is read-only")
 
 
 class NamespaceAnswer(ResponseModel):
@@ -76,6 +79,7 @@ class KeyAnswer(ResponseModel):
     expires_at: Timestamp | None
     state: Literal["active", "expired"]
     former_ends_at: Timestamp | None = Field(description="when the secret before the last rotation expires")
+    read_only: bool
 
 
 class NewKeyAnswer(KeyAnswer):
@@ -104,7 +108,8 @@ async def _revoking(auth: Authenticator) -> AsyncIterator[None]:
     await sleep(REVOCATION_SECONDS)
 
 
-@router.post("")
+@router.post("", operation_id="login")
+@reads_only
 async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, response: Response) -> TokenAnswer:
     """Exchange a namespace's key for a bearer token."""
     address = client_address(request)
@@ -113,7 +118,8 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
     return TokenAnswer.of(await run_sync(auth.login, body.namespace, body.key, address, limiter=_logins))
 
 
-@router.get("/namespaces")
+@router.get("/namespaces", operation_id="namespace_list")
+@reads_only
 def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NamespaceAnswer]:
     """List all namespaces for the admin, or else the caller's own.
 
@@ -124,7 +130,7 @@ def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> 
     return paging.page(found, lambda view: NamespaceAnswer.of(view, quota=quotas[view.name]), lambda view: view.name)
 
 
-@router.post("/namespaces", status_code=201, responses=errors(409, 422))
+@router.post("/namespaces", operation_id="namespace_create", status_code=201, responses=errors(409, 422))
 def create_namespace(
     ctx: ContextDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep, response: Response
 ) -> NamespaceAnswer:
@@ -134,35 +140,49 @@ def create_namespace(
     return NamespaceAnswer.of(created, quota=claims.Quota(used=Amounts()))
 
 
-@router.get("/namespaces/{namespace}", responses=errors(404))
+@router.get("/namespaces/{namespace}", operation_id="namespace_show", responses=errors(404))
+@reads_only
 def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
     """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
     found = namespaces.get(ctx.database, caller, namespace)
     return NamespaceAnswer.of(found, quota=claims.quotas_of(ctx.database, caller, [namespace])[namespace])
 
 
-@router.delete("/namespaces/{namespace}", status_code=204, response_class=Response, responses=errors(404, 409))
+@router.delete(
+    "/namespaces/{namespace}",
+    operation_id="namespace_delete",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404, 409),
+)
 async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> None:
     """Delete a namespace that has no instances. After the response, no process accepts its keys. Admin only."""
     async with _revoking(auth):
         await run_sync(namespaces.delete, ctx.database, caller, namespace)
 
 
-@router.get("/namespaces/{namespace}/keys", responses=errors(404))
+@router.get("/namespaces/{namespace}/keys", operation_id="key_list", responses=errors(404))
+@reads_only
 def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
     """List a namespace's keys without their secrets."""
     return paging.page(keys.listing(paging.limit + 1, paging.last_name()), KeyAnswer.of, lambda view: view.name)
 
 
-@router.post("/namespaces/{namespace}/keys", status_code=201, responses=errors(404, 409, 422))
+@router.post(
+    "/namespaces/{namespace}/keys", operation_id="key_create", status_code=201, responses=errors(404, 409, 422)
+)
 def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKeyAnswer:
     """Create a key. Only this response contains its secret. It expires no later than the caller's key."""
-    view, key = keys.create(body.name, body.expires_in_seconds, retry_key)
+    view, key = keys.create(body.name, body.expires_in_seconds, retry_key, read_only=body.read_only)
     return NewKeyAnswer.of(view, key=key)
 
 
 @router.delete(
-    "/namespaces/{namespace}/keys/{name}", status_code=204, response_class=Response, responses=errors(404, 409)
+    "/namespaces/{namespace}/keys/{name}",
+    operation_id="key_delete",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404, 409),
 )
 async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> None:
     """Delete a key. After the response, no process accepts the key or its tokens."""
@@ -170,7 +190,12 @@ async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> No
         await run_sync(keys.delete, name)
 
 
-@router.post("/namespaces/{namespace}/keys/{name}/rotate", status_code=201, responses=errors(404, 409, 422))
+@router.post(
+    "/namespaces/{namespace}/keys/{name}/rotate",
+    operation_id="key_rotate",
+    status_code=201,
+    responses=errors(404, 409, 422),
+)
 async def rotate_key(
     auth: AuthenticatorDep, keys: KeyRingDep, name: Name, body: RotateBody, retry_key: RetryKeyDep
 ) -> NewKeyAnswer:
@@ -181,7 +206,8 @@ async def rotate_key(
     return NewKeyAnswer.of(view, key=key)
 
 
-@router.get("/namespaces/{namespace}/events", responses=errors(404))
+@router.get("/namespaces/{namespace}/events", operation_id="namespace_events", responses=errors(404))
+@reads_only
 def namespace_events(ctx: ContextDep, caller: CallerDep, namespace: Name, search: EventQuery) -> Page[EventAnswer]:
     """List a namespace's events. The admin can also read those of a deleted namespace."""
     namespaces.get(ctx.database, caller, namespace, deleted=caller.is_admin)

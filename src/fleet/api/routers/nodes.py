@@ -9,6 +9,7 @@ from fleet.api.dependencies import AdminDep, AuthenticatorDep, ContextDep, NodeO
 from fleet.api.instance_schemas import InstanceAnswer, instance_answer
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
 from fleet.api.routing import make_router
@@ -154,14 +155,20 @@ def node_answer(node: NodeView) -> NodeAnswer:
     )
 
 
-@router.get("")
+@router.get("", operation_id="node_list")
+@reads_only
 def list_nodes(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[NodeAnswer]:
     """List nodes by name."""
     found = node_registry.listing(ctx.database, paging.limit + 1, paging.last_name())
     return paging.page(found, node_answer, lambda node: node.name)
 
 
-@router.post("", status_code=201, responses={200: {"model": NodeAnswer, "description": "Updated"}, **errors(409, 422)})
+@router.post(
+    "",
+    operation_id="node_register",
+    status_code=201,
+    responses={200: {"model": NodeAnswer, "description": "Updated"}, **errors(409, 422)},
+)
 def register_node(
     ctx: ContextDep, caller: AdminDep, body: NodeBody, retry_key: RetryKeyDep, response: Response
 ) -> NodeAnswer:
@@ -174,19 +181,22 @@ def register_node(
     return node_answer(node)
 
 
-@router.get("/{name}", responses=errors(404))
+@router.get("/{name}", operation_id="node_show", responses=errors(404))
+@reads_only
 def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Show a node."""
     return node_answer(nodes.get(ctx.database, name))
 
 
-@router.put("/{name}", responses=errors(404))
+@router.put("/{name}", operation_id="node_update", responses=errors(404))
 def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange) -> NodeAnswer:
     """Set the given fields. A new `max_instances` applies from the node's next sample."""
     return node_answer(nodes.update(ctx.database, name, body, caller))
 
 
-@router.delete("/{name}", status_code=204, response_class=Response, responses=errors(404, 409))
+@router.delete(
+    "/{name}", operation_id="node_remove", status_code=204, response_class=Response, responses=errors(404, 409)
+)
 def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = False) -> None:
     """Remove a node that has no instances.
 
@@ -199,7 +209,7 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
         removed_node.remove(ctx, name, caller)
 
 
-@router.post("/{name}/adopt", status_code=201, responses=errors(404, 409))
+@router.post("/{name}/adopt", operation_id="node_adopt", status_code=201, responses=errors(404, 409))
 def adopt_domain(ctx: ContextDep, caller: AdminDep, name: Name, body: AdoptBody, response: Response) -> InstanceAnswer:
     """Turn an existing guest of the node into an instance without interrupting it."""
     instance = adopt(ctx, name, body.domain, name=body.name, namespace=body.namespace, by=caller.by)
@@ -207,7 +217,8 @@ def adopt_domain(ctx: ContextDep, caller: AdminDep, name: Name, body: AdoptBody,
     return instance_answer(instance)
 
 
-@router.get("/{name}/events", responses=errors(404))
+@router.get("/{name}/events", operation_id="node_events", responses=errors(404))
+@reads_only
 def node_events(
     ctx: ContextDep, caller: AdminDep, name: Name, search: EventQuery, *, scheduling: bool = False
 ) -> Page[EventAnswer] | Page[ScheduledAnswer]:
@@ -219,13 +230,13 @@ def node_events(
     return search.stored(ctx, EventAnswer, object_type="node", object_id=name)
 
 
-@router.put("/{name}/gpus", responses=errors(404, 409))
+@router.put("/{name}/gpus", operation_id="node_declare_gpus", responses=errors(404, 409))
 def declare_gpus(ctx: ContextDep, caller: AdminDep, name: Name, body: InventoryBody) -> NodeAnswer:
     """Replace a node's list of GPUs and MIG instances. Instances keep the units that they hold."""
     return node_answer(nodes.declare_gpus(ctx.database, name, body, caller))
 
 
-@router.put("/{name}/metrics", responses=errors(404, 409))
+@router.put("/{name}/metrics", operation_id="node_publish_sample", responses=errors(404, 409))
 def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: SampleBody) -> NodeAnswer:
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
@@ -238,7 +249,7 @@ def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: Sa
         raise Conflict("another node has GPUs that this sample names", gpus=error.extra.get("gpus", [])) from None
 
 
-@router.post("/{name}/token", status_code=201, responses=errors(404, 422))
+@router.post("/{name}/token", operation_id="node_token_create", status_code=201, responses=errors(404, 422))
 def make_token(
     ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name, retry_key: RetryKeyDep, response: Response
 ) -> NodeTokenAnswer:
@@ -248,25 +259,28 @@ def make_token(
     return NodeTokenAnswer.of(view, token=token)
 
 
-@router.delete("/{name}/token", status_code=204, response_class=Response, responses=errors(404))
+@router.delete(
+    "/{name}/token", operation_id="node_token_revoke", status_code=204, response_class=Response, responses=errors(404)
+)
 def revoke_token(ctx: ContextDep, caller: AdminDep, name: Name) -> None:
     """Revoke the node's token."""
     node_tokens.revoke(ctx.database, caller, name)
 
 
-@router.post("/{name}/cordon", responses=errors(404))
+@router.post("/{name}/cordon", operation_id="node_cordon", responses=errors(404))
 def cordon_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Stop placing instances on the node. Its instances stay, so this cancels a drain."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.CORDONED, caller))
 
 
-@router.post("/{name}/uncordon", responses=errors(404))
+@router.post("/{name}/uncordon", operation_id="node_uncordon", responses=errors(404))
 def uncordon_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Place instances on the node again. This cancels a drain."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
 
 
-@router.post("/{name}/drain", status_code=202, responses=START_RESPONSES)
+@router.post("/{name}/drain", operation_id="node_drain", status_code=202, responses=START_RESPONSES)
+@has_dry_run
 def drain_node(
     ctx: ContextDep, caller: AdminDep, name: Name, response: Response, body: DrainBody = DEFAULT_DRAIN
 ) -> TaskAnswer:
@@ -282,13 +296,14 @@ def drain_node(
     return start_answer(task if body.dry_run else drain.start(ctx, task, body.deadline_seconds, by=caller.by), response)
 
 
-@router.post("/{name}/undrain", responses=errors(404))
+@router.post("/{name}/undrain", operation_id="node_undrain", responses=errors(404))
 def undrain_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     """Cancel the node's drain, if one is running, and place instances on the node again."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller))
 
 
-@router.post("/{name}/evacuate", status_code=202, responses=START_RESPONSES)
+@router.post("/{name}/evacuate", operation_id="node_evacuate", status_code=202, responses=START_RESPONSES)
+@has_dry_run
 def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateBody, response: Response) -> TaskAnswer:
     """Restart the instances of a fenced node elsewhere. Each move has its `action` and says what is `data_lost`."""
     if not (body.fenced or body.dry_run):

@@ -7,6 +7,7 @@ from pydantic import Field
 from fleet.api.dependencies import NODES_ONLY, CallerOrNodeDep, ContextDep, InstanceQuery, NodeOrAdminDep
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import instances, operations
@@ -54,7 +55,8 @@ def _visible(ctx: Context, caller: Caller, uuid: UUID) -> OperationView:
     return found
 
 
-@router.get("")
+@router.get("", operation_id="operation_list")
+@reads_only
 def list_operations(
     ctx: ContextDep,
     caller: CallerOrNodeDep,
@@ -83,13 +85,14 @@ def list_operations(
     )
 
 
-@router.get("/{uuid}", responses=errors(404))
+@router.get("/{uuid}", operation_id="operation_show", responses=errors(404))
+@reads_only
 def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: UUID) -> OperationAnswer:
     """Show an operation."""
     return _answer(ctx, _visible(ctx, caller, uuid))
 
 
-@router.post("/{uuid}/retry", responses=errors(404, 409))
+@router.post("/{uuid}/retry", operation_id="operation_retry", responses=errors(404, 409))
 def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
     """Retry a failed operation from its first attempt, behind the instance's other ones. For the admin or its node.
 
@@ -99,7 +102,7 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Oper
     return _answer(ctx, retry.retry(ctx, operation, by=caller.by, node_id=caller.node_id))
 
 
-@router.post("/{uuid}/cancel", responses=errors(404, 409))
+@router.post("/{uuid}/cancel", operation_id="operation_cancel", responses=errors(404, 409))
 def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> OperationAnswer:
     """Cancel an operation. For the admin or its node.
 

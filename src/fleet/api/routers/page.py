@@ -10,8 +10,10 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from fleet.api.dependencies import CallerDep, refuses_tenants
+from fleet.api.read_only import access_to, reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
+from fleet.services.access.authentication import Caller
 
 router = make_router("namespaces", "")
 ROOT: Final = Path(__file__).parents[2] / "web"
@@ -30,19 +32,29 @@ HEADERS: Final = {
 class PermissionsAnswer(ResponseModel):
     namespace: str
     admin: bool = Field(description="Only the admin sees other namespaces and sets fields marked admin only")
+    read_only: bool = Field(description="If so, `routes` leaves out those of which it may only ask for a dry run")
     routes: list[str] = Field(description="such as `POST /instances/{uuid}/stop`")
 
 
-@router.get("/auth/permissions")
+@router.get("/auth/permissions", operation_id="permission_list")
+@reads_only
 async def permissions(request: Request, caller: CallerDep) -> PermissionsAnswer:
     """List the routes that the caller may use."""
     routes = [
         f"{method} {route.path}"
         for route in request.app.routes
-        if isinstance(route, APIRoute) and (caller.is_admin or not refuses_tenants(route.dependant))
+        if isinstance(route, APIRoute) and _may_use(caller, route)
         for method in route.methods or ()
     ]
-    return PermissionsAnswer(namespace=caller.namespace, admin=caller.is_admin, routes=sorted(routes))
+    return PermissionsAnswer(
+        namespace=caller.namespace, admin=caller.is_admin, read_only=caller.read_only, routes=sorted(routes)
+    )
+
+
+def _may_use(caller: Caller, route: APIRoute) -> bool:
+    if caller.read_only and access_to(route.endpoint) != "yes":
+        return False
+    return caller.is_admin or not refuses_tenants(route.dependant)
 
 
 for _file in sorted(ROOT.rglob("*")):

@@ -10,6 +10,7 @@ from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, res
 from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
 from fleet.api.quotas import ExplainQuota
+from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import require_right_to_addresses, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
@@ -118,7 +119,8 @@ class ShapeAnswer(ResponseModel):
     next_cursor: str | None
 
 
-@router.post("/explain", response_model=DecisionAnswer, responses=errors(404, 409))
+@router.post("/explain", operation_id="placement_explain", response_model=DecisionAnswer, responses=errors(404, 409))
+@reads_only
 async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep, body: ExplainBody) -> Response:
     """Explain where a new, resized or moved instance would go, and why not elsewhere. A refusal is a 200 too."""
 
@@ -140,7 +142,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
     return await quota.run(caller.namespace, work)
 
 
-@router.get("/capacity", response_model=ShapeAnswer, responses=errors(404))
+@router.get("/capacity", operation_id="placement_capacity", response_model=ShapeAnswer, responses=errors(404))
+@reads_only
 async def capacity_of_a_shape(
     request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]
 ) -> Response:

@@ -6,6 +6,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.read_only import has_dry_run
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, move_answer, start_answer
 from fleet.api.routing import make_router
 from fleet.ledger.records import tasks
@@ -39,7 +40,8 @@ def room_answer(ctx: Context, namespace: str, request: InstanceRequest, *, quick
     return {"make_room": {"moves": moves, "expected_seconds": task.expected_seconds, **task.details}}
 
 
-@router.post("", status_code=202, responses=START_RESPONSES)
+@router.post("", operation_id="cluster_rebalance", status_code=202, responses=START_RESPONSES)
+@has_dry_run
 def rebalance(ctx: ContextDep, caller: AdminDep, response: Response, body: RebalanceBody = DEFAULTS) -> TaskAnswer:
     """Repair broken rules, then move instances from fuller nodes to emptier ones. Only one run is allowed at a time.
 

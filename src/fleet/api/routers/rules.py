@@ -10,6 +10,7 @@ from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
 from fleet.api.quotas import ExplainQuota
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.request import Name
@@ -43,7 +44,8 @@ class RuleCheckAnswer(Page[BrokenConstraintAnswer]):
     total: int
 
 
-@router.get("/check", response_model=RuleCheckAnswer, responses=errors(404))
+@router.get("/check", operation_id="rule_check", response_model=RuleCheckAnswer, responses=errors(404))
+@reads_only
 async def check_rules(
     request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[RuleSearch, Query()]
 ) -> Response:

@@ -4,6 +4,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.nodes import spawns
@@ -32,13 +33,14 @@ class SpawnsAnswer(ResponseModel):
     items: list[SpawnAnswer]
 
 
-@router.get("")
+@router.get("", operation_id="spawn_list")
+@reads_only
 def list_spawns(ctx: ContextDep, _caller: AdminDep) -> SpawnsAnswer:
     """List the latest request for a new node in each pool."""
     return SpawnsAnswer(items=[SpawnAnswer.of(spawn) for spawn in spawns.listing(ctx.database)])
 
 
-@router.delete("/failed", status_code=204, response_class=Response)
+@router.delete("/failed", operation_id="spawn_clear_failed", status_code=204, response_class=Response)
 def clear_failed_spawns(ctx: ContextDep, caller: AdminDep) -> None:
     """Forget the failed requests, so that their pools may ask for a node again at once."""
     spawns.clear_failed(ctx.database, by=caller.by)

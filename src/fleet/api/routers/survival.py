@@ -11,6 +11,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.request import Name
@@ -51,7 +52,8 @@ class SurvivalAnswer(Page[LossAnswer]):
     headroom: dict[str, int] = Field(description="what SURVIVE=node would still admit; unlimited resources are absent")
 
 
-@router.get("/survival", response_model=SurvivalAnswer, responses=errors(404, 409))
+@router.get("/survival", operation_id="placement_survival", response_model=SurvivalAnswer, responses=errors(404, 409))
+@reads_only
 async def survival_report(ctx: ContextDep, caller: AdminDep, query: Annotated[SurvivalQuery, Query()]) -> Response:
     """For the loss of each node or rack, list where its instances could restart. A page ends after about 10 seconds."""
 

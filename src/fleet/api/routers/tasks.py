@@ -9,6 +9,7 @@ from starlette.responses import Response
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import tasks
@@ -79,7 +80,8 @@ def start_answer(task: Task, response: Response) -> TaskAnswer:
     return task_answer(task)
 
 
-@router.get("")
+@router.get("", operation_id="task_list")
+@reads_only
 def list_tasks(
     ctx: ContextDep,
     caller: AdminDep,
@@ -93,13 +95,14 @@ def list_tasks(
     return paging.page(found, task_answer, lambda task: f"{task.created_at}.{task.id}")
 
 
-@router.get("/{uuid}", responses=errors(404))
+@router.get("/{uuid}", operation_id="task_show", responses=errors(404))
+@reads_only
 def show_task(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> TaskAnswer:
     """Show a task with its moves."""
     return task_answer(steps.get(ctx, str(uuid)))
 
 
-@router.post("/{uuid}/cancel", responses=errors(404, 409))
+@router.post("/{uuid}/cancel", operation_id="task_cancel", responses=errors(404, 409))
 def cancel_task(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> TaskAnswer:
     """End a task and cancel its migrations. Instances that have moved stay on their new nodes."""
     return task_answer(steps.cancel(ctx, str(uuid), by=caller.by))

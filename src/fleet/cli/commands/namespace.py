@@ -3,7 +3,7 @@
 import contextlib
 from typing import Annotated
 
-from typer import Argument
+from typer import Argument, Option
 
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
@@ -17,6 +17,7 @@ Namespace = Annotated[str, Argument(help="The namespace")]
 KeyName = Annotated[str, Argument(help="The key's name")]
 ExpiresIn = Annotated[int | None, duration_option("The key's lifetime from now, such as 90d")]
 Grace = Annotated[int | None, duration_option("How long the old secret stays valid; default: not at all")]
+ReadOnly = Annotated[bool, Option("--read-only", help="It changes nothing, and reads no user data, consoles or disks")]
 
 
 def namespace_path(name: str) -> str:
@@ -87,14 +88,18 @@ def events(cli: CliContext, name: Namespace, options: EventOptions) -> None:
 @keys.command("list")
 def list_keys(cli: CliContext, namespace: Namespace) -> None:
     """List a namespace's keys without their secrets. Expired keys are removed after a week."""
-    columns = ("name", "state", "created_at", "expires_at", "former_ends_at")
+    columns = ("name", "state", "created_at", "expires_at", "former_ends_at", "read_only")
     cli.output.listing(cli.pages(f"{namespace_path(namespace)}/keys"), columns, title="keys")
 
 
 @keys.command("create")
-def create_key(cli: CliContext, namespace: Namespace, name: KeyName, expires_in: ExpiresIn = None) -> None:
+def create_key(
+    cli: CliContext, namespace: Namespace, name: KeyName, expires_in: ExpiresIn = None, read_only: ReadOnly = False
+) -> None:
     """Create a key. Its secret is shown only once."""
     body = without_none(name=name, expires_in_seconds=expires_in)
+    if read_only:  # an older API refuses the field
+        body["read_only"] = True
     cli.output.record(cli.create(f"{namespace_path(namespace)}/keys", body))
 
 

@@ -228,6 +228,20 @@ table(
 )
 
 table(
+    "read_only_keys",  # like `namespace_keys`, but out of sight of the releases that would give them all rights
+    column("namespace", Name, primary_key=True),
+    column("name", Name, primary_key=True),
+    column("key_hash", String(255)),
+    column("created_at", Moment),
+    column("expires_at", Moment, null=True, index=True),
+    column("selector", String(16), ""),
+    column("former_hash", String(255), ""),
+    column("former_created_at", Moment, null=True),
+    column("former_ends_at", Moment, null=True),
+    since=17,
+)
+
+table(
     "instances",
     column("uuid", Uuid, primary_key=True),
     column("namespace", Name),

@@ -14,6 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
+from fleet.ledger.records.key_tables import KEY_TABLES, ORDINARY, READ_ONLY, KeyTable
 from fleet.model.errors import Conflict
 from fleet.model.timestamps import iso
 
@@ -33,48 +34,15 @@ DELETE = Sql("""
 """)
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
 SNAPSHOTS = Sql("SELECT COUNT(*) FROM disk_snapshots WHERE namespace = :name AND state = 'ready'")
-DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :namespace")
 # Locks the namespace. This serializes changes to its keys with each other and with its deletion.
 TOUCH = Sql("UPDATE namespaces SET created_at = created_at WHERE name = :name AND deleted_at IS NULL")
-_KEY = """
-    SELECT name, key_hash, created_at, expires_at, expires_at <= {now} AS expired,
-        CASE WHEN former_ends_at > {now} THEN former_ends_at END AS former_ends_at
-    FROM namespace_keys WHERE namespace = :namespace
-"""
-KEYS = Sql(f"{_KEY} AND name > :after ORDER BY name LIMIT :limit")
-KEY = Sql(f"{_KEY} AND name = :name")
-LOCK_KEY = Sql(f"{_KEY} AND name = :name {{for_update}}")
-_DELETE_KEY = "DELETE FROM namespace_keys WHERE namespace = :namespace AND name = :name"
-DELETE_KEY = Sql(_DELETE_KEY)
-DELETE_EXPIRED_KEY = Sql(f"{_DELETE_KEY} AND expires_at <= {{now}} - :age_us")
-LONG_EXPIRED = Sql("""
-    SELECT namespace, name FROM namespace_keys WHERE expires_at < {now} - :age_us ORDER BY expires_at LIMIT :batch
-""")
-# The earlier of two ends, where NULL means never.
-_EXPIRY = """
-    CASE WHEN :lifetime_us IS NULL OR :not_after_us < {now} + :lifetime_us THEN :not_after_us
-    ELSE {now} + :lifetime_us END
-"""
-_INTO_KEYS = "INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)"
-INSERT_KEY = Sql(f"INSERT {_INTO_KEYS} VALUES (:namespace, :name, :key_hash, {{now}}, {_EXPIRY})")
-REPLACE_KEY = Sql(f"REPLACE {_INTO_KEYS} VALUES (:namespace, :name, :key_hash, {{now}}, NULL)")
-ROTATE_KEY = Sql(f"""
-    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
-        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL
-    WHERE namespace = :namespace AND name = :name
-""")
-KEEP_FORMER = Sql("""
-    UPDATE namespace_keys SET former_hash = :key_hash, former_created_at = :created_at, former_ends_at = :ends_at
-    WHERE namespace = :namespace AND name = :name
+REPLACE_KEY = Sql("""
+    REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
+    VALUES (:namespace, :name, :key_hash, {now}, NULL)
 """)
 OTHER_USABLE_KEYS = Sql("""
     SELECT COUNT(*) FROM namespace_keys
     WHERE namespace = :namespace AND name <> :name AND (expires_at IS NULL OR expires_at > {now})
-""")
-CREDENTIALS = Sql("""
-    SELECT k.*, {now} AS now FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
-    WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {now})
-    AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16
 """)
 # Tombstones share the `config` table with the secrets, under names that no listing shows.
 _TOMBSTONE: Final = "secret.revoked."
@@ -99,6 +67,7 @@ class KeyView:
     expires_at_us: int | None
     expired: bool = False
     former_ends_at_us: int | None = None
+    read_only: bool = False
 
     @property
     def state(self) -> str:
@@ -124,12 +93,18 @@ class Credential(NamedTuple):
     left_us: int | None
     selector: str
     former: bool
+    read_only: bool = False
 
     def may_match(self, selector: str) -> bool:
         """Choose one of a rotated key's two secrets, so that a login verifies only one hash."""
         if not self.selector:
             return True
         return selector != self.selector if self.former else selector == self.selector
+
+
+class _LockedKey(NamedTuple):
+    table: KeyTable
+    row: Any
 
 
 def get(db: Database, name: str, *, deleted: bool = False) -> NamespaceView | None:
@@ -177,7 +152,8 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
     def work(conn: Connection) -> bool:
         nonlocal attempted
         if DELETE.run(conn, name=name).rowcount:
-            DELETE_KEYS.run(conn, namespace=name)
+            for table in KEY_TABLES:
+                table.delete_all.run(conn, namespace=name)
             events.record(conn, "namespace", name, "namespace deleted", {}, by=by)
             attempted = True
             return True
@@ -197,25 +173,38 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
 
 
 def keys(db: Database, namespace: str, limit: int, after: str = "") -> list[KeyView]:
+    found = []
     with db.read() as conn:
-        return [_key_view(namespace, row) for row in KEYS.run(conn, namespace=namespace, limit=limit, after=after)]
+        for table in KEY_TABLES:
+            rows = table.page.run(conn, namespace=namespace, limit=limit, after=after)
+            found += [_key_view(table, namespace, row) for row in rows]
+    return sorted(found, key=lambda key: key.name)[:limit]
 
 
 def create_key(
-    db: Database, namespace: str, name: str, secret: KeySecret, *, keyed: Keyed | None = None, by: str = ""
+    db: Database,
+    namespace: str,
+    name: str,
+    secret: KeySecret,
+    *,
+    read_only: bool = False,
+    keyed: Keyed | None = None,
+    by: str = "",
 ) -> KeyView | None:
     """Store a key, replacing an expired one of that name. Return None if the namespace does not exist."""
     where = {"namespace": namespace, "name": name}
+    own_table = READ_ONLY if read_only else ORDINARY
 
     def work(conn: Connection) -> KeyView | None:
         if not TOUCH.run(conn, name=namespace).rowcount:
             return None
-        DELETE_EXPIRED_KEY.run(conn, where, age_us=0)
-        if LOCK_KEY.run(conn, where).first():
+        for table in KEY_TABLES:
+            table.delete_expired.run(conn, where, age_us=0)
+        if _lock_key(conn, where) is not None:
             advice = "rotate it for a new secret, or delete it first"
             raise Conflict(f"namespace {namespace} already has a key named {name}; {advice}", state="exists")
-        INSERT_KEY.run(conn, where | secret._asdict())
-        return _record(conn, where, "key created", keyed, by)
+        own_table.insert.run(conn, where | secret._asdict())
+        return _record(conn, own_table, where, "key created", keyed, by)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
@@ -238,9 +227,10 @@ def rotate_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        old = LOCK_KEY.run(conn, where).first() if TOUCH.run(conn, name=namespace).rowcount else None
-        if old is None:
+        locked = _lock_key(conn, where) if TOUCH.run(conn, name=namespace).rowcount else None
+        if locked is None:
             return None
+        table, old = locked
         if grace_us and old.former_ends_at is not None:
             detail = (
                 f"the previous secret of key {name} of namespace {namespace} is valid until {iso(old.former_ends_at)}"
@@ -249,12 +239,12 @@ def rotate_key(
         values = secret._asdict()
         if same_lifetime:
             values["lifetime_us"] = None if old.expires_at is None else old.expires_at - old.created_at
-        ROTATE_KEY.run(conn, where | values)
+        table.rotate.run(conn, where | values)
         if grace_us and not old.expired:
-            new = KEY.run(conn, where).one()
+            new = table.get.run(conn, where).one()
             ends_at = min(end for end in (new.created_at + grace_us, old.expires_at, new.expires_at) if end is not None)
-            KEEP_FORMER.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
-        return _record(conn, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
+            table.keep_former.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
+        return _record(conn, table, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
@@ -272,20 +262,26 @@ def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: s
 def delete_key(
     db: Database, namespace: str, name: str, *, keep_one: bool = False, tombstone: bool = False, by: str = ""
 ) -> bool:
-    """Return False if the key does not exist. `keep_one` protects the last usable key; `tombstone` keeps its hash."""
+    """Return False if the key does not exist.
+
+    `keep_one` protects the last usable key that is not read-only. `tombstone` keeps the key's hash.
+    """
     where = {"namespace": namespace, "name": name}
     hashes: list[str] = []
 
     def work(conn: Connection) -> bool:
         if keep_one:
             TOUCH.run(conn, name=namespace)
-        row = LOCK_KEY.run(conn, where).first()
-        if row is None:
+        locked = _lock_key(conn, where)
+        if locked is None:
             return False
-        if keep_one and not row.expired and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
-            detail = f"key {name} is the last usable one of namespace {namespace}; create another one first"
-            raise Conflict(detail, state="last_key")
-        DELETE_KEY.run(conn, where)
+        row = locked.row
+        is_usable = not (row.expired or locked.table.read_only)
+        if keep_one and is_usable and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
+            advice = "create another one first, without --read-only"
+            raise Conflict(f"key {name} is the last usable one of namespace {namespace}; {advice}", state="last_key")
+        for table in KEY_TABLES:
+            table.delete.run(conn, where)
         if tombstone:
             INSERT_TOMBSTONE.run(conn, name=_TOMBSTONE + row.key_hash[-32:], key_hash=row.key_hash)
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
@@ -304,36 +300,69 @@ def tombstones(db: Database) -> list[str]:
 def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
     """Remove at most `batch` keys that expired `age_us` ago, oldest first. Return their number."""
     removed = 0
-    for row in LONG_EXPIRED.run(conn, binds).all():
-        if DELETE_EXPIRED_KEY.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
-            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by="reconciler")
-            removed += 1
+    for table in KEY_TABLES:
+        for namespace, name in table.long_expired.run(conn, binds, batch=binds["batch"] - removed).all():
+            if table.delete_expired.run(conn, binds, namespace=namespace, name=name).rowcount:
+                events.record(conn, "namespace", namespace, "expired key removed", {"key": name}, by="reconciler")
+                removed += 1
     return removed
 
 
 def credentials(db: Database, namespace: str, name: str, *, pattern: str = "") -> list[Credential]:
     """Return the valid secrets of the key `name` and of the keys whose names are LIKE `pattern`."""
-    found = []
     with db.read() as conn:
-        for row in CREDENTIALS.run(conn, namespace=namespace, name=name, pattern=pattern):
-            left_us = None if row.expires_at is None else row.expires_at - row.now
-            current = (row.key_hash, row.created_at, row.expires_at, left_us)
-            found.append(Credential(row.name, *current, row.selector, former=False))
-            if row.former_ends_at is not None and row.former_ends_at > row.now:
-                former = (row.former_hash, row.former_created_at, row.former_ends_at, row.former_ends_at - row.now)
-                found.append(Credential(row.name, *former, row.selector, former=True))
-    return found
+        for table in KEY_TABLES:
+            rows = table.credentials.run(conn, namespace=namespace, name=name, pattern=pattern).all()
+            if rows:
+                return [credential for row in rows for credential in _credentials_of(table, row)]
+    return []
+
+
+def _credentials_of(table: KeyTable, row: Any) -> list[Credential]:
+    current = Credential(
+        name=row.name,
+        key_hash=row.key_hash,
+        created_at_us=row.created_at,
+        expires_at_us=row.expires_at,
+        left_us=None if row.expires_at is None else row.expires_at - row.now,
+        selector=row.selector,
+        former=False,
+        read_only=table.read_only,
+    )
+    if row.former_ends_at is None or row.former_ends_at <= row.now:
+        return [current]
+    former = current._replace(
+        key_hash=row.former_hash,
+        created_at_us=row.former_created_at,
+        expires_at_us=row.former_ends_at,
+        left_us=row.former_ends_at - row.now,
+        former=True,
+    )
+    return [current, former]
+
+
+def _lock_key(conn: Connection, where: dict[str, str]) -> _LockedKey | None:
+    for table in KEY_TABLES:
+        row = table.lock.run(conn, where).first()
+        if row is not None:
+            return _LockedKey(table, row)
+    return None
 
 
 def _record(
-    conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
+    conn: Connection, table: KeyTable, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
 ) -> KeyView:
     """Write the event and the idempotent answer for a key that was just stored."""
-    key = _key_view(where["namespace"], KEY.run(conn, where).one())
+    key = _key_view(table, where["namespace"], table.get.run(conn, where).one())
     seconds = None if key.expires_at_us is None else (key.expires_at_us - key.created_at_us) // 1_000_000
     payload = {"key": key.name, "lifetime_seconds": seconds, **more}
+    answer = asdict(key)
+    if key.read_only:
+        payload["read_only"] = True
+    else:
+        del answer["read_only"]  # an API of an earlier release may get the retry, and it fails on an unknown field
     events.record(conn, "namespace", key.namespace, message, payload, by=by)
-    idempotency.keep(conn, keyed, asdict(key))
+    idempotency.keep(conn, keyed, answer)
     return key
 
 
@@ -343,13 +372,23 @@ def _read_back(db: Database, name: str) -> NamespaceView | None:
 
 
 def _read_key_back(db: Database, where: dict[str, str], key_hash: str) -> KeyView | None:
-    row = db.unit(lambda conn: LOCK_KEY.run(conn, where).first())
-    return _key_view(where["namespace"], row) if row and row.key_hash == key_hash else None
+    locked = db.unit(lambda conn: _lock_key(conn, where))
+    if locked is None or locked.row.key_hash != key_hash:
+        return None
+    return _key_view(locked.table, where["namespace"], locked.row)
 
 
 def _view(row: Any) -> NamespaceView:
     return NamespaceView(row.name, row.created_at, row.deleted_at)
 
 
-def _key_view(namespace: str, row: Any) -> KeyView:
-    return KeyView(namespace, row.name, row.created_at, row.expires_at, bool(row.expired), row.former_ends_at)
+def _key_view(table: KeyTable, namespace: str, row: Any) -> KeyView:
+    return KeyView(
+        namespace=namespace,
+        name=row.name,
+        created_at_us=row.created_at,
+        expires_at_us=row.expires_at,
+        expired=bool(row.expired),
+        former_ends_at_us=row.former_ends_at,
+        read_only=table.read_only,
+    )

@@ -58,6 +58,7 @@ class Caller:
     node: str = ""
     node_id: int | None = None
     expires_at_us: int | None = None
+    read_only: bool = False
 
     @property
     def by(self) -> str:
@@ -80,6 +81,7 @@ class Caller:
 class Token(NamedTuple):
     token: str
     expires_in: int
+    read_only: bool
 
 
 def require_admin(caller: Caller) -> None:
@@ -184,7 +186,7 @@ class Authenticator:
         if seconds < 1:
             raise Unauthenticated(_WRONG_KEY)
         claims = {"ns": namespace, "key": found.name, "made": found.created_at_us, "exp": int(self.clock()) + seconds}
-        return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds)
+        return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds, found.read_only)
 
     def cached(self, token: str) -> Caller | None:
         """Return the caller of a recently verified token, without blocking."""
@@ -230,7 +232,12 @@ class Authenticator:
         credential = self._credential_of(claims)
         if credential is None:
             return None
-        caller = Caller(namespace=claims["ns"], key=credential.name, expires_at_us=credential.expires_at_us)
+        caller = Caller(
+            namespace=claims["ns"],
+            key=credential.name,
+            expires_at_us=credential.expires_at_us,
+            read_only=credential.read_only,
+        )
         if credential.left_us is not None:
             seconds = min(seconds, credential.left_us / 1e6)
         if len(self._cache) >= TOKENS_CACHED_MAX:

@@ -63,9 +63,10 @@ class KeyRing:
         get(self.db, self.caller, self.namespace)
         return namespaces.keys(self.db, self.namespace, limit, after)
 
-    def create(self, name: str, seconds: int | None, retry_key: RetryKey | None) -> NewKey:
+    def create(self, name: str, seconds: int | None, retry_key: RetryKey | None, *, read_only: bool = False) -> NewKey:
         get(self.db, self.caller, self.namespace)
-        return self._issue(namespaces.create_key, "namespace key", name, seconds, retry_key)
+        store = partial(namespaces.create_key, read_only=read_only)
+        return self._issue(store, "namespace key", name, seconds, retry_key)
 
     def rotate(
         self, name: str, seconds: int | None, grace_seconds: int, retry_key: RetryKey | None, *, same_lifetime: bool

@@ -55,7 +55,7 @@ sf_mariadb_table_grants:
   leases: {api: [SELECT], reconciler: *no_delete}
   namespace_claims: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   # The reconciler removes expired keys. It cannot read or write a hash.
-  namespace_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}
+  namespace_keys: &keys {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}
   # An update of created_at locks the namespace.
   namespaces: {api: *no_delete, reconciler: [SELECT, UPDATE:created_at]}
   node_gpu_pools: {api: *all, reconciler: *all}
@@ -66,6 +66,7 @@ sf_mariadb_table_grants:
   node_spawns: {api: *all, reconciler: *all}
   nodes: {api: *no_delete, reconciler: [SELECT, UPDATE]}
   operations: {api: *no_delete, reconciler: *all}
+  read_only_keys: *keys
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
   snapshot_hosts: {api: *all, reconciler: []}
