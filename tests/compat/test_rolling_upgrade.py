@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import httpx
 import pytest
 
 from fleet.ledger.db import migrate
@@ -417,3 +418,33 @@ def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
         fleet.call("DELETE", f"/instances/{instance['uuid']}")
     wait_until_all_is_done(rig)
     assert rows(rig.db, "SELECT * FROM charges") == rig.differences() == []
+
+
+@from_releases(FIRST, SECOND)
+def test_old_release_rejects_a_read_only_key_and_its_tokens(fleet: Installation) -> None:
+    def send(method: str, path: str, token: str = "none", **body: Any) -> httpx.Response:
+        url = f"http://{HOST}:{fleet.api.port}{path}"
+        headers = {"Authorization": f"Bearer {token}"}
+        return httpx.request(method, url, json=body or None, headers=headers, timeout=WAIT_SECONDS_MAX)
+
+    keys = "/auth/namespaces/system/keys"
+    [admin_key] = fleet.call("GET", keys)["items"]
+    migrate.migrate(fleet.rig.db)
+    fleet.restart("api")
+    reader = {"namespace": "system", "key": fleet.call("POST", keys, name="reader", read_only=True)["key"]}
+    token = send("POST", "/auth", **reader).json()["token"]
+    assert send("GET", "/nodes", token).status_code == 200
+
+    fleet.restart("api", **fleet.old)
+    assert send("POST", "/auth", **reader).status_code == 401
+    assert send("GET", "/nodes", token).status_code == 401
+    assert fleet.api.client().call("POST", f"{keys}/reader/rotate", {"grace_seconds": 60}).status == 404
+    assert fleet.api.client().call("DELETE", f"{keys}/{admin_key['name']}").body["state"] == "last_key"
+    # An ordinary key of the same name does not lend its rights to the token.
+    fleet.call("POST", keys, name="reader")
+    assert send("GET", "/nodes", token).status_code == 401
+    fleet.call("DELETE", f"{keys}/reader")
+
+    fleet.restart("api")
+    assert send("GET", "/nodes", token).status_code == 200
+    assert send("POST", "/nodes", token, name="n1").status_code == 403

@@ -14,7 +14,7 @@ from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from fleet.api import problems
+from fleet.api import openapi, problems
 from fleet.api.batcher import Batcher
 from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
@@ -140,17 +140,9 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
 
 class _Application(FastAPI):
     def openapi(self) -> dict[str, Any]:
-        """Replace FastAPI's validation errors with problem documents."""
-        document = super().openapi()
-        schemas = document["components"]["schemas"]
-        if "Problem" not in schemas:
-            del schemas["HTTPValidationError"], schemas["ValidationError"]
-            schemas["Problem"] = problems.Problem.model_json_schema(ref_template="#/components/schemas/{model}")
-            schemas.update(schemas["Problem"].pop("$defs"))
-            for operation in (operation for path in document["paths"].values() for operation in path.values()):
-                if "application/json" in operation["responses"].get("422", {}).get("content", {}):
-                    del operation["responses"]["422"]
-        return document
+        if self.openapi_schema is None:
+            openapi.complete(super().openapi(), self.routes)
+        return super().openapi()
 
 
 @dataclass

@@ -1,13 +1,13 @@
 """The bodies, queries and answers of `/instances`."""
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 from uuid import UUID
 
 from pydantic import AfterValidator, Field
 
 from fleet.api.paging import Paging
 from fleet.api.resize_schemas import PendingResize
-from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.api.schemas import NullIfEmpty, ResponseModel, ShownState, Timestamp, source
 from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
@@ -15,6 +15,7 @@ from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs
+from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.request import Name
 from fleet.model.update import affinity_of
@@ -43,7 +44,7 @@ class InstanceAnswer(ResponseModel):
     uuid: str
     name: str
     namespace: str
-    state: str = source("shown_state")
+    state: ShownState = source("shown_state")
     pause_reason: str | None = Field(description="null unless the state is `paused`; such as `user` or `io_error`")
     panicked: bool = Field(description="Its kernel has panicked, and the guest has not rebooted since")
     node: str | None
@@ -62,8 +63,10 @@ class InstanceAnswer(ResponseModel):
     metadata: dict[str, Any]
     protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
     placement: PlacementAnswer = source("request.placement", PlacementAnswer())
-    placement_rules: list[dict[str, Any]] = source("request.placement_rules", [])
-    affinity: dict[str, Any] | None = Field(description="Also in `metadata`")
+    placement_rules: Annotated[list[dict[str, Any]], DocumentedAs(list[RuleShape])] = source(
+        "request.placement_rules", []
+    )
+    affinity: Annotated[dict[str, Any], DocumentedAs(TagAffinity)] | None = Field(description="Also in `metadata`")
     region: str = source("request.region", "")
     arch: str = source("request.arch", "", "As requested; empty means that of its image or node")
     strategy: str = source("request.strategy", "", "Empty means the cluster's")
@@ -86,7 +89,7 @@ class InstanceAnswer(ResponseModel):
     restart: RestartPolicy
     wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
-    origin: str = Field(description="`created`, `adopted`, or `rebuilt` from its domain after a database loss")
+    origin: Origin = Field(description="`rebuilt` means from its domain after a database loss")
     placement_attempts: int
     decision_id: str | None
     error: str | None
@@ -107,7 +110,7 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
     node: str | None = Field(description="null for a pending instance")
     decision_id: str
     operation_id: str | None = Field(description="null for a pending or an external instance")
-    state: str
+    state: ShownState
     task_id: str | None = Field(None, description="Present if a task makes room for the instance")
     warnings: list[str] = Field(
         [],
@@ -118,7 +121,7 @@ class CreatedAnswer(ResponseModel, json_schema_serialization_defaults_required=F
 
 class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
     uuid: str
-    state: str
+    state: ShownState
     operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
     warnings: list[str] = Field([], description="Present if a migration breaks the constraints of other instances")
 
@@ -129,7 +132,7 @@ class ConsoleAnswer(ResponseModel):
 
 
 class InstanceSearch(Paging):
-    state: InstanceState | Literal["sleeping", "paused"] | None = None
+    state: ShownState | None = None
     node: Name | None = None
     name: Name | None = None
     uuid: list[UUID] = Field([], max_length=UUID_FILTERS_MAX, description="only this instance; repeatable")

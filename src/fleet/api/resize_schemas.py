@@ -4,7 +4,7 @@ from typing import Final, Literal, Self
 
 from pydantic import Field, model_validator
 
-from fleet.api.schemas import ResponseModel
+from fleet.api.schemas import ResponseModel, ShownState
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX
 from fleet.model.sizes import Size
@@ -47,7 +47,7 @@ class ResizeAnswer(SizeAnswer, json_schema_serialization_defaults_required=False
     """The result, or the expected one while the operation runs. A guest may then still shrink live."""
 
     uuid: str
-    state: str
+    state: ShownState
     operation_id: str | None = Field(description="null if nothing is left to do")
     node: str | None
     migrates: bool

@@ -2,19 +2,24 @@
 
 import json
 from collections.abc import AsyncIterator, Mapping, Sequence
+from enum import StrEnum
 from typing import Annotated, Any, Final, Self
 
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
 from starlette.responses import Response, StreamingResponse
 
+from fleet.model.json_schemas import IsoTime
+from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 from fleet.model.timestamps import iso
 
 LIFETIME_SECONDS_MAX: Final = 10 * 366 * 86_400
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 Lifetime = Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)]
-Timestamp = Annotated[str, BeforeValidator(lambda value: iso(value) if isinstance(value, int) else value)]
+Timestamp = Annotated[IsoTime, BeforeValidator(lambda value: iso(value) if isinstance(value, int) else value)]
 NullIfEmpty = Annotated[str | None, BeforeValidator(lambda text: text or None)]
+# The states of an instance, with the two that the ledger stores as flags. The name is that in the OpenAPI document.
+ShownState = StrEnum("InstanceState", [*InstanceState, SLEEPING, PAUSED])  # type: ignore[misc]
 
 
 class ResponseModel(BaseModel):

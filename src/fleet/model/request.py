@@ -25,6 +25,7 @@ from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_user_data
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
+from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape, TagAffinity, without_default
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
@@ -114,12 +115,14 @@ Tags = Annotated[dict[str, str], BeforeValidator(partial(parsed, _tags, path="ta
 Affinity = Annotated[
     AffinitySpec | None,
     PlainSerializer(lambda spec: None if spec is None else dict(spec.given), dict[str, Any] | None),
-    PlainValidator(_affinity, json_schema_input_type=dict[str, Any] | None),
+    PlainValidator(_affinity),
+    DocumentedAs(TagAffinity | None),
 ]
 Rules = Annotated[
     tuple[Node, ...],
     PlainSerializer(rules_form),
-    PlainValidator(partial(parsed, parse_rules, path="placement_rules"), json_schema_input_type=list[Any] | None),
+    PlainValidator(partial(parsed, parse_rules, path="placement_rules")),
+    DocumentedAs(list[RuleShape] | None),
 ]
 Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_networks)]
 Restart = Annotated[
@@ -152,7 +155,9 @@ class InstanceRequest(StrictModel):
     namespace: Name | None = None
     cpus: int = Field(ge=1, le=CPUS_MAX)
     memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
-    disk_gb: Amount = Field(default=0, description="If left out: the `min_disk_gb` of a registered image")
+    disk_gb: Amount = Field(
+        default=0, description="If left out: the `min_disk_gb` of a registered image", json_schema_extra=without_default
+    )
     max_cpus: int = Field(default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth")
     max_memory_mb: int = Field(default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged")
     image: Text = ""
@@ -172,7 +177,7 @@ class InstanceRequest(StrictModel):
     affinity: Affinity = None
     metadata: Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)] = None
     placement: Placement = Placement()
-    placement_rules: Rules = ()
+    placement_rules: Rules = Field(default=(), description=RULES_DESCRIPTION)
     region: Region = ""
     arch: Arch = ""
     gpus: int = Field(default=0, ge=0, le=CPUS_MAX)

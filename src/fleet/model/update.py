@@ -8,6 +8,7 @@ from pydantic import Field
 
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
+from fleet.model.json_schemas import without_defaults
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.request import Affinity, InstanceRequest, Name, Restart, Rules, SnapshotCount, SnapshotInterval
 
@@ -24,7 +25,7 @@ class PlacementUpdate(StrictModel):
     labels: Changes = Field(default=None, description="The node labels that it requires; changed like `tags`")
 
 
-class InstanceUpdate(StrictModel):
+class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
     """A field that is left out keeps its value."""
 
     name: Name = Field(default="", description="The guest's own host name does not change")

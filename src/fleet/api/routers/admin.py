@@ -28,6 +28,7 @@ from fleet.api.schemas import (
 from fleet.ledger.checks.verify import verify
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import kind_of
+from fleet.model.node import NodeState, Scheduling
 from fleet.services.explaining.decisions import with_instances
 from fleet.services.monitoring import overview, views
 from fleet.services.runtime import cluster_config
@@ -52,8 +53,8 @@ class ResourceNodes(ResponseModel):
 class NodeResources(ResponseModel):
     """A hypervisor. `*_available` is negative above the limit. A null limit is unlimited or unknown."""
 
-    state: str
-    scheduling: str
+    state: NodeState
+    scheduling: Scheduling
     takes_instances: bool
     takes_none_because: str | None = Field(
         description="its state, cordoned, draining, stale (its sample), unsized (no ledger row), or busy (its queue)"
@@ -151,7 +152,7 @@ class DriftAnswer(ResponseModel):
 
     count: int = Field(description="how many counters differ from the sum of the charges")
     differences: list[DifferenceAnswer] = Field(description="the first of them")
-    verified_at: str
+    verified_at: Timestamp
     age_seconds: float
 
 
@@ -163,7 +164,7 @@ class CorrectionAnswer(ResponseModel):
 
 
 class FailedPassAnswer(ResponseModel):
-    at: str
+    at: Timestamp
     age_seconds: float
     since_last_good: bool = Field(description="no pass has succeeded since")
     code: str
@@ -173,7 +174,7 @@ class FailedPassAnswer(ResponseModel):
 class PassAnswer(ResponseModel):
     """The last successful reconcile pass (null fields: there was none), and the last failed one."""
 
-    ended_at: str | None
+    ended_at: Timestamp | None
     age_seconds: float | None
     duration_seconds: float | None
     corrections: int | None = Field(description="how many counters it corrected; null: not kept")

@@ -46,8 +46,8 @@ class IgnoredFeature(BaseModel):
 
 
 class BacktestReport(BaseModel):
-    starts_at: str = Field(description="the time of the first request")
-    ends_at: str
+    starts_at: Timestamp = Field(description="the time of the first request")
+    ends_at: Timestamp
     requests: int
     existing_instances: int = Field(description="instances from before the window, and adopted ones")
     recorded: BacktestOutcomes = Field(description="what the cluster really answered")

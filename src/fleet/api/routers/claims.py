@@ -1,6 +1,6 @@
 """`/auth/namespaces/{namespace}/claims`: reservations of cluster capacity. Admin only."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 from starlette.responses import Response
@@ -46,8 +46,10 @@ class ClaimFields(StrictModel):
 class ClaimAnswer(ResponseModel):
     uuid: str
     namespace: str
-    state: str = "created"  # a deleted claim has no row
-    coverage_state: str = Field(description="`active`, or `expired` from the first reconcile pass after its end")
+    state: Literal["created"] = "created"  # a deleted claim has no row
+    coverage_state: Literal["active", "expired"] = Field(
+        description="`expired` from the first reconcile pass after its end"
+    )
     limit_cpus: int = source("limits.cpus")
     limit_memory_mb: int = source("limits.memory_mb")
     limit_disk_gb: int = source("limits.disk_gb")

@@ -27,7 +27,7 @@ class DecisionLine(ResponseModel):
     instance_name: str | None = Field(description="Its current name, or else the one in the request")
     namespace: str
     reason: str
-    outcome: str
+    outcome: Outcome
     code: str
     node: str | None
     summary: str

@@ -29,7 +29,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import disk_snapshots
 from fleet.model.body_problems import StrictModel
-from fleet.model.disk_snapshot import DiskSnapshot, Part
+from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
+from fleet.model.image import Firmware
 from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
@@ -81,7 +82,7 @@ class SnapshotSearch(Paging):
 class SnapshotAccepted(ResponseModel):
     uuid: str
     name: str
-    state: str
+    state: DiskSnapshotState
     instance_uuid: str
     operation_id: str
 
@@ -90,14 +91,14 @@ class SnapshotAnswer(ResponseModel):
     uuid: str
     name: str
     namespace: str
-    state: str = Field(description="`creating` or `ready`; one that fails disappears")
+    state: DiskSnapshotState = Field(description="One that fails disappears")
     instance_uuid: str
     instance_name: str = Field(description="This and the next five are those of the instance at that time")
     cpus: int
     memory_mb: int
     disk_gb: int
     image: str
-    firmware: str
+    firmware: Firmware
     size_bytes: int = Field(description="Of the qcow2 file; 0 until its upload begins")
     sha256: NullIfEmpty
     frozen: bool = Field(description="A guest agent had frozen the file systems")

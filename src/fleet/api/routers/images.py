@@ -26,7 +26,7 @@ from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, FleetError, NoSuch
-from fleet.model.image import Firmware, Image, without_queries
+from fleet.model.image import Firmware, Image, ImageFormat, without_queries
 from fleet.model.input_errors import invalid
 from fleet.model.request import AMOUNT_MAX, Arch, Name
 from fleet.services.access.authentication import Caller
@@ -93,9 +93,9 @@ class ImageBody(StrictModel):
 
 class ImageAnswer(ResponseModel):
     name: str
-    format: str = Field(description="qcow2, raw or kernel")
+    format: ImageFormat
     arch: str
-    firmware: str = Field(description="bios or uefi")
+    firmware: Firmware
     min_disk_gb: int
     size_bytes: int = source("file.size_bytes")
     sha256: str = source("file.sha256")

@@ -1,6 +1,6 @@
 """`/nodes`. Admin only, except that a node may publish its own sample."""
 
-from typing import Any
+from typing import Any, Literal
 
 from pydantic import Field
 from starlette.responses import Response
@@ -21,7 +21,7 @@ from fleet.model.errors import Conflict, NoSuch
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
 from fleet.model.input_errors import invalid
-from fleet.model.node import Scheduling
+from fleet.model.node import NodeState, Scheduling
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
@@ -50,7 +50,9 @@ class CapacityAnswer(ResponseModel):
 class UnitAnswer(ResponseModel):
     uuid: str
     memory_mb: int | None = source("reported.memory_mb")
-    state: str = Field(description="free, bound, missing (no longer reported) or cut (serves MIG instances only)")
+    state: Literal["free", "bound", "missing", "cut"] = Field(
+        description="`missing`: no longer reported; `cut`: serves MIG instances only"
+    )
     missing: bool
     bound_to: str | None
     details: dict[str, str] = source("reported.details")
@@ -83,8 +85,8 @@ class NodeAnswer(ResponseModel):
     """A node. `gpu_count` and `mig_profiles` are the declared numbers, or else the reported ones."""
 
     name: str
-    state: str
-    scheduling: str
+    state: NodeState
+    scheduling: Scheduling
     labels: dict[str, str]
     region: str
     arch: str

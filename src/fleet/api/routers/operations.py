@@ -12,7 +12,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Forbidden, NoSuch
-from fleet.model.lifecycle import OperationState
+from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import OperationView
 from fleet.model.request import Name
 from fleet.services.access.authentication import Caller
@@ -24,8 +24,8 @@ router = make_router("operations", "/operations")
 
 class OperationAnswer(ResponseModel):
     uuid: str
-    kind: str
-    state: str
+    kind: OperationKind
+    state: OperationState
     instance_uuid: str
     instance_name: str | None = Field(None, description="Its current name; null once its record is removed")
     namespace: str

@@ -13,6 +13,7 @@ from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
+from fleet.model.json_schemas import DocumentedAs, RuleShape
 from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.monitoring.rule_check import broken_constraints
@@ -36,7 +37,9 @@ class BrokenConstraintAnswer(ResponseModel):
     namespace: str
     node: str
     constraint: str = Field(description="Such as `placement_rules[0]`, `require_with_tag role=db` or `region eu`")
-    rule: dict[str, Any] | None = Field(description="The entry of `placement_rules`, if it is one")
+    rule: Annotated[dict[str, Any], DocumentedAs(RuleShape)] | None = Field(
+        description="The entry of `placement_rules`, if it is one"
+    )
     neighbours: list[NeighbourAnswer] = Field(description="Up to three instances in reach with tags that it names")
 
 

@@ -8,6 +8,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.nodes import spawns
+from fleet.ledger.nodes.spawns import SpawnState
 
 router = make_router("admin", "/admin/spawns")
 
@@ -18,7 +19,7 @@ class SpawnAnswer(ResponseModel):
     id: str
     arch: str
     pool: str = Field(description="`regular` or `sleepy`")
-    state: str = Field(description="`requested`, `running`, `booting`, `ready`, `failed` or `cancelled`")
+    state: SpawnState
     node: str | None
     error: str | None
     namespace: str = source("request.namespace")

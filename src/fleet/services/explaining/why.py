@@ -9,6 +9,7 @@ from fleet.ledger.records import decisions, events
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.json_schemas import IsoTime
 from fleet.model.lifecycle import Origin
 from fleet.model.timestamps import iso
 from fleet.model.walk_outcome import WalkOutcome
@@ -33,7 +34,7 @@ class WhyAnswer(BaseModel):
     verdict: str = "not_kept"
     sentences: list[str] = []
     decision: str | None
-    decided_at: str | None = None
+    decided_at: IsoTime | None = None
     placed_on: str | None = None
     previous_node: str | None = None
     demand_waived: bool = False

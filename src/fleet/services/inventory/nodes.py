@@ -19,6 +19,7 @@ from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
 from fleet.model.errors import InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_declaration import CardCount, GpuFields, InventoryBody
+from fleet.model.json_schemas import without_defaults
 from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
@@ -44,7 +45,7 @@ _WHOLE = {
 }
 
 
-class NodeFields(GpuFields):
+class NodeFields(GpuFields, json_schema_extra=without_defaults):
     gpu_count: CardCount = 0
     labels: dict[str, str] = Field(default_factory=dict, max_length=LABELS_MAX, fail_fast=True)
     region: Region = ""
