@@ -99,6 +99,8 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.routers.node_calls import THREADS
     from fleet.api.server import ApiServer, listen
 
+    # Read once: a renewed file is not served before a restart, so it must not end the alert either.
+    certificate_expiry = _certificate_expiry(settings)
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
     sockets = listen(settings.api_host, settings.api_port, 1 if daemon.once else settings.api_workers)
@@ -131,7 +133,8 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         failures = FailedLogins(redis, functools.partial(record_limit, db), time.time)
         node_db = Database(settings.database_url, pool_size=sum(THREADS.values()))
         node_db.fault = db.fault
-        app = create_app(context, Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures), node_db)
+        authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
+        app = create_app(context, authenticator, node_db, certificate_expiry)
         context.snapshots.start()
         try:
             # `stop` holds a SIGTERM that arrived before uvicorn installed its handlers.
@@ -147,6 +150,18 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     else:
         WorkerPool(sockets, work).run(daemon.stop, ready=announce_once, alive=daemon.notifier.alive)
     return exit_code
+
+
+def _certificate_expiry(settings: Settings) -> int | None:
+    if not settings.api_tls_cert_file:
+        return None
+    from fleet.measure.certificates import earliest_expiry
+
+    try:
+        return earliest_expiry([Path(settings.api_tls_cert_file)])
+    except ValueError as error:  # OpenSSL has loaded it, and accepts more than `cryptography` does
+        _log.warning("api.certificate_expiry_unknown", reason=str(error))
+        return None
 
 
 def _self_test(settings: Settings) -> int:

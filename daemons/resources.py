@@ -7,11 +7,20 @@ from pathlib import Path
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
-from fleet.agent.drivers import LIBVIRT, drivers_of, invalid_setting, reservations_of, simulated_drivers
+from fleet.agent.drivers import (
+    LIBVIRT,
+    drivers_of,
+    invalid_setting,
+    migration_uri_of,
+    reservations_of,
+    simulated_drivers,
+)
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings
+from fleet.hypervisor.migration import certificate_paths
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
+from fleet.measure.certificates import HOST_CERTIFICATE
 from fleet.model.gpu_report import backend_problem
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
@@ -62,7 +71,14 @@ def prepare(settings: Settings, given: argparse.Namespace) -> Measurer:
         share=settings.node_share,
         uses_huge_pages=settings.node_backend != LIBVIRT,
         gpus=_gpus(settings),
+        certificates=_certificates(settings),
     )
+
+
+def _certificates(settings: Settings) -> list[Path]:
+    if settings.node_is_hypervisor and settings.node_backend == LIBVIRT:
+        return [HOST_CERTIFICATE, *certificate_paths(migration_uri_of(settings))]
+    return [HOST_CERTIFICATE]
 
 
 def _gpus(settings: Settings) -> MachineGpus | None:

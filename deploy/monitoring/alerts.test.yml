@@ -37,6 +37,8 @@ tests:
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
+      - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
+      - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
@@ -272,6 +274,26 @@ tests:
           - {labels: '{alertname="FleetSampleOld", node="n3"}', value: 1}
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
           - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
+
+  - name: certificates near their expiry, and are renewed
+    interval: 1m
+    # The clock starts at 0. The first has 30 days left at minute 10, and the second has 2 days left.
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x60'}
+      - series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}'
+        values: '2592600x39 63072000x20'
+      - series: 'node_certificate_expiry_timestamp_seconds{instance="a", node="n1"}'
+        values: '172800x39 63072000x20'
+      - {series: 'node_certificate_expiry_timestamp_seconds{instance="a", node="n2"}', values: '63072000x60'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing", instance="a"})', eval_time: 24m, exp_samples: []}
+      - expr: 'count by (alertname, instance, node) (ALERTS{alertstate="firing"})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="FleetCertificateExpiring", instance="a"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 42m, exp_samples: []}
 
   - name: a fencing fails, and the node is evacuated by hand
     interval: 1m

@@ -54,6 +54,24 @@ groups:
         annotations:
           summary: "An address reached the limit on failed logins."
           runbook: docs/operator/monitoring.md#fleetauthenticationlimithit
+      - alert: FleetCertificateExpiring
+        expr: >-
+          (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
+          or max by (node) (node_certificate_expiry_timestamp_seconds)) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}."
+          runbook: docs/operator/monitoring.md#fleetcertificateexpiring
+      - alert: FleetCertificateExpiringSoon
+        expr: >-
+          (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
+          or max by (node) (node_certificate_expiry_timestamp_seconds)) - time() < 3 * 86400
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}."
+          runbook: docs/operator/monitoring.md#fleetcertificateexpiringsoon
 
   - name: fleet-ledger
     rules:

@@ -7,8 +7,11 @@ from contextlib import closing
 
 import httpx
 import pytest
+from cryptography.x509 import load_pem_x509_certificate
+from prometheus_client.parser import text_string_to_metric_families
 
 from daemons.api import DAEMON
+from fleet.api.metrics import CERTIFICATE_EXPIRY
 from fleet.cli.app import run
 from fleet.cli.commands.config import settings_of
 from fleet.cli.outcome import CliRefusal
@@ -16,6 +19,7 @@ from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext
 from fleet.cli.websocket import open_websocket
 from tests.e2e.served import Served
+from tests.support.certificates import certificate_until
 
 pytestmark = pytest.mark.system
 
@@ -58,6 +62,16 @@ def test_client_needs_the_ca(api, tmp_path, capsys, monkeypatch):
         with closing(cli), pytest.raises(CliRefusal, match="no such instance"):
             open_websocket(cli, "/instances/web/console")
     subprocess.run(api.command("--once"), check=True, capture_output=True, timeout=120)
+
+
+def test_metric_has_the_expiry_of_the_served_certificate_until_a_restart(api):
+    file = api.folder / "cert.pem"
+    served_until = load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc.timestamp()
+    with httpx.Client(verify=ssl.create_default_context(cafile=file)) as client, api:
+        file.write_bytes(certificate_until(4_000_000_000))
+        families = text_string_to_metric_families(client.get(f"{api.url}/metrics").text)
+
+    assert [family.samples[0].value for family in families if family.name == CERTIFICATE_EXPIRY] == [served_until]
 
 
 def test_idle_connection_does_not_delay_the_shutdown(api):

@@ -1,6 +1,14 @@
 """Generates docs/reference/metrics.md."""
 
-from fleet.api.metrics import DECISION_SECONDS, LEDGER_UP, LEDGER_UP_MEANING, PROBLEMS, REQUEST_SECONDS
+from fleet.api.metrics import (
+    CERTIFICATE_EXPIRY,
+    CERTIFICATE_EXPIRY_MEANING,
+    DECISION_SECONDS,
+    LEDGER_UP,
+    LEDGER_UP_MEANING,
+    PROBLEMS,
+    REQUEST_SECONDS,
+)
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES, YES
 
 COMMAND = "python -m tools.reference.metrics > docs/reference/metrics.md"
@@ -12,7 +20,8 @@ PROCESS_METRICS = [
 
 def metric_names() -> frozenset[str]:
     """Return the series names that a query can use."""
-    names = {LEDGER_UP, *(gauge.name for gauge in GAUGES), *(f"{counter.name}_total" for counter in COUNTERS)}
+    names = {LEDGER_UP, CERTIFICATE_EXPIRY, *(gauge.name for gauge in GAUGES)}
+    names |= {f"{counter.name}_total" for counter in COUNTERS}
     for metric, _ in PROCESS_METRICS:
         suffixes = ("_total",) if metric.type == "counter" else ("_bucket", "_count", "_sum")
         names |= {metric.name + suffix for suffix in suffixes}
@@ -43,7 +52,7 @@ series. Amounts are integers in the unit of their dimension; an unlimited amount
 ## The fleet
 
 Each scrape reads these gauges from the database, so every `sf-api` reports the same values. Aggregate them with `max`,
-not `sum`. Removed objects have no series. While the database is unavailable, only `{LEDGER_UP}` is reported.
+not `sum`. Removed objects have no series. While the database is unavailable, only `{LEDGER_UP}` remains.
 
 | gauge | labels | unit | meaning |
 |---|---|---|---|
@@ -66,7 +75,13 @@ exported from the start, at 0.
 
 | metric | type | labels | unit | meaning |
 |---|---|---|---|---|
-{process}"""
+{process}
+Each `sf-api` also reports its own certificate:
+
+| gauge | unit | meaning |
+|---|---|---|
+| `{CERTIFICATE_EXPIRY}` | seconds since 1970 | {CERTIFICATE_EXPIRY_MEANING} |
+"""
 
 
 if __name__ == "__main__":

@@ -57,7 +57,7 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
             folder=Path(settings.instances_path),
             networks=parse_networks(settings.node_networks),
             images=image_cache_of(settings),
-            migration_uri=settings.node_migration_uri or f"qemu+tls://{settings.node_name}/system",
+            migration_uri=migration_uri_of(settings),
             shares_folder=bool(settings.node_storage),
         )
         driver.abilities()
@@ -76,6 +76,10 @@ def image_cache_of(settings: Settings) -> ImageCache:
         token=lambda: Path(token_file).read_text(encoding="utf-8") if token_file else "",
         reservation_bytes=int(settings.node_disk_reservation_gb * 1024**3),
     )
+
+
+def migration_uri_of(settings: Settings) -> str:
+    return settings.node_migration_uri or f"qemu+tls://{settings.node_name}/system"
 
 
 def reservations_of(settings: Settings) -> Reservations:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from fleet.backoff import Backoff, phase
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.probes import TimedCall, write_and_read_back
@@ -49,6 +50,7 @@ class RealNode:
     share: Decimal = Decimal(1)
     uses_huge_pages: bool = True  # its guests can
     gpus: MachineGpus | None = None
+    certificates: Sequence[Path] = ()
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -79,6 +81,9 @@ class RealNode:
         )
         self._previous = sample
         sample.unwritable = self._unwritable
+        with sample.collector("certificates"):
+            if (expiry := earliest_expiry(self.certificates)) is not None:
+                sample.metrics["certificate_expiry"] = expiry
         found = sample.gpus.contradictions if sample.gpus else None
         if found is not None and found != self._contradictions:
             self._contradictions = found

@@ -83,7 +83,12 @@ _ROUTERS: Final = (
 _log = get_logger(__name__)
 
 
-def create_app(context: Context, authenticator: Authenticator, node_database: Database | None = None) -> FastAPI:
+def create_app(
+    context: Context,
+    authenticator: Authenticator,
+    node_database: Database | None = None,
+    certificate_expiry: int | None = None,
+) -> FastAPI:
     """`node_database` has connections that only the calls of nodes use."""
     app = application(context.version)
     app.state.context = context = replace(context, decided=observe_decision)
@@ -92,6 +97,7 @@ def create_app(context: Context, authenticator: Authenticator, node_database: Da
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.batcher = Batcher(context)
     app.state.gauges = Gauges(context.database)
+    app.state.certificate_expiry = certificate_expiry
     app.state.explain_quota = ExplainQuota()
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()

@@ -20,6 +20,8 @@ from fleet.services.monitoring.metrics import Gauges
 
 LEDGER_UP = "fleet_ledger_up"
 LEDGER_UP_MEANING = "Whether the ledger's database answered the scrape."
+CERTIFICATE_EXPIRY = "fleet_api_certificate_expiry_timestamp_seconds"
+CERTIFICATE_EXPIRY_MEANING = "First expiry in the chain that sf-api loaded at its start; absent without TLS."
 REQUEST_SECONDS = Histogram(
     "fleet_http_request_seconds",
     "Response time, by method, path template and status.",
@@ -49,21 +51,25 @@ def observe_decision(seconds: float, outcome: str) -> None:
     _decision_seconds(outcome).observe(seconds)
 
 
-def exposition(gauges: Gauges) -> list[bytes]:
+def exposition(gauges: Gauges, certificate_expiry: int | None) -> list[bytes]:
     """Return the metrics of the fleet and of the API in Prometheus's text format, in parts."""
     try:
         of_fleet = gauges.exposition()
     except DatabaseUnavailable:
         of_fleet = []
-    return [*of_fleet, generate_latest(_ApiCollector(is_ledger_up=bool(of_fleet)))]
+    of_api = _ApiCollector(is_ledger_up=bool(of_fleet), certificate_expiry=certificate_expiry)
+    return [*of_fleet, generate_latest(of_api)]
 
 
 @dataclass
 class _ApiCollector(Collector):
     is_ledger_up: bool
+    certificate_expiry: int | None
 
     def collect(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(LEDGER_UP, LEDGER_UP_MEANING, self.is_ledger_up)
+        if self.certificate_expiry is not None:
+            yield GaugeMetricFamily(CERTIFICATE_EXPIRY, CERTIFICATE_EXPIRY_MEANING, self.certificate_expiry)
         folder = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
         if folder and Path(folder).is_dir():
             yield from MultiProcessCollector(None, folder).collect()  # type: ignore[no-untyped-call]

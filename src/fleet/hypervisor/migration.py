@@ -215,16 +215,20 @@ class OutgoingMigration:
         return True
 
 
-def missing_certificates(uri: str) -> list[str]:
+def certificate_paths(uri: str) -> list[Path]:
+    """Return the certificates that a node with this migration URI needs."""
     address = urlsplit(uri)
     if address.scheme != TLS:
         return []
-    paths = [PKI / name for name in CERTIFICATES]
     if folders := parse_qs(address.query).get("pkipath"):
         # The other paths are then in libvirt's configuration, which the worker cannot read.
-        paths = [Path(folders[0], name) for name in ("cacert.pem", "clientcert.pem")]
+        return [Path(folders[0], name) for name in ("cacert.pem", "clientcert.pem")]
+    return [PKI / name for name in CERTIFICATES]
+
+
+def missing_certificates(uri: str) -> list[str]:
     missing = []
-    for path in paths:
+    for path in certificate_paths(uri):
         with suppress(PermissionError):  # a folder that is closed to the worker may still be open to libvirt
             if not path.exists():
                 missing.append(str(path))

@@ -101,6 +101,13 @@ def test_node_shows_limit_use_demand_and_age_of_its_sample(db: Database) -> None
     assert found["scheduler_capacity_cluster_total", (("dimension", "cpus"),)] == 192
 
 
+@pytest.mark.parametrize(("sent", "shown"), [(253_402_300_799, 253_402_300_799), ("soon", None)])
+def test_node_shows_the_expiry_of_its_certificates(db: Database, sent: object, shown: int | None) -> None:
+    samples.publish(db, [SampleIn(node_name="n1", metrics={**METRICS, "certificate_expiry": sent})], load(db))
+
+    assert scrape(db).get(("node_certificate_expiry_timestamp_seconds", (("node", "n1"),))) == shown
+
+
 def test_missing_limit_is_infinite_not_zero(db: Database) -> None:
     db.unit(lambda conn: UNLIMITED.run(conn).rowcount)
 

@@ -38,6 +38,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.calls import NodeScope
 from tests.support import fleet_setup
+from tests.support.certificates import certificate_until
 from tests.support.error_injection import Injector
 from tests.support.placement_setup import context, created
 
@@ -81,6 +82,7 @@ class RealRig:
             reservations=Reservations(ram_gb=Decimal("0.1"), cpu_threads=0, disk_gb=Decimal(0)),
             is_hypervisor=True,
             gpus=None if gpus is None else MachineGpus(gpus, file=file, monotonic=self.clock),
+            certificates=[folder / "cert.pem"],
             monotonic=self.clock,
         )
         self.resources = Resources(NodeScope(db), node, monotonic=self.clock)
@@ -350,6 +352,19 @@ def test_gpu_driver_failure_keeps_known_gpus_and_is_reported(db: Database, tmp_p
     driver.tells = GpuReading()
     rig.after(PUBLISH_SECONDS)
     assert units_of(db) == [("GPU-1", "", True)]
+
+
+def test_each_sample_reads_the_certificates_again(rig: RealRig, tmp_path: Path) -> None:
+    rig.after(0)
+    assert "certificate_expiry" not in rig.node.metrics
+
+    (tmp_path / "cert.pem").write_bytes(certificate_until(2_000_000_000))
+    rig.after(PUBLISH_SECONDS)
+    assert rig.node.metrics["certificate_expiry"] == 2_000_000_000
+
+    (tmp_path / "cert.pem").write_text("damaged")
+    assert rig.after(PUBLISH_SECONDS) == 1
+    assert "certificate_expiry" not in rig.node.metrics
 
 
 def test_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path) -> None:

@@ -52,4 +52,5 @@ def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     token = ctx.settings.metrics_token
     if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
         raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control node")
-    return response_in_parts(exposition(request.app.state.gauges), CONTENT_TYPE_PLAIN_0_0_4)
+    state = request.app.state
+    return response_in_parts(exposition(state.gauges, state.certificate_expiry), CONTENT_TYPE_PLAIN_0_0_4)

@@ -53,6 +53,7 @@ class GaugedNode(NamedTuple):
     sample_age_seconds: float | None
     memory_available: int | None
     memory_reserved_mb: Any  # as the node has sent it
+    certificate_expiry: Any  # likewise
     domain_differences: int | None
 
 
@@ -68,7 +69,7 @@ SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m
 GAUGED = Sql(f"""
     SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
             c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
-            JSON_EXTRACT(m.metrics, '$.memory_reserved_mb')),
+            JSON_EXTRACT(m.metrics, '$.memory_reserved_mb'), JSON_EXTRACT(m.metrics, '$.certificate_expiry')),
         {_COUNTERS}, n.domain_differences
     FROM {node_rows.TABLES} {_PAGE}
 """)

@@ -48,6 +48,12 @@ GAUGES = (
     GaugeSpec("node_failing", "1 while the node ranks last because creates fail on it.", YES, _NODE),
     GaugeSpec("node_emulated", "1 if the node has no KVM, and so emulates its guests.", YES, _NODE),
     GaugeSpec("node_fencing_failed", "1 after a failed fencing, until the node is dealt with.", YES, _NODE),
+    GaugeSpec(
+        "node_certificate_expiry_timestamp_seconds",
+        "First expiry among the node's certificates.",
+        "seconds since 1970",
+        _NODE,
+    ),
     GaugeSpec("node_state", "1 for the node's current state.", YES, ("node", "state")),
     GaugeSpec("node_scheduling", "1 for the node's current scheduling state.", YES, ("node", "scheduling")),
     GaugeSpec(CAPACITY + "cluster_total", "Sum of the counted nodes' limits; +Inf is unlimited.", _AMOUNT, _DIMENSION),

@@ -72,6 +72,8 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
     for name in ("counted", "cpu_load_1", "cpu_schedulable"):
         yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])
     yield Column("node_wake_risk_mb", {}, [_wake_risk_mb(node) for node in nodes])
+    expiries = [whole_or_none(node.certificate_expiry) for node in nodes]
+    yield Column("node_certificate_expiry_timestamp_seconds", {}, expiries)
     yield Column("node_sleepy_memory_mb", {}, _counter(nodes, "sleepy_memory_mb"))
     yield Column(CAPACITY + "node_expected_demand", {}, _counter(nodes, "expected_demand"))
     for dimension in DIMENSIONS:
