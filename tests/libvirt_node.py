@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from fleet.cli.api_client import ApiClient
+from fleet.client import Client
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
@@ -31,14 +31,14 @@ class LibvirtNode:
 
     plane: LocalControlPlane
     host: LibvirtHost
-    caller: ApiClient
+    caller: Client
 
     def finish(self, accepted: Mapping[str, Any], seconds: float = WORK_SECONDS_MAX) -> dict[str, Any]:
         """Wait for an operation to finish and return it. Raise if it failed."""
         found: dict[str, Any] = {}
 
         def ended() -> bool:
-            found.update(self.caller.must("GET", f"/operations/{accepted['operation_id']}"))
+            found.update(self.caller.request("GET", f"/operations/{accepted['operation_id']}"))
             assert found["state"] not in {"failed", "cancelled"}, found
             return bool(found["state"] == "done")
 
@@ -48,15 +48,15 @@ class LibvirtNode:
     def start_tiny(self, packages: Path, name: str) -> str:
         """Register the image `tiny`, start a guest of it, and return its uuid once it shows its prompt."""
         files = {"path": str(packages / "vmlinuz"), "initrd_path": str(packages / "initramfs")}
-        self.caller.must("POST", "/images", {"name": "tiny", **files})
+        self.caller.request("POST", "/images", {"name": "tiny", **files})
         sizes = {"cpus": 1, "memory_mb": 128, "disk_gb": 1}
-        made = self.caller.must("POST", "/instances", {"name": name, "image": "tiny", **sizes})
+        made = self.caller.request("POST", "/instances", {"name": name, "image": "tiny", **sizes})
         self.finish(made)
         wait_until(lambda: f"{name}:~# " in self.console_log(name), seconds=WORK_SECONDS_MAX, what="the prompt")
         return str(made["uuid"])
 
     def console_log(self, name: str) -> str:
-        return str(self.caller.must("GET", f"/instances/{name}/console?offset=-65536")["content"])
+        return str(self.caller.request("GET", f"/instances/{name}/console?offset=-65536")["content"])
 
     def attach(self, name: str) -> Terminal:
         """Run `fleet instance console --attach` as the admin."""
@@ -84,16 +84,16 @@ def libvirt_node(
     )
     try:
         with plane:
-            caller = plane.session().caller()
-            caller.must("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
+            caller = plane.client()
+            caller.request("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
             state = folder / NODE
-            config = _configure(plane, state, caller.must("POST", f"/nodes/{NODE}/token")["token"], settings or {})
+            config = _configure(plane, state, caller.request("POST", f"/nodes/{NODE}/token")["token"], settings or {})
             services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
             host = LibvirtHost(packages, state, services)
             node = LibvirtNode(plane, host, caller)
             try:
                 wait_until(
-                    lambda: caller.must("GET", f"/nodes/{NODE}")["state"] == "active",
+                    lambda: caller.request("GET", f"/nodes/{NODE}")["state"] == "active",
                     seconds=ACTIVE_SECONDS_MAX,
                     what=f"the first sample of {NODE}",
                 )

@@ -122,7 +122,7 @@ def with_gpus(server: MariaDBServer, pace: Pace) -> list[Figure]:
         with_cards = [SampleIn(name, METRICS, gpus=[card() for _ in range(CARDS)]) for name in built.names]
         samples.publish(built.database, with_cards, cluster_config.load(built.database))
         plane = stack.enter_context(built.service())
-        with_gpu = Variant(plane.port, token_of(plane.session()), serving(plane), bodies=lambda *_: {**BODY, "gpus": 1})
+        with_gpu = Variant(plane.port, token_of(plane.client()), serving(plane), bodies=lambda *_: {**BODY, "gpus": 1})
         variants = {PLAIN: _start(stack, stack.enter_context(stage(server)), 1000), WITH_GPU: with_gpu}
         measured = in_turns(server, variants, CLIENTS, pace)
     return [*measured[WITH_GPU], _share(measured, WITH_GPU, PLAIN)]
@@ -170,7 +170,7 @@ def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, .
     built.grow(nodes)
     plane = stack.enter_context(built.service(api_command=api_command))
     processes = [*serving(plane), psutil.Process(plane.processes.children["redis"].pid)]
-    return Variant(port=plane.port, token=token_of(plane.session()), processes=processes, reset=built.forget_instances)
+    return Variant(port=plane.port, token=token_of(plane.client()), processes=processes, reset=built.forget_instances)
 
 
 def _start_as_in_production(stack: ExitStack) -> Variant:
@@ -180,7 +180,7 @@ def _start_as_in_production(stack: ExitStack) -> Variant:
     site.start_api()
     return Variant(
         port=site.ports[0],
-        token=token_of(site.session()),
+        token=token_of(site.client()),
         processes=[process for server in site.servers().values() for process in server],
         certificate=site.certificate,
     )

@@ -36,7 +36,7 @@ def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
     """Measure the p50 of an uncontended create and the worker's memory afterwards."""
     rounds, seconds = pace
     with stage.service() as plane:
-        token = token_of(plane.session())
+        token = token_of(plane.client())
         drive(plane.port, token, clients=CLIENTS, seconds=WARM_SECONDS)
         measured = [drive(plane.port, token, clients=1, seconds=seconds) for _ in range(rounds)]
         memory = worker_rss_mb(plane)
@@ -57,7 +57,7 @@ def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:
 def profiled(stage: Stage, seconds: float) -> Load:
     """One API process under a profiler, and one client: threads that wait for each other would be counted as work."""
     with stage.service(profiled=f"api-{stage.nodes}-nodes") as plane:
-        return drive(plane.port, token_of(plane.session()), clients=1, seconds=seconds)
+        return drive(plane.port, token_of(plane.client()), clients=1, seconds=seconds)
 
 
 @contextmanager

@@ -21,21 +21,21 @@ def drains(server: MariaDBServer, parallels: tuple[int, ...]) -> list[Figure]:
     with (
         stage(server) as built,
         LocalControlPlane(state=built.folder, database_url=built.database_url, simulated=nodes) as plane,
-        closing(plane.session().caller()) as caller,
+        closing(plane.client()) as caller,
     ):
         for node in nodes[1:]:
-            caller.must("POST", f"/nodes/{node['name']}/cordon")
+            caller.request("POST", f"/nodes/{node['name']}/cordon")
         for number in range(INSTANCES):
-            caller.must("POST", "/instances", {"name": f"i{number}", "cpus": 1, "memory_mb": 512, "disk_gb": 1})
-        wait_until(lambda: not caller.must("GET", "/instances?state=creating")["items"], seconds=120, what="all run")
+            caller.request("POST", "/instances", {"name": f"i{number}", "cpus": 1, "memory_mb": 512, "disk_gb": 1})
+        wait_until(lambda: not caller.request("GET", "/instances?state=creating")["items"], seconds=120, what="all run")
         for number, parallel in enumerate(parallels):
-            caller.must("POST", f"/nodes/n{number + 1}/uncordon")
-            task = caller.must("POST", f"/nodes/n{number}/drain", {"parallel": parallel, "deadline_seconds": 300})
+            caller.request("POST", f"/nodes/n{number + 1}/uncordon")
+            task = caller.request("POST", f"/nodes/n{number}/drain", {"parallel": parallel, "deadline_seconds": 300})
             most = 0
             while task["state"] == "running":
                 time.sleep(0.5)
                 assert plane.processes.children["sf-reconciler"].poll() is None
-                task = caller.must("GET", f"/tasks/{task['id']}")
+                task = caller.request("GET", f"/tasks/{task['id']}")
                 most = max(most, task["progress"]["moving"])
             assert (task["progress"]["done"], most) == (INSTANCES, parallel), task
             took = datetime.fromisoformat(task["finished_at"]) - datetime.fromisoformat(task["created_at"])

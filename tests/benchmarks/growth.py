@@ -74,8 +74,8 @@ def _sizes(site: Site) -> Counter[str]:
 
 def _base_bytes(site: Site) -> int:
     site.start_api()
-    with closing(site.session().caller()) as admin:
-        admin.must("POST", "/instances", large_fleet.GUEST)
+    with closing(site.client()) as admin:
+        admin.request("POST", "/instances", large_fleet.GUEST)
     return int(rows(site.database, BASES)[0]["bytes"])
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from fleet.cli.api_client import ApiClient
+from fleet.client import Client
 from fleet.trial.embedded_hosts.packages import CannotRunHosts, fetch
 from tests.benchmarks import direct_guests
 from tests.benchmarks.figures import Figure
@@ -50,10 +50,10 @@ def host_packages() -> Path | None:
         return None
 
 
-def register_boot_sector(admin: ApiClient, folder: Path) -> None:
+def register_boot_sector(admin: Client, folder: Path) -> None:
     image = folder / "boot-sector.raw"
     image.write_bytes(BOOT_SECTOR.ljust(2**20, b"\0"))
-    admin.must("POST", "/images", {"name": IMAGE, "path": str(image)})
+    admin.request("POST", "/images", {"name": IMAGE, "path": str(image)})
 
 
 @contextmanager
@@ -67,7 +67,7 @@ def guest_node() -> Iterator[LibvirtNode | None]:
         MariaDBServer(options=MARIADB_OPTIONS) as server,
         libvirt_node(packages, database_url=server.url(server.create_database())) as node,
     ):
-        node.caller.must("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
+        node.caller.request("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
         register_boot_sector(node.caller, node.host.state)
         yield node
 
@@ -131,12 +131,12 @@ def _through_fleet(node: LibvirtNode, count: int) -> float:
     """Return the seconds from the first request until the last guest runs, and delete them."""
     body = {"name": "bench", "image": IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
     started = time.time()
-    made = [node.caller.must("POST", "/instances", body) for _ in range(count)]
+    made = [node.caller.request("POST", "/instances", body) for _ in range(count)]
     # Poll rarely: responses cost CPU time that the guests need.
-    while node.caller.must("GET", "/instances?state=creating&limit=1")["items"]:
+    while node.caller.request("GET", "/instances?state=creating&limit=1")["items"]:
         time.sleep(POLL_SECONDS)
     seconds = max(_ended_at(node.finish(one)) for one in made) - started
-    for deleted in [node.caller.must("DELETE", f"/instances/{one['uuid']}") for one in made]:
+    for deleted in [node.caller.request("DELETE", f"/instances/{one['uuid']}") for one in made]:
         node.finish(deleted)
     return seconds
 

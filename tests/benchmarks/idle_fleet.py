@@ -127,8 +127,8 @@ def _calls(site: Site, requests: Counter[str], schedule: Schedule) -> Figure:
     """Also checks that the nodes were well, because failing or absent ones would be cheap."""
     assert all(request.endswith(" 200") for request in requests), requests
     assert all(child.poll() is None for child in site.processes.children.values()), "a daemon has ended"
-    with closing(site.session().caller()) as admin:
-        assert {node["state"] for node in admin.pages("/nodes")} == {"active"}
+    with closing(site.client()) as admin:
+        assert {node["state"] for node in admin.get_all("/nodes")} == {"active"}
     node_minutes = schedule.running_nodes * schedule.rounds * schedule.round_seconds / 60
     name = f"idle fleet, HTTP requests of a node: {site.release.name}"
     return Figure(name=name, value=requests.total() / node_minutes, unit="/min")

@@ -60,7 +60,7 @@ def _count(sites: Sequence[Site], schedule: Schedule, is_abandoned: Event) -> li
     figures = []
     for site, counted in zip(sites, requests, strict=True):
         assert all(request.endswith(" 200") for request in counted), counted
-        with closing(site.session().caller()) as admin:
+        with closing(site.client()) as admin:
             assert admin.get(f"/nodes/{NODE}")["state"] == "active"  # a dead node would be quiet too
         is_judged = site.release.name == FLEET and schedule == WHOLE
         figures.append(
@@ -80,11 +80,11 @@ def _site_with_node(release: Release, packages: Path) -> Iterator[Site]:
     with production_site(release) as site, ExitStack() as stack:
         site.start_api()
         site.start_reconciler()
-        admin = stack.enter_context(closing(site.session().caller()))
-        admin.must("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
-        admin.must("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"})  # the machine may be busy
-        admin.must("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
-        node = Node(1, NODE, admin.must("POST", f"/nodes/{NODE}/token")["token"], "libvirt")
+        admin = stack.enter_context(closing(site.client()))
+        admin.request("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
+        admin.request("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"})  # the machine may be busy
+        admin.request("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
+        node = Node(1, NODE, admin.request("POST", f"/nodes/{NODE}/token")["token"], "libvirt")
         own = {
             "LIBVIRT_URI": machine.uri(NODE),
             "NODE_NETWORKS": NETWORKS,
@@ -103,9 +103,9 @@ def _site_with_node(release: Release, packages: Path) -> Iterator[Site]:
         body = {"name": "idle", "image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1}
         for _ in range(GUESTS):
             site.processes.wait_until(
-                "the node admits a guest", lambda: admin.call("POST", "/instances", body).ok, START_SECONDS_MAX
+                "the node admits a guest", lambda: admin.send("POST", "/instances", body).ok, START_SECONDS_MAX
             )
         site.processes.wait_until(
-            "the guests run", lambda: len(admin.pages("/instances?state=running")) == GUESTS, START_SECONDS_MAX
+            "the guests run", lambda: len(admin.get_all("/instances?state=running")) == GUESTS, START_SECONDS_MAX
         )
         yield site

@@ -21,7 +21,7 @@ LEASE_SECONDS = 120
 def reconcile_pass(stage: Stage, passes: int) -> list[Figure]:
     """Seconds of a pass at `stage.nodes` nodes and at least `INSTANCES` instances, four clients creating meanwhile."""
     with stage.service() as plane:
-        token = token_of(plane.session())
+        token = token_of(plane.client())
         _fill(stage, plane.port, token)
         quiet = _passes(stage, passes)
         load: list[Load] = []

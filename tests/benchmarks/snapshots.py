@@ -66,18 +66,18 @@ def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[F
     snapshots = []
     for number in range(min(rounds, ROUNDS_MAX)):
         if number:
-            node.caller.must("DELETE", f"/snapshots/{name}")
+            node.caller.request("DELETE", f"/snapshots/{name}")
         floors.append(_convert_and_upload(node, disk))
         with taking.watching():
             snapshots.append(_seconds_of(node, f"{instance}/snapshots", {"name": name}))
-    stored_mb = node.caller.must("GET", f"/snapshots/{name}")["size_bytes"] / MIB
+    stored_mb = node.caller.request("GET", f"/snapshots/{name}")["size_bytes"] / MIB
 
     _seconds_of(node, f"{instance}/stop", {"force": True})
     restoring = Growth(node)
     with restoring.watching():
         restore_seconds = _seconds_of(node, f"{instance}/restore", {"snapshot": name})
-    node.caller.must("DELETE", f"/snapshots/{name}")
-    node.finish(node.caller.must("DELETE", instance))
+    node.caller.request("DELETE", f"/snapshots/{name}")
+    node.finish(node.caller.request("DELETE", instance))
 
     floor = statistics.median(floors)
     snapshot = statistics.median(snapshots)
@@ -105,7 +105,7 @@ def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[F
 def _guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
     """Start a guest whose data compresses to about half, as that of a system's disk does. Return its disk."""
     body = {"name": name, "image": "boot-sector", "cpus": 1, "memory_mb": 64, "disk_gb": DISK_GB}
-    made = node.caller.must("POST", "/instances", body)
+    made = node.caller.request("POST", "/instances", body)
     node.finish(made)
     _seconds_of(node, f"/instances/{name}/stop", {"force": True})
     data = node.host.state / "data.raw"
@@ -157,9 +157,9 @@ def _convert_and_upload(node: LibvirtNode, disk: Path) -> float:
 def _seconds_of(node: LibvirtNode, path: str, body: Mapping[str, Any] | None) -> float:
     """Return the time from a request until its operation has ended."""
     started = time.time()
-    accepted = node.caller.must("POST", path, body)
+    accepted = node.caller.request("POST", path, body)
     # Poll rarely: responses cost CPU time that the copy needs.
-    while not node.caller.must("GET", f"/operations/{accepted['operation_id']}")["finished_at"]:
+    while not node.caller.request("GET", f"/operations/{accepted['operation_id']}")["finished_at"]:
         assert time.time() - started < WORK_SECONDS_MAX, node.logs()
         time.sleep(POLL_SECONDS)
     return datetime.fromisoformat(node.finish(accepted)["finished_at"]).timestamp() - started

@@ -12,7 +12,7 @@ from typing import Any
 
 import psutil
 
-from fleet.cli.api_client import Session
+from fleet.client import Client
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
@@ -125,13 +125,9 @@ def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]
             database.close()
 
 
-def token_of(session: Session) -> str:
-    """A token for the clients."""
-    caller = session.caller()
-    try:
-        return session.token(caller)
-    finally:
-        caller.close()
+def token_of(client: Client) -> str:
+    with client:
+        return client.token()
 
 
 def serving(plane: LocalControlPlane) -> list[psutil.Process]:

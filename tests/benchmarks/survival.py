@@ -69,7 +69,7 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
             built.grow(NODES)
             plane = stack.enter_context(built.service(api_command=release.daemon("api") if name == PEER else ()))
             variants[name] = Variant(
-                port=plane.port, token=token_of(plane.session()), processes=serving(plane), bodies=lambda *_: SMALL
+                port=plane.port, token=token_of(plane.client()), processes=serving(plane), bodies=lambda *_: SMALL
             )
         # The second fill adds two fifths of the instances, so a quarter of those is a tenth of all.
         for fill, rules, state, least in ((0.5, 0, "half full", 0.8), (0.85, 0.25, "85 % full, with rules", None)):

@@ -11,11 +11,12 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 import psutil
 
+from fleet.client import Client
 from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.records import cluster_config, leases, summaries
@@ -194,10 +195,9 @@ def _fleet(nodes: int) -> Iterator[Site]:
 def _viewer(site: Site, peer: Release | None = None) -> Iterator[Viewer]:
     host = 0 if peer is None else 1
     name = site.start_api(host, () if peer is None else peer.daemon("api"))
-    session = site.session(host)
-    with closing(session.caller()) as admin:
-        key = admin.must("POST", f"/auth/namespaces/{TENANT}/keys", {"name": name})["key"]
-    tokens = {"admin": token_of(session), "tenant": token_of(replace(site.session(host), namespace=TENANT, key=key))}
+    admin = site.client(host)
+    key = admin.keys.create(TENANT, name).key
+    tokens = {"admin": token_of(admin), "tenant": token_of(Client(admin.url, TENANT, key, admin.ca_file))}
     master = psutil.Process(site.processes.children[name].pid)
     tls = ssl.create_default_context(cafile=site.certificate)
     with closing(http.client.HTTPSConnection(HOST, site.ports[host], timeout=120, context=tls)) as connection:

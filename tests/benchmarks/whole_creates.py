@@ -12,13 +12,13 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
-from fleet.cli.api_client import ApiClient
+from fleet.client import Client
 from fleet.ledger.records import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
@@ -67,7 +67,7 @@ class Clients:
     """
 
     site: Site
-    idle: SimpleQueue[ApiClient]
+    idle: SimpleQueue[Client]
 
     def create(self, _number: int = 0) -> Instance:
         instance = self._call("POST", "/instances", BODY)
@@ -88,7 +88,9 @@ class Clients:
     def _call(self, method: str, path: str, body: Any = None) -> Any:
         client = self.idle.get()
         try:
-            return client.must(method, path, body)
+            answer = client.send(method, path, body)  # without an Idempotency-Key, like the other benchmarks
+            assert answer.ok, answer.sentence()
+            return answer.body
         finally:
             self.idle.put(client)
 
@@ -158,9 +160,8 @@ def _serving(site: Site, nodes: Sequence[Node], api_command: Sequence[str] = ())
             site.start_worker(node)
         site.await_workers(WORKERS)
         clients = Clients(site, SimpleQueue())
-        session = site.session()
         for _ in range(CLIENTS):
-            clients.idle.put(stack.enter_context(closing(session.caller())))
+            clients.idle.put(stack.enter_context(site.client()))
         clients.run(clients.delete, clients.run(clients.create, range(PER_TURN)))  # warms up
         yield clients
         assert not rows(site.database, FAILED), rows(site.database, FAILED)

@@ -1,10 +1,10 @@
 """`fleet rebalance` against a real API. `tests/faults/tasks/test_rebalance.py` has the plans."""
 
-from fleet.cli import api_client
+from fleet.client import session
 
 
 def test_plan_may_take_longer_than_other_answers(fleet, monkeypatch):
-    monkeypatch.setattr(api_client, "ANSWER_SECONDS_MAX", 1e-6)
+    monkeypatch.setattr(session, "ANSWER_SECONDS", 1e-6)
 
     planned = fleet("rebalance", "--max-moves", "1")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
 import signal
@@ -15,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from fleet.cli.api_client import ApiClient, Session
+from fleet.client import Client
 from fleet.trial.control_plane import this_machine_name
 from tests.e2e.served import METRICS, clean_environment
 from tests.hypervisor.conftest import host_packages
@@ -96,17 +95,16 @@ def start(state: Path, port: int, hosts: str = "--no-hosts", **environment: str)
     return process
 
 
-def admin(state: Path, port: int) -> contextlib.closing[ApiClient]:
-    session = Session(f"http://127.0.0.1:{port}", (state / "admin.key").read_text().strip())
-    return contextlib.closing(session.caller())
+def admin(state: Path, port: int) -> Client:
+    return Client(f"http://127.0.0.1:{port}", key=(state / "admin.key").read_text().strip())
 
 
 @pytest.mark.soak
 def test_state_survives_stop_and_start(running: tuple[subprocess.Popen[str], int, Path]) -> None:
     process, port, state = running
     with admin(state, port) as caller:
-        made = caller.must("POST", "/instances", {"name": "kept", "cpus": 1, "memory_mb": 1024, "disk_gb": 1})
-        caller.must("PUT", "/nodes/sim-01", {"labels": {"rack": "z"}})
+        made = caller.request("POST", "/instances", {"name": "kept", "cpus": 1, "memory_mb": 1024, "disk_gb": 1})
+        caller.request("PUT", "/nodes/sim-01", {"labels": {"rack": "z"}})
     members = family(psutil.Process(process.pid))
 
     process.send_signal(signal.SIGTERM)
@@ -163,9 +161,9 @@ def test_legacy_node_is_kept_while_it_has_instances(
     name = this_machine_name()
     ask = {"name": "old", "cpus": 1, "memory_mb": 1024, "disk_gb": 1, "placement": {"node": name}}
     with admin(state, port) as caller:
-        caller.must("POST", "/nodes", {"name": name, "backend": "simulated", "labels": {"kind": "real", "a": "b"}})
-        caller.must("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS})
-        instance = f"/instances/{caller.must('POST', '/instances', ask)['uuid']}"
+        caller.request("POST", "/nodes", {"name": name, "backend": "simulated", "labels": {"kind": "real", "a": "b"}})
+        caller.request("PUT", f"/nodes/{name}/metrics", {"metrics": METRICS})
+        instance = f"/instances/{caller.request('POST', '/instances', ask)['uuid']}"
     members = family(psutil.Process(process.pid))
     process.terminate()
     assert process.wait(STOP_SECONDS_MAX) == 0
@@ -175,7 +173,7 @@ def test_legacy_node_is_kept_while_it_has_instances(
 
     with admin(state, port) as caller:
         node = caller.get(f"/nodes/{name}")
-        caller.must("DELETE", instance)
+        caller.request("DELETE", instance)
         wait_until(lambda: caller.get(instance)["state"] == "deleted", seconds=60, what="the instance is deleted")
     again.terminate()
     again.wait(STOP_SECONDS_MAX)
@@ -185,7 +183,7 @@ def test_legacy_node_is_kept_while_it_has_instances(
     last = start(state, port, "--hosts", PATH="")
 
     with admin(state, port) as caller:
-        assert caller.call("GET", f"/nodes/{name}").status == 404
+        assert caller.send("GET", f"/nodes/{name}").status == 404
     assert "simulated nodes only, no real guests: apt-get is not installed" in state.with_suffix(".out").read_text()
     last.terminate()
     last.wait(STOP_SECONDS_MAX)

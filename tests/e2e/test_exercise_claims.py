@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.api_client import ApiClient
 from fleet.cli.app import run
+from fleet.client import Client
 from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
 from tests.e2e.faulty_proxy import Altered, Call, Fault
@@ -45,26 +45,26 @@ class Cluster:
     def __init__(self, plane: LocalControlPlane) -> None:
         self.url = plane.url
         self.key_file = plane.state / "admin.key"
-        self.caller: ApiClient = plane.session().caller()
+        self.caller: Client = plane.client()
         for key, value in SETTINGS.items():
             self.setting(key, value)
         self.before = self.held()
 
     def setting(self, key: str, value: object) -> None:
-        self.caller.must("PUT", f"/admin/config/{key}", {"value": value})
+        self.caller.request("PUT", f"/admin/config/{key}", {"value": value})
 
     def held(self) -> dict[str, Any]:
         """Return everything that a run could leave behind."""
         capacity = self.caller.get("/admin/cluster-capacity")
-        names = [item["name"] for item in self.caller.pages("/auth/namespaces")]
+        names = [item["name"] for item in self.caller.get_all("/auth/namespaces")]
         return {
             "namespaces": names,
-            "claims": [claim for name in names for claim in self.caller.pages(f"/auth/namespaces/{name}/claims")],
-            "instances": [item["uuid"] for item in self.caller.pages("/instances")],
+            "claims": [claim for name in names for claim in self.caller.get_all(f"/auth/namespaces/{name}/claims")],
+            "instances": [item["uuid"] for item in self.caller.get_all("/instances")],
             "capacity": {
                 name: value for name, value in capacity.items() if name.startswith(("claimed", "overage", "unclaimed"))
             },
-            "differences": self.caller.must("POST", "/admin/ledger/verify")["differences"],
+            "differences": self.caller.request("POST", "/admin/ledger/verify")["differences"],
         }
 
     @contextmanager
@@ -277,7 +277,7 @@ def test_failed_cleanup_names_leftovers(embedded: Cluster, exercised: Callable[.
     with Altered(embedded.url, DeletesNoInstance()) as altered:
         done = exercised(embedded, altered.own_url, "--no-expiry", "--timeout", "2")
 
-    (instance,) = [item for item in embedded.caller.pages("/instances") if item["namespace"].endswith("-a")]
+    (instance,) = [item for item in embedded.caller.get_all("/instances") if item["namespace"].endswith("-a")]
     left = done.json["left_behind"]
     assert done.code == 1
     assert any(instance["uuid"] in output and instance["namespace"] in output and "500" in output for output in left), (
@@ -289,12 +289,12 @@ def test_failed_cleanup_names_leftovers(embedded: Cluster, exercised: Callable[.
 
 
 def remove_by_hand(cluster: Cluster) -> None:
-    for item in cluster.caller.pages("/instances"):
-        cluster.caller.call("DELETE", f"/instances/{item['uuid']}")
-    wait_until(lambda: not cluster.caller.pages("/instances"), seconds=60, what="no instance is left")
-    for item in cluster.caller.pages("/auth/namespaces"):
+    for item in cluster.caller.get_all("/instances"):
+        cluster.caller.send("DELETE", f"/instances/{item['uuid']}")
+    wait_until(lambda: not cluster.caller.get_all("/instances"), seconds=60, what="no instance is left")
+    for item in cluster.caller.get_all("/auth/namespaces"):
         if item["name"].startswith("exercise-claims-"):
-            cluster.caller.call("DELETE", f"/auth/namespaces/{item['name']}")
+            cluster.caller.send("DELETE", f"/auth/namespaces/{item['name']}")
 
 
 class Dies(Fault):
@@ -360,12 +360,12 @@ def test_unmet_precondition_is_reported_and_creates_nothing(
 
 
 def test_non_admin_is_refused(embedded: Cluster, exercised: Callable[..., Ended], tmp_path: Path) -> None:
-    embedded.caller.must("POST", "/auth/namespaces", {"name": "somebody"})
-    key = embedded.caller.must("POST", "/auth/namespaces/somebody/keys", {"name": "own"})["key"]
+    embedded.caller.request("POST", "/auth/namespaces", {"name": "somebody"})
+    key = embedded.caller.request("POST", "/auth/namespaces/somebody/keys", {"name": "own"})["key"]
     (tmp_path / "key").write_text(key)
 
     done = exercised(embedded, embedded.url, "--as", "somebody", "--key-file", str(tmp_path / "key"))
-    embedded.caller.must("DELETE", "/auth/namespaces/somebody")
+    embedded.caller.request("DELETE", "/auth/namespaces/somebody")
 
     assert (done.code, done.json["code"]) == (1, "forbidden")
 

@@ -8,7 +8,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -17,7 +17,7 @@ from uuid import uuid4
 
 import uvloop
 
-from fleet.cli.api_client import ApiClient, ApiResponse, Session, Unreachable
+from fleet.client import Client, Response, Unreachable
 from tests.servers import HOST
 
 TRIES_MAX = 20
@@ -30,41 +30,36 @@ SMALL_GUEST = {"name": "guest", "cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 class SteadyTenant:
     """Creates an instance and deletes a random one in a fixed rhythm. `uuids` are those that it must have."""
 
-    sessions: Sequence[Session]  # one for each API host, in the order of their use
+    client: Client  # of all API hosts
     uuids: list[str]
     options: Mapping[str, Any]  # of its creates
     requests: list[tuple[float, float]] = field(default_factory=list)  # the start and duration of each, with retries
     refusals: int = 0
 
     def run(self, stop: threading.Event, period_seconds: float) -> None:
-        random = Random(self.sessions[0].namespace)
+        random = Random(self.client.namespace)
         due_at = time.monotonic() + random.uniform(0, period_seconds)
-        with ExitStack() as stack:
-            callers = [stack.enter_context(closing(session.caller())) for session in self.sessions]
+        with self.client:
             while not stop.wait(due_at - time.monotonic()):
                 due_at = max(due_at + period_seconds, time.monotonic())
                 cpus = random.choice((1, 2, 4, 8))
                 body = {"name": "guest", "cpus": cpus, "memory_mb": 2048 * cpus, "disk_gb": 20, **self.options}
-                created = self._call(callers, "POST", "/instances", body, key=str(uuid4()))
+                created = self._call("POST", "/instances", body, key=str(uuid4()))
                 assert created.status == 201, created.sentence()
                 self.uuids.append(created.body["uuid"])
                 doomed = self.uuids.pop(random.randrange(len(self.uuids)))
-                deleted = self._call(callers, "DELETE", f"/instances/{doomed}")
+                deleted = self._call("DELETE", f"/instances/{doomed}")
                 assert deleted.ok, deleted.sentence()
 
-    def _call(self, callers: list[ApiClient], method: str, path: str, body: Any = None, key: str = "") -> ApiResponse:
-        """Change to the next host if one does not answer, as a load balancer would."""
+    def _call(self, method: str, path: str, body: Any = None, key: str = "") -> Response:
+        """The client changes to the next host if one does not answer."""
         began = time.monotonic()
         for _ in range(TRIES_MAX):
             try:
-                answer = callers[0].call(method, path, body, key=key)
+                answer = self.client.send(method, path, body, idempotency_key=key)
             except Unreachable:
-                callers.append(callers.pop(0))
                 continue
             self.refusals += answer.repeats
-            if answer.status == 409 and answer.retry_after:  # the dead host had begun this request
-                time.sleep(float(answer.retry_after))
-                continue
             self.requests.append((began, time.monotonic() - began))
             return answer
         raise TimeoutError(f"{method} {path} got no answer in {TRIES_MAX} tries")

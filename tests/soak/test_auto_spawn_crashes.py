@@ -26,18 +26,18 @@ def test_one_node_after_a_crash_and_a_full_restart(tmp_path: Path, point: str) -
     state = tmp_path / "state"
     with (
         LocalControlPlane(state=state, simulated=[NODE], reconciler=False) as plane,
-        closing(plane.session().caller()) as api,
+        closing(plane.client()) as api,
     ):
-        api.must("PUT", "/admin/config/AUTO_SPAWN", {"value": "true"})
-        answers = [api.call("POST", "/instances", {**BODY, "name": name}) for name in ("first", "second")]
+        api.request("PUT", "/admin/config/AUTO_SPAWN", {"value": "true"})
+        answers = [api.send("POST", "/instances", {**BODY, "name": name}) for name in ("first", "second")]
         assert [answer.status for answer in answers] == [201, 202]
         environment = {**os.environ, "FLEET_FAULTS": f"{point}:kill", "FLEET_FAULT_DIR": str(tmp_path)}
         command = [command_path("sf-reconciler"), "--config", str(state / "config")]
         assert subprocess.run(command, env=environment, timeout=120, check=False).returncode == -signal.SIGKILL
 
-    with LocalControlPlane(state=state, simulated=[NODE]) as plane, closing(plane.session().caller()) as api:
+    with LocalControlPlane(state=state, simulated=[NODE]) as plane, closing(plane.client()) as api:
         until = plane.processes.wait_until
-        until("the instance runs", lambda: api.must("GET", "/instances/second")["state"] == "running", 120)
-        until("the node is ready", lambda: api.must("GET", "/admin/spawns")["items"][0]["state"] == "ready", 60)
-        used = {node["name"]: node["capacity"]["used"]["instances"] for node in api.pages("/nodes")}
+        until("the instance runs", lambda: api.request("GET", "/instances/second")["state"] == "running", 120)
+        until("the node is ready", lambda: api.request("GET", "/admin/spawns")["items"][0]["state"] == "ready", 60)
+        used = {node["name"]: node["capacity"]["used"]["instances"] for node in api.get_all("/nodes")}
         assert used == {"only": 1, "spawned-01": 1}

@@ -29,7 +29,7 @@ def create(caller, random: Random, **more) -> str:
     answers = []
 
     def is_answered() -> bool:  # a client repeats a create after `placement_busy`
-        answers.append(caller.call("POST", "/instances", body))
+        answers.append(caller.send("POST", "/instances", body))
         return answers[-1].status != 503
 
     wait_until(is_answered, seconds=60, what="a create")
@@ -42,10 +42,10 @@ def churn(plane: LocalControlPlane, uuids: list[str], seed: int, stop: threading
     random = Random(seed)
     started = time.monotonic()
     rounds = 0
-    with closing(plane.session().caller()) as caller:
+    with closing(plane.client()) as caller:
         while not stop.wait(started + (rounds * CLIENTS + seed) / CHANGES_PER_SECOND - time.monotonic()):
             uuids.append(create(caller, random))
-            caller.must("DELETE", f"/instances/{uuids.pop(random.randrange(len(uuids)))}")
+            caller.request("DELETE", f"/instances/{uuids.pop(random.randrange(len(uuids)))}")
             rounds += 1
     return rounds
 
@@ -66,25 +66,25 @@ def test_a_run_ends_as_done_with_a_lower_imbalance(tmp_path: Path, mariadb_url: 
         LocalControlPlane(
             state=tmp_path / "var", database_url=mariadb_url, simulated=nodes, log_level="warning"
         ) as plane,
-        closing(plane.session().caller()) as caller,
+        closing(plane.client()) as caller,
         ThreadPoolExecutor(CLIENTS) as pool,
     ):
-        caller.must("PUT", "/admin/config/SCHEDULER_DEMAND_PER_VCPU", {"value": 0.05})
+        caller.request("PUT", "/admin/config/SCHEDULER_DEMAND_PER_VCPU", {"value": 0.05})
         uuids = [create(caller, random, strategy="binpack") for _ in range(INSTANCES)]
-        wait_until(lambda: not caller.must("GET", "/instances?state=creating")["items"], seconds=300, what="all run")
+        wait_until(lambda: not caller.request("GET", "/instances?state=creating")["items"], seconds=300, what="all run")
         started = time.monotonic()
         clients = [pool.submit(churn, plane, uuids[seed::CLIENTS], seed, stop) for seed in range(CLIENTS)]
         try:
-            task = caller.must("POST", "/rebalance", {"deadline_seconds": DEADLINE_SECONDS})
+            task = caller.request("POST", "/rebalance", {"deadline_seconds": DEADLINE_SECONDS})
             while task["state"] == "running":
                 time.sleep(2)
                 assert plane.processes.children["sf-reconciler"].poll() is None
-                task = caller.must("GET", f"/tasks/{task['id']}")
+                task = caller.request("GET", f"/tasks/{task['id']}")
         finally:
             stop.set()
         seconds = time.monotonic() - started
         rate = sum(client.result() for client in clients) / seconds
-        instances = [instance for instance in caller.pages("/instances") if instance["state"] != "deleting"]
+        instances = [instance for instance in caller.get_all("/instances") if instance["state"] != "deleting"]
 
     moved_from = {move["instance"]: move["from"] for move in task["moves"] if move["state"] == "done"}
     print(

@@ -94,7 +94,7 @@ def test_guest_has_its_fixed_addresses_and_its_fork_gets_others_from_dhcp(host_p
         with dhcp_server(enter, leases), libvirt_node(host_packages, settings=settings) as node:
 
             def show(name: str) -> dict:
-                return node.caller.must("GET", f"/instances/{name}")
+                return node.caller.request("GET", f"/instances/{name}")
 
             fleet(node, "image", "add", "debian", image)
             fleet(

@@ -28,7 +28,7 @@ from pathlib import Path
 import pytest
 
 from fleet.agent.attempt import LEASE_SECONDS
-from fleet.cli.api_client import ApiClient, Session
+from fleet.client import Client
 from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.ledger.checks.verify import Verification, verify
 from tests.soak import thrifty_nodes
@@ -75,8 +75,8 @@ def test_fleet_outlasts_maintenance_a_dead_api_host_and_a_flood() -> None:
         start_nodes(site, nodes)
         site.start_reconciler()  # only now: starting 4,000 daemons on one machine may outlast the built samples
         print(f"\nall workers listen after {(datetime.now(UTC) - built_at).total_seconds():.0f} s", flush=True)
-        with closing(site.session().caller()) as admin:
-            admin.set_timeout(WAIT_SECONDS_MAX)  # planning a rebalance reads every instance
+        with closing(site.client()) as admin:
+            admin.timeout = WAIT_SECONDS_MAX  # planning a rebalance reads every instance
             run = Run(site, admin, nodes)
             run.all_phases(doomed_host)
             site.processes.wait_until(
@@ -135,7 +135,7 @@ def domains(site: Site, nodes: Sequence[Node]) -> Counter[tuple[str, str, str]]:
 
 
 class Run:
-    def __init__(self, site: Site, admin: ApiClient, nodes: Sequence[Node]) -> None:
+    def __init__(self, site: Site, admin: Client, nodes: Sequence[Node]) -> None:
         self._site = site
         self._admin = admin
         self._nodes = nodes
@@ -147,9 +147,9 @@ class Run:
         existing = rows(site.database, "SELECT uuid, namespace FROM instances")
         self._tenants = []
         for number, options in enumerate(STEADY_OPTIONS, start=1):
-            sessions = self._sessions(f"tenant-{number}")
+            client = self._client(f"tenant-{number}", first_host=number % 2)
             own = [row["uuid"] for row in existing if row["namespace"] == f"tenant-{number}"]
-            self._tenants.append(SteadyTenant(sessions[::-1] if number % 2 else sessions, own, options))
+            self._tenants.append(SteadyTenant(client, own, options))
         self._other_instances = {row["uuid"] for row in existing}.difference(*(one.uuids for one in self._tenants))
 
     def promised_instances(self) -> set[str]:
@@ -189,18 +189,18 @@ class Run:
 
     def _drain_and_rebalance(self) -> None:
         node = self._nodes[-1].name
-        drain = self._admin.must("POST", f"/nodes/{node}/drain", {"any": True, "deadline_seconds": DRAIN_SECONDS_MAX})[
-            "id"
-        ]
+        drain = self._admin.request(
+            "POST", f"/nodes/{node}/drain", {"any": True, "deadline_seconds": DRAIN_SECONDS_MAX}
+        )["id"]
         self._site.processes.wait_until(
             "the drain ends",
             lambda: rows(self._site.database, "SELECT 1 FROM tasks WHERE state <> 'running'"),
             WAIT_SECONDS_MAX,
         )
         assert not [row for row in rows(self._site.database, LIVE) if row["node"] == node]
-        self._admin.must("POST", f"/nodes/{node}/undrain")
+        self._admin.request("POST", f"/nodes/{node}/undrain")
         began = time.monotonic()
-        rebalance = self._admin.must("POST", "/rebalance", {"max_moves": REBALANCE_MOVES})["id"]
+        rebalance = self._admin.request("POST", "/rebalance", {"max_moves": REBALANCE_MOVES})["id"]
         print(f"\nthe rebalance was planned in {time.monotonic() - began:.1f} s")
         self.tasks = [drain, rebalance]
 
@@ -214,7 +214,7 @@ class Run:
         site = self._site
         tokens = []
         for namespace in ("tenant-10", "tenant-11"):
-            with closing(self._sessions(namespace)[0].caller()) as caller:
+            with self._client(namespace) as caller:
                 tokens.append(caller.token())
         with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
             result = process.submit(flood, site.ports[0], site.certificate, tokens, FLOOD_CONNECTIONS, seconds)
@@ -223,15 +223,16 @@ class Run:
                 "the API refuses requests", lambda: result.done() or b"api.overloaded" in log.read_bytes(), seconds + 60
             )
             for node in self._nodes[:SLOW_NODES]:
-                answer = self._admin.call("POST", "/instances", {**SMALL_GUEST, "placement": {"node": node.name}})
+                answer = self._admin.send("POST", "/instances", {**SMALL_GUEST, "placement": {"node": node.name}})
                 assert answer.status == 201, answer.sentence()
                 print(f"\nthe admin's create during the flood took {answer.seconds:.1f} s")
                 self._other_instances.add(answer.body["uuid"])
             self.flooded = result.result()
 
-    def _sessions(self, namespace: str) -> list[Session]:
-        key = self._admin.must("POST", f"/auth/namespaces/{namespace}/keys", {"name": "load"})["key"]
-        return [Session(url, key, namespace, ca_file=str(self._site.certificate)) for url in self._site.urls]
+    def _client(self, namespace: str, first_host: int = 0) -> Client:
+        key = self._admin.request("POST", f"/auth/namespaces/{namespace}/keys", {"name": "load"})["key"]
+        urls = self._site.urls[first_host:] + self._site.urls[:first_host]
+        return Client(urls, namespace, key, self._site.certificate)
 
     def print_summary(self, logged: Sequence[dict], *tasks: dict) -> None:
         print(f"\n{NODES} nodes, {len(self.promised_instances())} instances at the end")

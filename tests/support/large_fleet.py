@@ -91,29 +91,31 @@ def _cursor(site: Site) -> Iterator[Cursor]:
 
 def _make_original(site: Site, guests: int, backend: str, *, deleted: bool) -> Node:
     site.start_api()
-    with closing(site.session().caller()) as admin:
+    with closing(site.client()) as admin:
         declared = {"name": ORIGINAL, "backend": backend, "arch": "amd64", "labels": {"rack": "r0"}}
-        admin.must("POST", "/nodes", declared)
-        node = Node(1, ORIGINAL, admin.must("POST", f"/nodes/{ORIGINAL}/token")["token"], backend)
+        admin.request("POST", "/nodes", declared)
+        node = Node(1, ORIGINAL, admin.request("POST", f"/nodes/{ORIGINAL}/token")["token"], backend)
         site.configure_nodes([node])
         site.imitate([node])
         site.processes.wait_until(
             "the first sample", lambda: admin.get(f"/nodes/{ORIGINAL}")["state"] == "active", START_SECONDS_MAX
         )
-        admin.must("PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"})  # it would refuse a burst on one node
+        admin.request(
+            "PUT", "/admin/config/SCHEDULER_TARGET_LOAD", {"value": "0"}
+        )  # it would refuse a burst on one node
         for number in range(guests):
             body = {"name": f"{ORIGINAL}-guest-{number}", **GUEST}
             site.processes.wait_until(
-                "the API admits a guest", lambda body=body: admin.call("POST", "/instances", body).ok, START_SECONDS_MAX
+                "the API admits a guest", lambda body=body: admin.send("POST", "/instances", body).ok, START_SECONDS_MAX
             )
         site.processes.wait_until(
-            "the guests run", lambda: len(admin.pages("/instances?state=running")) == guests, START_SECONDS_MAX
+            "the guests run", lambda: len(admin.get_all("/instances?state=running")) == guests, START_SECONDS_MAX
         )
         if deleted:
-            for instance in admin.pages("/instances"):
-                admin.must("DELETE", f"/instances/{instance['uuid']}")
-            site.processes.wait_until("the guests are gone", lambda: not admin.pages("/instances"), START_SECONDS_MAX)
-        admin.must("DELETE", "/admin/config/SCHEDULER_TARGET_LOAD")
+            for instance in admin.get_all("/instances"):
+                admin.request("DELETE", f"/instances/{instance['uuid']}")
+            site.processes.wait_until("the guests are gone", lambda: not admin.get_all("/instances"), START_SECONDS_MAX)
+        admin.request("DELETE", "/admin/config/SCHEDULER_TARGET_LOAD")
     site.processes.stop()
     return node
 

@@ -1,6 +1,6 @@
 """A client for the load driver that needs no service."""
 
-from fleet.cli.api_client import ApiResponse, Session
+from fleet.client import Response
 from fleet.loadtest.client import AdminClient
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
@@ -17,13 +17,13 @@ class StubClient(AdminClient):
     """Answers from `bodies`, else with an empty list or a default body, else by `handler`."""
 
     def __init__(self, handler, bodies=None):
-        super().__init__(Session("http://stub.invalid", "key"))
+        super().__init__("http://stub.invalid", key="key")
         self._handler, self._bodies = handler, BODIES | (bodies or {})
 
-    def pages(self, path):
+    def get_all(self, path):
         return self._bodies.get(path, [])
 
-    def call(self, method, path, body=None, *, key=""):
+    def send(self, method, path, body=None, *, idempotency_key=None, timeout=None):
         if path in self._bodies:
-            return ApiResponse(200, self._bodies[path], 0.0)
-        return self._handler(method, path, body, key=key)
+            return Response(200, self._bodies[path], 0.0)
+        return self._handler(method, path, body, key=idempotency_key or "")

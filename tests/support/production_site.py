@@ -19,7 +19,7 @@ from pathlib import Path
 import psutil
 from prometheus_client.multiprocess import MultiProcessCollector
 
-from fleet.cli.api_client import Session
+from fleet.client import Client
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
 from fleet.trial.processes import Processes
@@ -72,10 +72,10 @@ class Site:
     def domains_file(self, node: str) -> Path:
         return self.folder / "instances" / "simulated-domains" / f"{node}.json"
 
-    def session(self, host: int = 0) -> Session:
-        """Return a session of the admin."""
+    def client(self, host: int = 0) -> Client:
+        """Return a new client of the admin."""
         key = (self.folder / "admin.key").read_text().strip()
-        return Session(self.urls[host], key, ca_file=str(self.certificate))
+        return Client(self.urls[host], key=key, ca_file=self.certificate)
 
     def ctl(self, *words: str) -> None:
         command = ["env", f"FLEET_CONFIG={self.folder / 'config'}", *self.release.cli("ctl", *words)]

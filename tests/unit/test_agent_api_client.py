@@ -4,12 +4,12 @@ import hashlib
 import ssl
 import subprocess
 from contextlib import ExitStack, closing
-from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 
 import pytest
+from urllib3.connection import HTTPConnection
 
 from fleet.agent.api_client import NodeApiClient, check_access
 from fleet.config import ConfigError, Settings, load_settings

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.cli import addresses, app, session
+from fleet.cli import app
+from fleet.client import Client, waiting
 
 CREATE = ["--json", "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--wait-for-address"]
 RUNNING = {"uuid": "1", "name": "web", "node": "a", "state": "running", "mac_addresses": ["0e:00:00:00:00:01"]}
@@ -15,10 +16,9 @@ RUNNING = {"uuid": "1", "name": "web", "node": "a", "state": "running", "mac_add
 @pytest.fixture
 def create(monkeypatch, capsys):
     """Run the command against an instance that goes through these changes, and then stays as it is."""
-    monkeypatch.setattr(addresses, "time", SimpleNamespace(monotonic=count().__next__, sleep=lambda _seconds: None))
-    monkeypatch.setattr(
-        session.CliContext, "create", lambda *_: {"uuid": "1", "state": "creating", "operation_id": "2"}
-    )
+    monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=count().__next__, sleep=lambda _seconds: None))
+    monkeypatch.setattr(Client, "request", lambda *_: {"uuid": "1", "state": "creating", "operation_id": "2"})
+    monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
 
     def run(*changes):
@@ -27,7 +27,7 @@ def create(monkeypatch, capsys):
         def get(_cli, path):
             return {"state": "done"} if path.startswith("/operations") else RUNNING | next(answers, changes[-1])
 
-        monkeypatch.setattr(session.CliContext, "get", get)
+        monkeypatch.setattr(Client, "get", get)
         code = app.run([*CREATE, "--wait-seconds", "10"])
         printed = capsys.readouterr()
         return code, printed.out if code == 0 else printed.out + printed.err

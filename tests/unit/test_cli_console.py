@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from fleet.cli import app, console_log, session, waiting
-from fleet.cli.outcome import CliRefusal
+from fleet.cli import app, console_log
 from fleet.cli.output import strip_escapes
+from fleet.client import ApiError, Client, waiting
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
@@ -23,7 +23,7 @@ Run = Callable[..., tuple[int, str, str]]
 class Log:
     """A console's log behind the API. Each time its end is read, the next of `events` happens."""
 
-    def __init__(self, text: str, *events: str | CliRefusal | KeyboardInterrupt) -> None:
+    def __init__(self, text: str, *events: str | ApiError | KeyboardInterrupt) -> None:
         self.text = text
         self._events = list(events)
 
@@ -42,10 +42,11 @@ class Log:
 
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
+    monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(console_log, "FOLLOW_SECONDS", 0)
 
     def call(log: Log, *words: str) -> tuple[int, str, str]:
-        monkeypatch.setattr(session.CliContext, "get", log.get)
+        monkeypatch.setattr(Client, "get", log.get)
         code = app.run(["instance", "console", "web", *words])
         read = capsys.readouterr()
         return code, read.out, read.err
@@ -65,7 +66,7 @@ def test_json_output_is_one_document(run: Run) -> None:
 
 
 def test_follow_prints_new_output_once_until_interrupted(run: Run) -> None:
-    away = CliRefusal({"code": "worker_unavailable", "detail": "the worker of n1 does not answer"})
+    away = ApiError({"code": "worker_unavailable", "detail": "the worker of n1 does not answer"})
     log = Log("booting", " the", away, away, " kernel\n", "login: ", KeyboardInterrupt())
 
     code, out, err = run(log, "--follow")
@@ -75,7 +76,7 @@ def test_follow_prints_new_output_once_until_interrupted(run: Run) -> None:
 
 
 def test_following_ends_with_instance(run: Run) -> None:
-    gone = CliRefusal({"code": "conflict", "detail": "the instance is in state deleted and has no console"})
+    gone = ApiError({"code": "conflict", "detail": "the instance is in state deleted and has no console"})
 
     code, out, err = run(Log("bye", gone), "--follow")
 
@@ -118,10 +119,9 @@ def test_wait_prints_login_hint_for_guest_with_key(
         "addresses": ["2001:db8::1%$(id)", "10.0.0.5"],
         "ports": ports,
     }
-    monkeypatch.setattr(session.CliContext, "call", lambda *_, **__: guest)
-    monkeypatch.setattr(
-        session.CliContext, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest
-    )
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
+    monkeypatch.setattr(Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
 
     assert app.run(["instance", *words, "--wait"]) == 0
 
@@ -132,7 +132,8 @@ def test_wait_prints_login_hint_for_guest_with_key(
 def test_progress_text_is_not_parsed_as_markup(monkeypatch):
     running = {"kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
     responses = iter([{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, {"state": "stopped"}])
-    monkeypatch.setattr(session.CliContext, "call", lambda *_: next(responses))
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 0)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr(Client, "request", lambda *_, **__: next(responses))
+    monkeypatch.setattr(waiting, "OPERATION_POLL_SECONDS", 0)
 
     assert app.run(["instance", "stop", "web", "--wait"]) == 0

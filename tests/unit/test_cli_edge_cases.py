@@ -4,12 +4,11 @@ import time
 
 import pytest
 
-from fleet.cli.api_client import ApiClient, ApiResponse, Session
 from fleet.cli.app import run
 from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal
-from fleet.cli.session import CliContext
+from fleet.client import Client, Response
 from fleet.model.errors import RateLimited
 from fleet.services.access.failed_logins import TOKENS_MAX, FailedLogins
 from fleet.services.scheduling import redaction
@@ -25,7 +24,8 @@ def responses(monkeypatch):
             raise response
         return response
 
-    monkeypatch.setattr(CliContext, "call", call)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr(Client, "request", call)
     return queue
 
 
@@ -82,5 +82,5 @@ def test_client_logs_in_again_when_its_token_is_refused_with_429(monkeypatch):
     with pytest.raises(RateLimited) as limited:
         failures.token_failed("192.0.2.1")
     script = iter([(200, {"token": "a"}), (429, limited.value.extra), (200, {"token": "b"}), (204, None)])
-    monkeypatch.setattr(ApiClient, "raw", lambda *_: ApiResponse(*next(script), seconds=0))
-    assert Session("http://unused.invalid", "key").caller().call("GET", "/nodes").status == 204
+    monkeypatch.setattr("fleet.client.session._exchange", lambda *_: Response(*next(script)))
+    assert Client("http://unused.invalid", key="key").send("GET", "/nodes").status == 204

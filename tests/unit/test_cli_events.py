@@ -13,6 +13,7 @@ from fleet.cli.event_text import LEVELS, EventOptions, print_events, show_events
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext
+from fleet.client import Client
 
 
 def an_event(at: str, message: str, **payload: Any) -> dict[str, Any]:
@@ -27,13 +28,13 @@ def test_latest_events_are_shown_with_omission_note(
     # A page may be short, or empty, and name the next one.
     pages = iter([([5], "5"), ([], "4"), ([4, 3], "3" if older else None), ([2], None)])
 
-    def get(_cli: CliContext, _path: str, **query: Any) -> dict[str, Any]:
+    def get(_client: Client, _path: str, **query: Any) -> dict[str, Any]:
         asked.append(query)
         ids, cursor = next(pages)
         return {"items": [an_event("2026-11-30T00:00:00Z", str(one)) for one in ids], "next_cursor": cursor}
 
-    monkeypatch.setattr(CliContext, "get", get)
-    cli = CliContext(Output(OutputFormat.HUMAN), "", "system", None, {})
+    monkeypatch.setattr(Client, "get", get)
+    cli = CliContext(Output(OutputFormat.HUMAN), "http://unused.invalid", "system", None, {"FLEET_KEY": "unused"})
     show_events(cli, "/instances/i", EventOptions(limit=3, level="error"))
     out = capsys.readouterr().out
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from fleet.cli.app import run
-from fleet.cli.session import CliContext
+from fleet.client import Client
 
 Fleet = Callable[..., str]
 CREATE = "instance create web --cpus 1 --memory 64M --wait"
@@ -19,12 +19,13 @@ DONE = {"state": "done"}
 def fleet(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Fleet:
     """Run a command against a list of answers, and return all its output."""
     monkeypatch.setattr("fleet.cli.progress.STALL_SECONDS", 0)
-    for module in ("waiting", "commands.task", "pending"):
-        monkeypatch.setattr(f"fleet.cli.{module}.POLL_SECONDS", 0)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    for name in ("POLL_SECONDS", "OPERATION_POLL_SECONDS"):
+        monkeypatch.setattr(f"fleet.client.waiting.{name}", 0)
 
     def command(line: str, *answers: Any) -> str:
         left = list(answers)
-        monkeypatch.setattr(CliContext, "call", lambda *_, **__: left.pop(0))
+        monkeypatch.setattr(Client, "request", lambda *_, **__: left.pop(0))
         run(line.split())
         assert not left
         return "".join(capsys.readouterr())

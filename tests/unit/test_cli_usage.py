@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.cli import completion, session
+from fleet.cli import completion
 from fleet.cli.app import run
 from fleet.cli.outcome import REFUSED, UNREACHABLE, USAGE
+from fleet.client import credentials
 from fleet.placement.stage import all_strategies
 
 ASKED = ("instance", "create", "x", "--memory", "64M")
@@ -131,7 +132,7 @@ def test_missing_key_error_explains_how_to_get_one(
     monkeypatch.chdir(tmp_path)
     for name in ("FLEET_KEY", "FLEET_KEY_FILE"):
         monkeypatch.delenv(name, raising=False)
-    monkeypatch.setattr(session, "INSTALLED_KEY", tmp_path / "none")
+    monkeypatch.setattr(credentials, "INSTALLED_KEY", tmp_path / "none")
 
     assert run(["--as", namespace, "node", "list"]) == USAGE
 

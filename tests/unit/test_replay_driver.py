@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.api_client import ApiResponse, Unexpected
+from fleet.cli.outcome import Unexpected
+from fleet.client import Response
 from fleet.loadtest.live import PROBLEMS_MAX, LiveRun, LoadEvent, events_of
 from fleet.loadtest.verify import GpuTracker
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec
@@ -23,23 +24,23 @@ class Service:
     """A fake API that responds after a delay and records the start and end of each call."""
 
     def __init__(self, create: Any = None) -> None:
-        self.create = create or (lambda name: ApiResponse(201, {"uuid": name, "node": "n1"}, 0.001))
+        self.create = create or (lambda name: Response(201, {"uuid": name, "node": "n1"}, 0.001))
         self.log: list[tuple[float, float, str, str]] = []
         self.in_flight = self.in_flight_max = 0
         self._lock = threading.Lock()
         self._draw = random.Random(5)
 
-    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> ApiResponse:
+    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Response:
         began = time.monotonic()
         if method == "GET":
-            return ApiResponse(404, {}, 0.0)
+            return Response(404, {}, 0.0)
         with self._lock:
             self.in_flight += 1
             self.in_flight_max = max(self.in_flight_max, self.in_flight)
             pause = self._draw.random() * 0.004
         time.sleep(pause)
         name = body["name"] if method == "POST" else path.rpartition("/")[2]
-        answer: ApiResponse = self.create(name) if method == "POST" else ApiResponse(202, {}, 0.001)
+        answer: Response = self.create(name) if method == "POST" else Response(202, {}, 0.001)
         with self._lock:
             self.in_flight -= 1
             self.log.append((began, time.monotonic(), method, name))
@@ -101,8 +102,8 @@ def test_window_starts_after_previous_one_completes() -> None:
 
 
 def test_refused_task_has_no_departure() -> None:
-    refusal = ApiResponse(507, {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "detail": "no"}, 0.001)
-    service = Service(lambda name: refusal if name == "t0" else ApiResponse(201, {"uuid": name, "node": "n1"}, 0.001))
+    refusal = Response(507, {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "detail": "no"}, 0.001)
+    service = Service(lambda name: refusal if name == "t0" else Response(201, {"uuid": name, "node": "n1"}, 0.001))
 
     driver = drive(service, a_trace(10))
 
@@ -114,19 +115,19 @@ def test_refused_task_has_no_departure() -> None:
 @pytest.mark.parametrize(
     "answer",
     [
-        ApiResponse(500, {"code": "internal_error"}, 0.0),
-        ApiResponse(503, {"code": "database_unavailable"}, 0.0),
-        ApiResponse(400, "?", 0.0),
+        Response(500, {"code": "internal_error"}, 0.0),
+        Response(503, {"code": "database_unavailable"}, 0.0),
+        Response(400, "?", 0.0),
     ],
 )
-def test_unexpected_response_counts_as_problem(answer: ApiResponse) -> None:
+def test_unexpected_response_counts_as_problem(answer: Response) -> None:
     driver = drive(Service(lambda _name: answer), a_trace(5))
 
     assert (len(driver.problems), driver.tally.refusals.total(), len(driver.placed)) == (5, 0, 0)
 
 
 def test_run_with_persistent_failures_ends_early() -> None:
-    service = Service(lambda _name: ApiResponse(500, {"code": "internal_error"}, 0.0))
+    service = Service(lambda _name: Response(500, {"code": "internal_error"}, 0.0))
 
     with pytest.raises(Unexpected, match="calls failed"):
         drive(service, a_trace(3 * PROBLEMS_MAX))
@@ -159,26 +160,26 @@ class GpuService:
         self.keys: list[str] = []
         self.again = again
 
-    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> ApiResponse:
+    def call(self, method: str, path: str, body: Any = None, *, key: str = "") -> Response:
         uuid = path.rpartition("/")[2]
         if method == "GET":
             reported = {"uuid": uuid, "node": "t", "state": "running", "gpu_uuids": self.held.get(uuid, [])}
-            return ApiResponse(200, reported, 0.001)
+            return Response(200, reported, 0.001)
         if method == "DELETE":
             self.free["T4"] += self.held.pop(uuid, [])
-            return ApiResponse(202, {}, 0.001)
+            return Response(202, {}, 0.001)
         kind = body.get("gpu_kind", "")
         self.asked.append((body["name"], kind))
         self.keys.append(key)
         free = self.free[kind or "T4"]
         if len(free) < body["gpus"]:
-            return ApiResponse(507, TOO_FEW, 0.001)
+            return Response(507, TOO_FEW, 0.001)
         got = [free.pop(0) for _ in range(body["gpus"])]
         if self.again:
             self.again -= 1
             free += got
         self.held[body["name"]] = got
-        return ApiResponse(201, {"uuid": body["name"], "node": "t"}, 0.001)
+        return Response(201, {"uuid": body["name"], "node": "t"}, 0.001)
 
 
 def gpu_tasks(*kinds: tuple[str, ...], gone: int | None = None) -> list[LoadEvent]:
@@ -205,7 +206,7 @@ def test_each_kind_is_tried_in_turn_and_task_counts_once() -> None:
 
 def test_refusal_unrelated_to_kind_is_final() -> None:
     refusal = {"code": "out_of_capacity", "stage": "sufficient_idle_cpu", "counts": {"gpu": {"no_gpus": 4}}}
-    service = Service(lambda _name: ApiResponse(507, refusal, 0.001))
+    service = Service(lambda _name: Response(507, refusal, 0.001))
 
     driver = drive(service, gpu_tasks(("P100", "T4")))
 
@@ -232,11 +233,11 @@ class InstanceService:
     def __init__(self, **instances: Any) -> None:
         self.instances = instances
 
-    def call(self, _method: str, path: str) -> ApiResponse:
+    def call(self, _method: str, path: str) -> Response:
         reported = self.instances.get(path.rpartition("/")[2])
         if reported is None:
-            return ApiResponse(404, {"code": "not_found"}, 0.001)
-        return ApiResponse(200, {"node": reported[0], "state": reported[1], "gpu_uuids": list(reported[2])}, 0.001)
+            return Response(404, {"code": "not_found"}, 0.001)
+        return Response(200, {"node": reported[0], "state": reported[1], "gpu_uuids": list(reported[2])}, 0.001)
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.api_client import ApiResponse
 from fleet.cli.output import console
+from fleet.client import Response
 from fleet.loadtest import plots, report
 from fleet.loadtest.live import LiveRun
 from fleet.loadtest.options import ReplayOptions
@@ -21,7 +21,7 @@ from tests.support.load_stub import StubClient
 NODE = NodeSpec("n1", 32, 65536, 4000)
 GPU_NODE = NodeSpec("n2", 32, 65536, 4000, 2, "T4")
 TASK = Arrival(0, 0, InstanceShape("", 4, 8192, 10), name="t")
-PLACED = ApiResponse(201, {"uuid": "u1", "node": "n1", "gpu_uuids": ["GPU-0"]}, 0.01, repeats=1)
+PLACED = Response(201, {"uuid": "u1", "node": "n1", "gpu_uuids": ["GPU-0"]}, 0.01, repeats=1)
 REFUSAL = {"code": "out_of_capacity", "stage": "memory", "detail": "0 of 2 fit", "counts": {"memory": {"full": 2}}}
 INSTANCES = "/instances?namespace=replay"
 OPERATION = {"uuid": "o1", "kind": "create", "state": "running", "error": None, "step": "boot"}
@@ -41,7 +41,7 @@ def replayed(answers, tasks=(TASK,), nodes=(NODE,), bodies=None):
 
 
 def test_usage_follows_arrivals_and_departures():
-    answers = [PLACED, PLACED, ApiResponse(409, {}, 0), ApiResponse(202, {}, 0)]
+    answers = [PLACED, PLACED, Response(409, {}, 0), Response(202, {}, 0)]
 
     driver, result = replayed(answers, [TASK, replace(TASK, index=1, lifetime_us=1)])
     document = result.document
@@ -52,7 +52,7 @@ def test_usage_follows_arrivals_and_departures():
 
 def test_samples_show_placed_instances_and_gpus():
     driver, sent = replayed([PLACED])[0], {}
-    client = StubClient(lambda method, path, body, key: ApiResponse(200, sent.setdefault(path, body), 0))
+    client = StubClient(lambda method, path, body, key: Response(200, sent.setdefault(path, body), 0))
 
     with publishing(client, [NODE, GPU_NODE], driver.tally, lambda: None):
         plain, with_gpus = sent["/nodes/n1/metrics"], sent["/nodes/n2/metrics"]
@@ -66,7 +66,7 @@ def test_samples_show_placed_instances_and_gpus():
 def test_refusals_are_counted_by_deciding_stage():
     bodies = [REFUSAL] * 3 + [REFUSAL | {"stage": "capacity_guard", "failing_stage": "cluster"}]
 
-    _, result = replayed([ApiResponse(507, body, 0.01) for body in bodies], [TASK] * 4)
+    _, result = replayed([Response(507, body, 0.01) for body in bodies], [TASK] * 4)
     document = result.document
 
     assert document["refused"] == 4
@@ -191,7 +191,7 @@ def test_gpus_are_in_curve_and_table(tmp_path, capsys):
 
 def test_user_text_is_escaped_on_terminal_and_absent_from_csv(tmp_path, capsys):
     name = "=[/b]\x1b[2K"
-    answers = [ApiResponse(507, REFUSAL | {"stage": name, "detail": name}, 0), ApiResponse(400, {}, 0)]
+    answers = [Response(507, REFUSAL | {"stage": name, "detail": name}, 0), Response(400, {}, 0)]
     driver, result = replayed(answers, [replace(TASK, name=name)] * 2)
     document = result.document
 

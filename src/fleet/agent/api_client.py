@@ -2,11 +2,9 @@
 
 import json
 import ssl
-from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -14,6 +12,7 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from pydantic_core import to_json
 
+from fleet.client.transport import Host, NoAnswer, chunks
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.model.errors import (
     ApiUnavailable,
@@ -40,15 +39,19 @@ FINAL_ERRORS: Final = {
 _log = get_logger(__name__)
 
 
+class _HostFailed(Exception):
+    """This host's answer is of no use, but that of another may be."""
+
+
 class NodeApiClient:
     """Uses one host of `API_URL` until it fails. Threads share the client."""
 
     def __init__(self, settings: Settings) -> None:
-        self._hosts = [_Host(url, settings.api_ca_file) for url in settings.api_urls]
+        self._ca_file = settings.api_ca_file
+        self._hosts = [Host(url, self._ca_file, connect_seconds=CONNECT_SECONDS) for url in settings.api_urls]
         self._node = settings.node_name
         self._token_file = Path(settings.node_token_file)
         self._current = sum(self._node.encode()) % len(self._hosts)  # spreads the nodes over the hosts
-        self._connect_seconds = CONNECT_SECONDS
 
     def call(self, call: NodeCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Try each host once. After ApiUnavailable, the call may or may not have taken effect."""
@@ -58,17 +61,18 @@ class NodeApiClient:
         failures: list[str] = []
         first = self._current
         answer_seconds = ANSWER_SECONDS[call.lane]
-        connect_seconds = min(self._connect_seconds, answer_seconds)
         for host in self._hosts[first:] + self._hosts[:first]:
             try:
-                status, answer = host.post(path, body, headers, connect_seconds, answer_seconds)
-                result = _result(call, status, answer)
-            except (OSError, HTTPException) as error:
+                # Each node call is safe to repeat.
+                answer = host.request("POST", path, body, headers, answer_seconds=answer_seconds, repeatable=True)
+                result = _result(call, answer.status, answer.data)
+            except (NoAnswer, _HostFailed) as error:
                 failures.append(f"{host.url}: {error}")
-                if isinstance(error, TimeoutError):
-                    self._connect_seconds = min(CONNECT_SECONDS_MAX, 2 * connect_seconds)
+                if isinstance(error, NoAnswer) and isinstance(error.cause, TimeoutError):
+                    host.connect_seconds = min(CONNECT_SECONDS_MAX, 2 * host.connect_seconds)
                 continue
-            self._connect_seconds = CONNECT_SECONDS
+            for other in self._hosts:
+                other.connect_seconds = CONNECT_SECONDS
             if failures:
                 self._current = self._hosts.index(host)
                 _log.warning("api.failed_over", to=host.url, reason="; ".join(failures))
@@ -78,22 +82,27 @@ class NodeApiClient:
     @contextmanager
     def transfer(
         self, method: str, path: str, pieces: Iterable[bytes] | None = None, size_bytes: int = 0
-    ) -> Iterator[HTTPResponse]:
+    ) -> Iterator[Iterator[bytes]]:
         """Stream a file to or from a path below the node's. After ApiUnavailable, the next host gets the next try."""
         at = self._current
-        host = self._hosts[at]
+        # A new connection cannot be stale, which matters because `pieces` can be read only once.
+        host = Host(self._hosts[at].url, self._ca_file, connect_seconds=CONNECT_SECONDS)
         headers = {"Authorization": f"Bearer {self._token()}", "Content-Length": str(size_bytes)}
         try:
-            with closing(host.new_connection()) as connection:
-                connection.connect()
-                connection.sock.settimeout(TRANSFER_SILENCE_SECONDS)
-                with suppress(BrokenPipeError, ConnectionResetError):  # the answer says why it stopped reading
-                    connection.request(method, f"{host.prefix}/nodes/{self._node}/{path}", pieces, headers)
-                response = connection.getresponse()
-                if response.status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
-                    raise _error(response.status, response.read())
-                yield response
-        except (OSError, HTTPException) as error:
+            answer = host.request(
+                method,
+                f"/nodes/{self._node}/{path}",
+                pieces,
+                headers,
+                answer_seconds=TRANSFER_SILENCE_SECONDS,
+                repeatable=False,
+                stream=True,
+            )
+            with closing(host), closing(answer):
+                if answer.status not in {HTTPStatus.OK, HTTPStatus.NO_CONTENT}:
+                    raise _error(answer.status, b"".join(chunks(answer)))
+                yield chunks(answer)
+        except (NoAnswer, _HostFailed) as error:
             self._current = (at + 1) % len(self._hosts)
             message = "the transfer between the node and the API failed"
             _log.warning("api.transfer_failed", url=host.url, reason=str(error))
@@ -119,64 +128,22 @@ def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:
         try:
             return call.result.validate_json(body)
         except ValidationError:  # its text may quote user data
-            raise HTTPException("this release cannot read the answer") from None
+            raise _HostFailed("this release cannot read the answer") from None
     raise _error(status, body)
 
 
 def _error(status: int, body: bytes) -> Exception:
     if status == HTTPStatus.UNAUTHORIZED:
-        return HTTPException("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
+        return _HostFailed("the token in NODE_TOKEN_FILE is not valid; make a new one with `fleet node token`")
     if status == HTTPStatus.NOT_FOUND and NodeNotFound.code.encode() not in body:
-        return HTTPException("it does not know this call; upgrade sf-api before the nodes")
+        return _HostFailed("it does not know this call; upgrade sf-api before the nodes")
     try:
         problem = json.loads(body)
-        error = FINAL_ERRORS.get(problem["code"], HTTPException)
+        error = FINAL_ERRORS.get(problem["code"], _HostFailed)
         detail = problem["detail"]
     except (ValueError, KeyError, TypeError):  # a proxy has answered
-        return HTTPException(f"it answered {status}")
+        return _HostFailed(f"it answered {status}")
     return error(detail)
-
-
-class _Host:
-    def __init__(self, url: str, ca_file: str) -> None:
-        self.url = url
-        self._parts = urlsplit(url)
-        self.prefix = self._parts.path
-        self._ca_file = ca_file
-        self._idle: deque[HTTPConnection] = deque()
-
-    def post(
-        self, path: str, body: bytes, headers: dict[str, str], connect_seconds: float, answer_seconds: float
-    ) -> tuple[int, bytes]:
-        def send(connection: HTTPConnection) -> tuple[int, bytes]:
-            try:
-                if connection.sock is None:
-                    connection.connect()
-                connection.sock.settimeout(answer_seconds)
-                connection.request("POST", self.prefix + path, body, headers)
-                response = connection.getresponse()
-                answer = response.status, response.read()
-            except BaseException:
-                connection.close()
-                self.close()  # the idle connections are probably dead too
-                raise
-            self._idle.append(connection)
-            return answer
-
-        with suppress(IndexError, ConnectionError, ssl.SSLError):  # none is idle, or the server has closed it
-            return send(self._idle.pop())
-        return send(self.new_connection(connect_seconds))
-
-    def new_connection(self, seconds: float = CONNECT_SECONDS) -> HTTPConnection:
-        if self._parts.scheme == "http":
-            return HTTPConnection(self._parts.netloc, timeout=seconds)
-        tls = ssl.create_default_context(cafile=self._ca_file or None)
-        return HTTPSConnection(self._parts.netloc, timeout=seconds, context=tls)
-
-    def close(self) -> None:
-        with suppress(IndexError):
-            while True:
-                self._idle.pop().close()
 
 
 def check_access(settings: Settings) -> None:

@@ -13,7 +13,7 @@ from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, Invalid
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope
 from fleet.services.operations.held_operation import Lease
-from fleet.services.operations.snapshot_transfers import PIECE_BYTES, LeasedUpload, open_download
+from fleet.services.operations.snapshot_transfers import LeasedUpload, open_download
 
 
 class StoreAccess(Protocol):
@@ -46,11 +46,8 @@ class StoreOverApi:
             pass
 
     def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]:
-        with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as response:
-            while piece := response.read(PIECE_BYTES):
-                yield piece
-            if response.length:  # the driver would take a short file for a damaged one
-                raise ConnectionError("the connection was closed early")
+        with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
+            yield from pieces
 
 
 def _path(leased: LeasedOperation, part: Part) -> str:

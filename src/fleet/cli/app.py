@@ -15,12 +15,14 @@ from typer import Option
 from typer.core import TyperCommand
 
 import fleet
-from fleet.cli.api_client import Unexpected, Unreachable
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
-from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, reason
+from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.output import Output, OutputFormat, console, print_error
-from fleet.cli.refusal_text import remedy_lines
-from fleet.cli.session import SYSTEM, URL_DEFAULT, CliContext
+from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
+from fleet.cli.session import CliContext
+from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
+from fleet.client.credentials import SYSTEM, URL_DEFAULT
+from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 
 COMMANDS: Final = {
@@ -120,7 +122,9 @@ def _print_version(requested: bool) -> None:
 def global_options(
     ctx: typer.Context,
     *,
-    url: Annotated[str, Option(help="The URL of the service", envvar="FLEET_URL")] = URL_DEFAULT,
+    url: Annotated[
+        str, Option(help="The URL of the service, or several with commas", envvar="FLEET_URL")
+    ] = URL_DEFAULT,
     namespace: Annotated[str, Option("--as", help="The namespace to log in to", envvar="FLEET_NAMESPACE")] = SYSTEM,
     key_file: Annotated[
         Path | None, Option("--key-file", "--admin-key-file", help="The API key; default: FLEET_KEY or FLEET_KEY_FILE")
@@ -187,8 +191,7 @@ def report_error(error: Exception, *, as_json: bool) -> int:
             return DONE
         print_error(f"the output could not be written: {reason(error)}")
         return REFUSED
-    if isinstance(error, UnicodeEncodeError):  # Arguments that are not UTF-8 contain lone surrogates.
-        error = Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
+    error = _in_terms_of_the_command(error)
     status = REFUSED
     message = getattr(error, "operator_message", str(error))
     hint = ""
@@ -209,7 +212,10 @@ def report_error(error: Exception, *, as_json: bool) -> int:
     elif isinstance(error, Unreachable):
         status = UNREACHABLE
         code = "unreachable"
-        hint = "is the service running, and is --url (FLEET_URL) right?"
+        message = error.message
+        hint = "\n".join([*error.hints, "is the service running, and is --url (FLEET_URL) right?"])
+        if isinstance(error, UntrustedCertificate):
+            hint = "name its CA with --ca-file or FLEET_CA_FILE"
     elif isinstance(error, DatabaseUnavailable):
         status = UNREACHABLE
         code = "unreachable"
@@ -235,6 +241,18 @@ def report_error(error: Exception, *, as_json: bool) -> int:
     else:
         print_error(message, hint)
     return status
+
+
+def _in_terms_of_the_command(error: Exception) -> Exception:
+    if isinstance(error, UnicodeEncodeError):  # Arguments that are not UTF-8 contain lone surrogates.
+        return Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
+    if isinstance(error, MissingKey):
+        return Misused(
+            error.message, f"give one with --key-file FILE, FLEET_KEY=… or FLEET_KEY_FILE=FILE; {error.hints[-1]}"
+        )
+    if isinstance(error, InvalidArgument):
+        return Misused(error.message, "\n".join(error.hints))
+    return reworded(error) if isinstance(error, REFUSALS) else error
 
 
 if __name__ == "__main__":

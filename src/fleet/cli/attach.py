@@ -13,13 +13,13 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import CloseCode
 from websockets.sync.client import ClientConnection
 
-from fleet.cli.api_client import Unreachable
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
 from fleet.cli.terminal import STDERR, STDIN, STDOUT, raw_terminal, write_all
 from fleet.cli.websocket import open_websocket
+from fleet.client import Unreachable
 
 ESCAPE: Final = b"\x1d"  # Ctrl-]
 READ_BYTES: Final = 1024
@@ -39,7 +39,7 @@ def attach_terminal(cli: CliContext, instance: Mapping[str, Any]) -> None:
                     _tell(_greeting(instance))
                 _Bridge(websocket).run()
         except ConnectionClosed as closed:
-            _explain(closed, cli.url)
+            _explain(closed, cli.api.url)
 
 
 def _greeting(instance: Mapping[str, Any]) -> str:

@@ -1,25 +1,16 @@
 """Tab completion. Each Tab press starts a process, so this path must not import pydantic, numpy or SQLAlchemy."""
 
-import os
 import pkgutil
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import typer
 
-from fleet.cli.api_client import Unexpected, Unreachable
-from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import Output, OutputFormat
-from fleet.cli.session import CliContext
+from fleet.client import Client, ClientError
 
 TIMEOUT_SECONDS: Final = 2
 ITEMS_MAX: Final = 1000
-
-
-class _NoRetries(CliContext):
-    def sleep(self, seconds: float) -> None:
-        raise Unreachable
 
 
 def nodes(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -57,10 +48,17 @@ def _names(ctx: typer.Context, path: str) -> list[str]:
     """Return no names on failure: a message would garble the line that the user is typing."""
     options = ctx.find_root().params
     key_file = Path(options["key_file"]).expanduser() if options["key_file"] else None
-    cli = _NoRetries(
-        Output(OutputFormat.SIMPLE), options["url"].rstrip("/"), options["namespace"], key_file, os.environ
-    )
-    with closing(cli), suppress(Misused, CliRefusal, Unexpected, Unreachable):
-        cli.caller().set_timeout(TIMEOUT_SECONDS)
-        return sorted({item["name"] for item in cli.pages(path, limit=ITEMS_MAX)})
+    with (
+        suppress(ClientError),
+        Client.from_env(
+            url=options["url"],
+            namespace=options["namespace"],
+            key_file=key_file,
+            ca_file=options["ca_file"],
+            cache_token=True,
+            timeout=TIMEOUT_SECONDS,
+            retries=False,
+        ) as client,
+    ):
+        return sorted({item["name"] for item in client.iterate(path, limit=ITEMS_MAX)})
     return []

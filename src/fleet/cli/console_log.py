@@ -5,9 +5,9 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import note, strip_escapes
 from fleet.cli.session import CliContext
+from fleet.client import ApiError
 
 CONSOLE_BYTES: Final = 262_144
 FOLLOW_SECONDS: Final = 0.5
@@ -40,12 +40,12 @@ def _read_console(cli: CliContext, path: str, *, follow: bool) -> Iterator[Mappi
     outage_reported = False
     while True:
         try:
-            chunk = cli.get(path, offset=offset, limit=CONSOLE_BYTES)
-        except CliRefusal as refusal:
-            if not follow or offset == 0 or refusal.document.get("code") not in TRANSIENT_CODES:
+            chunk = cli.api.get(path, offset=offset, limit=CONSOLE_BYTES)
+        except ApiError as refusal:
+            if not follow or offset == 0 or refusal.code not in TRANSIENT_CODES:
                 raise
             if not outage_reported:
-                note(f"{refusal}; waiting for it")
+                note(f"{refusal.message}; waiting for it")
             outage_reported = True
         else:
             offset = chunk["next_offset"]

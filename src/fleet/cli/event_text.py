@@ -10,7 +10,8 @@ from typer import Option
 from fleet.cli.durations import age, duration_option
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, plain, printable
-from fleet.cli.session import CliContext, without_none
+from fleet.cli.session import CliContext
+from fleet.client.routes import without_none
 from fleet.model.timestamps import format_duration
 
 ITEMS_SHOWN_MAX: Final = 8
@@ -40,7 +41,7 @@ class EventOptions:
 def show_events(cli: CliContext, path: str, options: EventOptions, default_limit: int = 1000, **query: Any) -> None:
     """Print the newest events of the resource at `path`, oldest first."""
     limit = options.limit or default_limit
-    events = cli.pages(f"{path}/events", limit=limit + 1, newest_first="true", **options.query(), **query)
+    events = cli.api.get_all(f"{path}/events", limit=limit + 1, newest_first="true", **options.query(), **query)
     if len(events) > limit:
         cli.output.text(f"… older events are left out: these are the newest {limit}; --limit shows more", style="dim")
     print_events(cli.output, events[:limit][::-1])

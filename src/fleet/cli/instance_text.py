@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.cli.addresses import known_addresses
 from fleet.cli.event_text import describe_rule
 from fleet.cli.network_option import describe_fixed
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
+from fleet.client import Instance
 from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 
@@ -55,7 +55,7 @@ def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     # Check again: an older API passes on whatever a node reported.
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
-    addresses = known_addresses(instance)
+    addresses = Instance.of(instance).known_addresses
     if forwarded:
         address, port = forwarded
         cli.output.text(f"\nLog in: ssh -p {port} root@{address}")

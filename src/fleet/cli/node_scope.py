@@ -3,8 +3,9 @@
 import hashlib
 from pathlib import Path
 
-from fleet.cli.outcome import Misused, reason
+from fleet.cli.outcome import Misused
 from fleet.cli.session import CliContext
+from fleet.client.errors import reason
 
 
 def load(cli: CliContext) -> str | None:

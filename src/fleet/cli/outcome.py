@@ -27,6 +27,5 @@ class Misused(Exception):
         self.hint = hint
 
 
-def reason(error: Exception) -> str:
-    """Return the error's text without the errno and the path."""
-    return str(getattr(error, "strerror", None) or error) or type(error).__name__
+class Unexpected(Exception):
+    """The command cannot continue with the response that it got."""

@@ -6,6 +6,7 @@ from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
 from fleet.cli.outcome import CliRefusal
+from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
 from fleet.model.timestamps import format_duration
 
 FLAGS: Final = {
@@ -32,6 +33,19 @@ FLAGS: Final = {
     "wait_for_capacity_seconds": "--wait-for-capacity",
 }
 LISTABLE: Final = {"namespace", "node", "instance", "image", "snapshot", "decision", "operation"}
+REFUSALS: Final = (ApiError, UnexpectedResponse, WaitError)
+"""The client's errors that `reworded` takes."""
+
+
+def reworded(error: ApiError | UnexpectedResponse | WaitError) -> CliRefusal:
+    if isinstance(error, WaitError):
+        code = "timeout" if isinstance(error, WaitTimeout) else "failed"
+        return CliRefusal({"code": code, "detail": error.message}, hints=error.hints)
+    if isinstance(error, UnexpectedResponse):
+        return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message})
+    if error.path == "/auth":
+        return CliRefusal(error.problem, hints=error.hints)
+    return describe_refusal(error.problem, error.path, error.body)
 
 
 def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRefusal:
@@ -82,7 +96,7 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
 
 def remedy_lines(document: Mapping[str, Any]) -> list[str]:
     remedies = [one for one in document.get("remedies") or [] if isinstance(one, Mapping) and "text" in one]
-    lines = [one["text"] + (" (needs an operator)" if one.get("by") == "operator" else "") for one in remedies]
+    lines = [str(Remedy.of(one)) for one in remedies]
     if room := document.get("make_room"):
         doubt = "" if room.get("minimal", True) else " (the search reached its limit, so fewer may be enough)"
         lines.append(f"Add --make-room to move these instances first{doubt}:")

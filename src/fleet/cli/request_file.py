@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli.network_option import network_fields
-from fleet.cli.outcome import Misused, reason
+from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.sizes import size_gib, size_mib
+from fleet.client.errors import reason
 from fleet.config.plain_file import read_plain
 from fleet.model.guest import USER_DATA_BYTES_MAX
 from fleet.model.ssh_key import KEY_START, RFC4716_BEGIN, RFC4716_END, is_private_key, parse_ssh_key

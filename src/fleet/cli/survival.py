@@ -11,9 +11,9 @@ UNITS: Final = {"cpus": "vCPUs", "memory_mb": "MiB of memory", "disk_gb": "GiB o
 
 
 def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: bool) -> None:
-    report = cli.get("/placements/survival", survive=kind, node=node)
+    report = cli.api.get("/placements/survival", survive=kind, node=node)
     while report["next_cursor"] is not None:
-        page = cli.get("/placements/survival", survive=kind, cursor=report["next_cursor"])
+        page = cli.api.get("/placements/survival", survive=kind, cursor=report["next_cursor"])
         report = page | {"items": report["items"] + page["items"], "survives": report["survives"] and page["survives"]}
     output = cli.output
     rows = [{"loss": loss["loss"], **one} for loss in report["items"] for one in loss["instances"]]

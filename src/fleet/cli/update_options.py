@@ -10,7 +10,7 @@ from fleet.cli.completion import node_option
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
-from fleet.cli.session import without_none
+from fleet.client.routes import without_none
 from fleet.model.lifecycle import RestartPolicy
 
 Texts = list[str] | None

@@ -1,22 +1,18 @@
-"""`--wait`: following an operation on an instance until it ends."""
+"""`--wait`: following an operation on an instance until it ends, and `--wait-for-address`."""
 
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Self
 
 from typer import Option
 
 from fleet.cli.durations import duration_option, wait_time
-from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
-from fleet.model.timestamps import format_duration
-
-POLL_SECONDS: Final = 0.25
-WAIT_SECONDS: Final = 300
-DISK_WAIT_SECONDS: Final = 6 * 3600
+from fleet.client import Instance, Operation
+from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, for_address, for_operation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,31 +31,33 @@ class WaitOptions:
         return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 
+def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOptions) -> Instance:
+    """Return the instance once it has an address. Raise `WaitError` if it stops running, or the time is over."""
+    text = f"instance {instance['name']}: waiting for its address"
+    with StatusLine(cli.output) as status:
+        return for_address(cli.api, instance["uuid"], waiting.wait_seconds or WAIT_SECONDS, lambda _: status.show(text))
+
+
 def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
-    """Return the instance once the accepted operation is done. Raise `CliRefusal` if it fails or times out."""
+    """Return the instance once the accepted operation is done. Raise `WaitError` if it fails or times out."""
     uuid = accepted["operation_id"]
-    seconds = waiting.wait_seconds or WAIT_SECONDS
-    deadline = time.monotonic() + seconds
+
+    def show(operation: Operation) -> None:
+        subject = f"{operation.kind} of instance {name}"
+        subject += f" on {operation.node}" if operation.node else ""
+        if operation.state != "pending":
+            status.show(f"{subject}: {operation.progress or 'in progress'}")
+        elif operation.error:
+            status.show(f"{subject}: waiting for a retry after: {operation.error}")
+        else:
+            hint = f"the node may be busy or down: fleet operation show {uuid}"
+            status.show(f"{subject}: {operation.progress or 'waiting for its node'}", hint)
+
     try:
         with StatusLine(cli.output) as status:
-            while uuid and (operation := cli.get(f"/operations/{uuid}"))["state"] != "done":
-                state = operation["state"]
-                subject = f"{operation['kind']} of instance {name}"
-                if state in {"failed", "cancelled"}:
-                    raise CliRefusal({"code": "failed", "detail": f"{subject} failed: {operation['error'] or state}"})
-                if time.monotonic() > deadline:
-                    detail = f"{subject} is not done after {format_duration(seconds)}; the operation continues"
-                    raise CliRefusal({"code": "timeout", "detail": detail}, hints=[f"fleet operation show {uuid}"])
-                subject += f" on {operation['node']}" if operation["node"] else ""
-                if state != "pending":
-                    status.show(f"{subject}: {operation['progress'] or 'in progress'}")
-                elif operation["error"]:
-                    status.show(f"{subject}: waiting for a retry after: {operation['error']}")
-                else:
-                    hint = f"the node may be busy or down: fleet operation show {uuid}"
-                    status.show(f"{subject}: {operation['progress'] or 'waiting for its node'}", hint)
-                time.sleep(POLL_SECONDS)
+            if uuid:
+                for_operation(cli.api, uuid, waiting.wait_seconds or WAIT_SECONDS, show, name=name)
     except KeyboardInterrupt:
         note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
         raise
-    return cli.get(f"/instances/{accepted['uuid']}")
+    return cli.api.get(f"/instances/{accepted['uuid']}")

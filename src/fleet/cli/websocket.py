@@ -10,28 +10,31 @@ from typing import Final
 from websockets.exceptions import InvalidStatus, WebSocketException
 from websockets.sync.client import ClientConnection, connect
 
-from fleet.cli.api_client import ANSWER_SECONDS_MAX, Unexpected, Unreachable
-from fleet.cli.outcome import reason
+from fleet.cli.outcome import Unexpected
 from fleet.cli.refusal_text import describe_refusal
 from fleet.cli.session import CliContext
+from fleet.client import Unreachable
+from fleet.client.errors import reason
+from fleet.client.session import ANSWER_SECONDS
 
 PING_TIMEOUT_SECONDS: Final = 60
 CLOSE_SECONDS: Final = 1
 
 
 def open_websocket(cli: CliContext, path: str) -> ClientConnection:
-    """Call it right after a request, which has renewed the token if that was necessary."""
+    """Call it right after a request, which has found a host that answers, and renewed the token if necessary."""
     logging.getLogger("websockets").addHandler(logging.NullHandler())  # else a lost connection prints a traceback
-    scheme, _, address = cli.url.partition("://")
+    url = cli.api.url
+    scheme, _, address = url.partition("://")
     uses_tls = scheme.lower() == "https"
     try:
         return connect(
             f"{'wss' if uses_tls else 'ws'}://{address}{path}",
-            ssl=ssl.create_default_context(cafile=cli.ca_file) if uses_tls else None,
-            additional_headers={"Authorization": f"Bearer {cli.caller().token()}"},
+            ssl=ssl.create_default_context(cafile=cli.api.ca_file) if uses_tls else None,
+            additional_headers={"Authorization": f"Bearer {cli.api.token()}"},
             proxy=None,  # as for all other requests
             compression=None,
-            open_timeout=ANSWER_SECONDS_MAX,
+            open_timeout=ANSWER_SECONDS,
             ping_timeout=PING_TIMEOUT_SECONDS,
             close_timeout=CLOSE_SECONDS,
             legacy=True,
@@ -39,10 +42,10 @@ def open_websocket(cli: CliContext, path: str) -> ClientConnection:
     except InvalidStatus as error:
         response = error.response
     except (OSError, WebSocketException) as error:
-        raise Unreachable(f"{cli.url} does not answer (WebSocket {path}): {reason(error)}") from error
+        raise Unreachable(f"{url} does not answer (WebSocket {path}): {reason(error)}") from error
     if response.status_code == HTTPStatus.OK:  # the log, which a plain GET of this path returns
         raise Unexpected(
-            f"{cli.url} does not speak WebSocket: "
+            f"{url} does not speak WebSocket: "
             "let its proxy pass the headers Upgrade and Connection on, or upgrade sf-api"
         )
     document = None
@@ -50,4 +53,4 @@ def open_websocket(cli: CliContext, path: str) -> ClientConnection:
         document = json.loads(response.body)
     if isinstance(document, dict) and "code" in document:
         raise describe_refusal(document, path, None)
-    raise Unexpected(f"{cli.url} refused the WebSocket with {response.status_code} {response.reason_phrase}")
+    raise Unexpected(f"{url} refused the WebSocket with {response.status_code} {response.reason_phrase}")

@@ -42,7 +42,9 @@ def missing_key(namespace: str) -> MissingKey:
         source = f"the admin's key is in the service's ADMIN_KEY_FILE ({DEV_KEY} after `./dev run`)"
     else:
         source = f"the admin can create one: fleet key create {namespace} NAME"
-    return MissingKey(f"no key for the namespace {namespace}", "set FLEET_KEY=… or FLEET_KEY_FILE=FILE", source)
+    return MissingKey(
+        f"no key for the namespace {namespace}", "give one with FLEET_KEY=… or FLEET_KEY_FILE=FILE", source
+    )
 
 
 def token_folder(environ: Mapping[str, str]) -> Path:

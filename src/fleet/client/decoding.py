@@ -49,7 +49,7 @@ def _reader(kind: Any) -> Reader:
     if kind is Any:
         return lambda value: value
     if kind is datetime:
-        return datetime.fromisoformat
+        return lambda value: None if value is None else datetime.fromisoformat(value)
     if issubclass(kind, Record | Remedy):
         return lambda value: kind.of(value or {})
     return lambda value: kind() if value is None else value

@@ -99,12 +99,15 @@ class WaitTimeout(WaitError):
 
 
 class ApiError(ClientError):
-    """The API has refused the request to `path`. `problem` is its whole document; see docs/reference/rest.md."""
+    """The API has refused to take `body` at `path`. `problem` is its whole answer; see docs/reference/rest.md."""
 
-    def __init__(self, problem: Mapping[str, Any], *hints: str, path: str = "") -> None:
+    def __init__(
+        self, problem: Mapping[str, Any], *hints: str, path: str = "", body: Mapping[str, Any] | None = None
+    ) -> None:
         super().__init__(str(problem.get("detail") or problem.get("title") or problem["code"]), *hints)
         self.problem = dict(problem)
         self.path = path
+        self.body = body
         self.code: str = problem["code"]
         self.status: int | None = problem.get("status")
 
@@ -114,10 +117,7 @@ class ApiError(ClientError):
 
     @property
     def hints(self) -> Sequence[str]:
-        hints = [*map(str, self.remedies), *self._hints]
-        if self.problem.get("nearest"):
-            hints.append(f"Did you mean {' or '.join(self.problem['nearest'])}?")
-        return hints
+        return [*map(str, self.remedies), *self._hints]
 
 
 class InvalidRequest(ApiError):
@@ -141,6 +141,11 @@ class ClaimExceeded(Forbidden):
 
 class NotFound(ApiError):
     """Also for an object of another namespace, and for a route that an older API lacks."""
+
+    @property
+    def hints(self) -> Sequence[str]:
+        """The API's message names no object, so that missing and foreign ones get the same answer."""
+        return [*super().hints, f"the request was for {self.path}"] if self.path else super().hints
 
 
 class Conflict(ApiError):

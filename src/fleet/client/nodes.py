@@ -11,7 +11,7 @@ from fleet.client.routes import segment
 from fleet.client.session import Session
 from fleet.client.waiting import DISK_WAIT_SECONDS, OnPoll
 
-PLAN_SECONDS: Final = 300  # planning a rebalance reads every instance
+PLAN_SECONDS: Final = 600  # the plan for thousands of nodes takes longer than other answers may
 
 
 class NodeFields(TypedDict, total=False):

@@ -53,11 +53,12 @@ class Response:
             return f"{self.status} {self.code}: {self.body.get('detail') or self.body.get('title', '')}"
         return f"{self.status}: {str(self.body)[:QUOTED_CHARACTERS_MAX]}"
 
-    def error(self, path: str, *hints: str) -> ApiError | UnexpectedResponse:
+    def error(self, path: str, *hints: str, body: Any = None) -> ApiError | UnexpectedResponse:
+        """Return the exception for a refused request. `body` is the one that was sent."""
         if self.code is None:
             return UnexpectedResponse(f"{path} answered {self.sentence()}", status=self.status)
         kind = BY_CODE.get(self.code) or BY_STATUS.get(self.status, ApiError)
-        return kind(self.body, *hints, path=path)
+        return kind(self.body, *hints, path=path, body=body if isinstance(body, Mapping) else None)
 
 
 def decoded(content: bytes) -> Any:

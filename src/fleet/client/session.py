@@ -161,7 +161,7 @@ class Session:
             idempotency_key = secrets.token_hex(16)
         response = self.send(method, path, body, idempotency_key=idempotency_key, timeout=timeout)
         if not response.ok:
-            raise response.error(path)
+            raise response.error(path, body=body)
         return response.body
 
     def get(self, path: str, /, **query: Any) -> Any:

@@ -21,7 +21,7 @@ R = TypeVar("R")
 OnPoll = Callable[[R], object] | None
 
 
-def poll(session: Session, path: str, timeout: float, interval: float = POLL_SECONDS) -> Iterator[Any]:
+def poll(session: Session, path: str, timeout: float, interval: float | None = None) -> Iterator[Any]:
     """Yield the JSON at `path` at least once, and until `timeout` is over. The API may restart meanwhile."""
     answered_at = time.monotonic()
     deadline = answered_at + timeout
@@ -37,7 +37,7 @@ def poll(session: Session, path: str, timeout: float, interval: float = POLL_SEC
             yield document
             if answered_at >= deadline:
                 return
-        time.sleep(interval)
+        time.sleep(POLL_SECONDS if interval is None else interval)
 
 
 def for_operation(

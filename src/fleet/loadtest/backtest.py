@@ -1,22 +1,23 @@
 """`fleet simulate --history`: start a back-test on the service, wait for it, and print its report."""
 
 import contextlib
-import time
+import math
 from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any, Final
 
 from fleet.cli import output
-from fleet.cli.api_client import Unreachable
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.session import CliContext, without_none
+from fleet.cli.session import CliContext
 from fleet.cli.steps import steps
+from fleet.client import ClientError
+from fleet.client.routes import without_none
+from fleet.client.waiting import poll
 from fleet.loadtest.options import SimulateOptions
 from fleet.loadtest.simulate import parse_shape
 from fleet.model.backtest import ADDED_NODES_MAX
 
-POLL_SECONDS: Final = 0.3
 APPLICABLE: Final = frozenset(
     {"history", "strategies", "settings", "without_node", "add_nodes", "limit", "seed", "as_json"}
     | {"cpu_ratio", "ram_ratio", "disk_ratio"}
@@ -24,19 +25,19 @@ APPLICABLE: Final = frozenset(
 
 
 def run_backtest(cli: CliContext, options: SimulateOptions) -> None:
-    backtest = cli.call("POST", "/admin/backtests", _request(options))
-    path = f"/admin/backtests/{backtest['id']}"
+    started = cli.api.request("POST", "/admin/backtests", _request(options))
+    path = f"/admin/backtests/{started['id']}"
     try:
         with steps(output.console(error=True), lines=False) as bars:
             update = bars.left("back-test, percent")
             update(100)
-            while backtest["state"] == "running":
-                time.sleep(POLL_SECONDS)
-                backtest = cli.get(path)
+            for backtest in poll(cli.api, path, math.inf):  # the service limits its duration
                 update(100 - backtest["progress_percent"])
+                if backtest["state"] != "running":
+                    break
     except KeyboardInterrupt:
-        with contextlib.suppress(CliRefusal, Unreachable):
-            cli.call("POST", f"{path}/cancel")
+        with contextlib.suppress(ClientError):
+            cli.api.request("POST", f"{path}/cancel")
         raise
     if backtest["state"] != "done":
         raise CliRefusal({"code": backtest["state"], "detail": f"the back-test did not finish: {backtest['error']}"})

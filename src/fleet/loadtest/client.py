@@ -1,22 +1,16 @@
 """The API client of the replay, the demo and the claim exercise."""
 
-import threading
 import time
 from collections.abc import Iterator
 from http import HTTPStatus
 from typing import Any
 
-from fleet.cli.api_client import ApiClient, Session, Unexpected
+from fleet.cli.outcome import Unexpected
+from fleet.client import Client
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
 
-class AdminClient(ApiClient, threading.local):
-    """Threads may share one client: `threading.local` gives each of them its own connection."""
-
-    def __init__(self, session: Session) -> None:
-        super().__init__(session)
-        self._sleep = session.sleep
-
+class AdminClient(Client):
     def poll(self, failure: str, seconds: float, interval: float = 0.1) -> Iterator[None]:
         """Yield once per interval. Raises `Unexpected` if the caller has not left the loop after `seconds`."""
         deadline = time.monotonic() + seconds
@@ -34,13 +28,13 @@ class AdminClient(ApiClient, threading.local):
         return used, {name: row[f"total_{name}"] for name in CLUSTER_DIMENSIONS}
 
     def ledger_differences(self) -> list[Any]:
-        return list(self.must("POST", "/admin/ledger/verify")["differences"])
+        return list(self.request("POST", "/admin/ledger/verify")["differences"])
 
     def delete_instance(self, uuid: str, seconds: float) -> int:
         """Request a delete, retrying while a running create causes a conflict. Return the number of retries."""
         retries = 0
         for _ in self.poll(f"the delete of instance {uuid} still conflicts", seconds, 0.25):
-            answer = self.call("DELETE", f"/instances/{uuid}")
+            answer = self.send("DELETE", f"/instances/{uuid}")
             if answer.status != HTTPStatus.CONFLICT:
                 break
             retries += 1
@@ -50,6 +44,6 @@ class AdminClient(ApiClient, threading.local):
 
     def await_deleted(self, uuid: str, seconds: float) -> None:
         for _ in self.poll(f"instance {uuid} is not deleted; is its sf-worker running?", seconds):
-            answer = self.call("GET", f"/instances/{uuid}")
+            answer = self.send("GET", f"/instances/{uuid}")
             if answer.status == HTTPStatus.NOT_FOUND or (answer.ok and answer.body["state"] == "deleted"):
                 return

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 
 from rich.console import Console
 
-from fleet.cli.api_client import Unexpected
+from fleet.cli.outcome import Unexpected
 from fleet.cli.output import echo
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import steps
@@ -39,13 +39,13 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
     live = LiveRun(client, fields)
     if guest:
         _show_guest(client, console)
-    client.must("POST", "/nodes/sim-11/cordon")  # gives refusals one more reason
+    client.request("POST", "/nodes/sim-11/cordon")  # gives refusals one more reason
     draw = random.Random(2026).choice
     tasks = [Arrival(index, 0, InstanceShape("", *draw(SIZES)), name=f"web-{index:03d}") for index in range(CREATES)]
     with steps(console) as bars:
         live.run(events_of(tasks), bars.count(f"creates by {CLIENTS} clients", CREATES), CLIENTS, window=1)
         result = live.report(SETTLE_SECONDS_MAX, bars.left("instances to start"))
-    instances = client.pages("/instances?namespace=demo")
+    instances = client.get_all("/instances?namespace=demo")
     not_running = [instance for instance in instances if instance["state"] != "running"]
     faults = [f"instance {instance['uuid']} is {instance['state']}" for instance in not_running]
     codes = {code for code, _ in live.tally.refusals}
@@ -63,7 +63,7 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
                 echo(console, f"    {stage}: {reason}: {', '.join(names)}")
     task, refusal = live.last_refusal
     if task:
-        decision = client.must("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
+        decision = client.request("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
         echo(console, f"\nOne refusal: HTTP {refusal['status']} {refusal['code']}", "bold")
         echo(console, f"  {refusal['detail']}", "yellow")
         if decision["summary"] != refusal["detail"]:
@@ -87,7 +87,7 @@ def _show_guest(client: AdminClient, console: Console) -> None:
     """Boot a guest, migrate it while reading its web page, and delete it."""
     started = time.monotonic()
     request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 128, "disk_gb": 1}
-    created = client.must("POST", "/instances", request)
+    created = client.request("POST", "/instances", request)
     source = created["node"]
     if source not in NAMES:
         raise Unexpected(f"the guest was placed on the simulated node {source}, because no real one has room")
@@ -123,11 +123,11 @@ def _show_guest(client: AdminClient, console: Console) -> None:
     moving = time.monotonic()
     echo(console, f"  It answered {moving - started:.1f} s after the request")
     echo(console, f"  It moves to {destination} while its page is read")
-    served_at = finish(client.must("POST", f"{path}/migrate", {"node": destination}), address)
+    served_at = finish(client.request("POST", f"{path}/migrate", {"node": destination}), address)
     show_page()
     now = time.monotonic()
     echo(console, f"  The move took {now - moving:.1f} s; the page did not answer for {now - served_at:.1f} s of them")
-    finish(client.must("DELETE", path))
+    finish(client.request("DELETE", path))
     echo(console, "  It is deleted again\n")
 
 

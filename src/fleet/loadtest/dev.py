@@ -28,7 +28,7 @@ def demo(
     echo(out, f"Starting a control plane with {'two real nodes and ' if hosts else ''}eleven simulated ones", "bold")
     urls = {"database_url": database_url, "redis_url": redis_url}
     with running(130, state=state, port=port, real_hosts=hosts, reset=True, **urls) as plane:
-        good = run_demo(AdminClient(plane.session()), out, guest=plane.packages is not None)
+        good = run_demo(AdminClient(plane.url, key=plane.admin_key()), out, guest=plane.packages is not None)
     verdict, style = ("all well", "green") if good else ("something is wrong, see above", "red")
     echo(out, f"{verdict}, {time.monotonic() - started:.0f} s in all; logs are in {state / 'log'}", style)
     raise typer.Exit(0 if good else 1)

@@ -10,7 +10,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from fleet.cli.api_client import Unexpected, Unreachable
+from fleet.cli.outcome import Unexpected
+from fleet.client import ClientError
 from fleet.loadtest import verify
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.report import Report
@@ -81,7 +82,7 @@ class ApiTarget:
         optional = {"gpu_kind": gpu_kind, "namespace": task.namespace}
         request = {"name": task.name, **shape.sizes, **self._fields}
         request |= {name: value for name, value in optional.items() if value}
-        answer = self._client.call("POST", "/instances", request, key=f"{self._run_id}-{task.index}-{turn}")
+        answer = self._client.send("POST", "/instances", request, idempotency_key=f"{self._run_id}-{task.index}-{turn}")
         body = answer.body
         if not answer.ok and not (isinstance(body, dict) and body.get("code") in REFUSALS):
             raise Unexpected(f"create of {task.name}: {answer.sentence()}")
@@ -122,7 +123,7 @@ class LiveRun:
         self._dropped: Counter[tuple[str, str]] = Counter()  # nodes by stage and reason, over all refusals
         self._open_deletes: deque[str] = deque()
         self._started = self._elapsed = self._late = 0.0
-        answer = client.call("POST", "/auth/namespaces", {"name": fields["namespace"]})
+        answer = client.send("POST", "/auth/namespaces", {"name": fields["namespace"]})
         if not answer.ok and answer.status != HTTPStatus.CONFLICT:
             raise Unexpected(f"cannot create the namespace {fields['namespace']}: {answer.sentence()}")
 
@@ -145,7 +146,7 @@ class LiveRun:
                     self._delete(event.task)
                 else:
                     self._create(event.task)
-            except (Unexpected, Unreachable) as error:
+            except (Unexpected, ClientError) as error:
                 self.problems.append(str(error))
             done()
 
@@ -192,14 +193,15 @@ class LiveRun:
         settle_seconds = time.monotonic() - started
         self._add_point(tally.points[-1].at_us)
         instances = {
-            instance["uuid"]: instance for instance in client.pages(f"/instances?namespace={self._fields['namespace']}")
+            instance["uuid"]: instance
+            for instance in client.get_all(f"/instances?namespace={self._fields['namespace']}")
         }
         tasks = {placed.detail.body["uuid"]: task for task, placed in self.placed.items()}
         live = {uuid: task.shape.gpus for uuid, task in tasks.items() if task.lifetime_us is None}
         lost = list(verify.lost_instances(instances, live, [uuid for uuid in tasks if uuid not in live]))
         oversold = [*verify.oversold_nodes(client.get("/admin/resources")["per_node"], tally.used), *self.gpus.faults]
         if self.gpus.total:
-            nodes = [node for node in client.pages("/nodes") if node["name"] in self.gpus.nodes]
+            nodes = [node for node in client.get_all("/nodes") if node["name"] in self.gpus.nodes]
             oversold += verify.oversold_gpus(nodes, instances, live)
         differences = client.ledger_differences()
         faults = {"problem": self.problems, "oversold": oversold, "lost": lost, "stuck": stuck, "ledger": differences}

@@ -13,8 +13,9 @@ from typing import Annotated, Final, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError, ValidationInfo
 
-from fleet.cli.outcome import Misused, reason
+from fleet.cli.outcome import Misused
 from fleet.cli.output import note
+from fleet.client.errors import reason
 from fleet.model.gpu import parse_kind
 from fleet.model.gpu_report import MODEL_CHARACTERS_MAX, UNITS_MAX
 from fleet.simulation.scenario import SECOND_US, Arrival, InstanceShape, NodeSpec

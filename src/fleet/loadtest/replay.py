@@ -1,22 +1,22 @@
 """`fleet replay`: register the nodes of a trace, publish their samples, and run its tasks through the load driver."""
 
 import itertools
-import os
 import random
 import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli import output
-from fleet.cli.api_client import Session, Unexpected, Unreachable
-from fleet.cli.session import SYSTEM, find_key
+from fleet.cli.outcome import Unexpected
 from fleet.cli.steps import steps
+from fleet.client import ClientError, Unreachable
+from fleet.client.credentials import SYSTEM
 from fleet.loadtest import openb, plots, report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, LoadEvent, events_of
@@ -40,7 +40,7 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
     nodes, events, summary = plan(openb.read_nodes(nodes_file), openb.read_tasks(tasks_file, options.shares), options)
     with interrupt_on_signals(), ExitStack() as stack:
         if options.url:
-            session = Session(options.url.rstrip("/"), find_key(SYSTEM, options.key_file, os.environ))
+            client = AdminClient.from_env(url=options.url, namespace=SYSTEM, key_file=options.key_file)
         else:
             plane = LocalControlPlane(
                 state=options.state or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-replay-"))),
@@ -50,15 +50,16 @@ def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bo
                 progress=lambda text: output.echo(console, f"  {text}"),
             )
             try:
-                session = stack.enter_context(plane).session()
+                stack.enter_context(plane)
             except StartFailed as error:
                 raise Unreachable(str(error)) from error
-        client = stack.enter_context(closing(AdminClient(session)))
-        existing = [] if options.url else client.pages("/nodes")
+            client = AdminClient(plane.url, key=plane.admin_key())
+        stack.enter_context(client)
+        existing = [] if options.url else client.get_all("/nodes")
         if existing:
             raise Unexpected(f"the database already has {len(existing)} nodes; use an empty one, or --url")
         for key, value in summary["inputs"]["config"].items():
-            client.must("PUT", f"/admin/config/{key}", {"value": value})
+            client.request("PUT", f"/admin/config/{key}", {"value": value})
         live = LiveRun(client, {"namespace": "replay"}, nodes)
         bars = stack.enter_context(steps(console))
         with publishing(client, nodes, live.tally, bars.count("nodes registered", len(nodes))) as samples:
@@ -137,14 +138,14 @@ def publishing(
         body = {"age_seconds": 0, "metrics": node.metrics(used, LOAD_PER_VCPU * used.cpus, used.memory_mb)}
         if node.gpus:
             body["gpus"] = [{"uuid": f"GPU-{node.name}-{slot}", "model": node.gpu_model} for slot in range(node.gpus)]
-        client.must("PUT", f"/nodes/{node.name}/metrics", body)
+        client.request("PUT", f"/nodes/{node.name}/metrics", body)
         gap = round(time.monotonic() - published_at.get(node.name, started), 1)
         published_at[node.name] = started
         counts[longest_gap] = max(counts[longest_gap], gap)
         counts["published"] += 1
 
     def register(node: NodeSpec) -> None:
-        client.must("POST", "/nodes", {"name": node.name, "backend": "simulated", "arch": "amd64"})
+        client.request("POST", "/nodes", {"name": node.name, "backend": "simulated", "arch": "amd64"})
         publish(node)
         registered()
 
@@ -156,7 +157,7 @@ def publishing(
                     return
                 try:
                     publish(node)
-                except (Unexpected, Unreachable):
+                except ClientError:
                     counts["failed"] = counts.get("failed", 0) + 1  # the next round tries again
             start = max(start + SAMPLE_PERIOD_SECONDS, time.monotonic() - SAMPLE_PERIOD_SECONDS)
 

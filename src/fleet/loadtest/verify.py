@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from fleet.cli.api_client import ApiClient
+from fleet.client import Client
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import NodeSpec
 
@@ -68,7 +68,7 @@ class GpuTracker:
     An instance holds its GPUs here from its placement until its delete is sent, so never longer than in the service.
     """
 
-    def __init__(self, client: ApiClient, nodes: Sequence[NodeSpec]) -> None:
+    def __init__(self, client: Client, nodes: Sequence[NodeSpec]) -> None:
         self.nodes = {node.name for node in nodes}
         self.total = sum(node.gpus for node in nodes)
         self.faults: list[str] = []
@@ -86,7 +86,7 @@ class GpuTracker:
             return peak
 
     def record(self, uuid: str, requested: int) -> None:
-        answer = self._client.call("GET", f"/instances/{uuid}")
+        answer = self._client.send("GET", f"/instances/{uuid}")
         if answer.ok and answer.body["node"] not in self.nodes:
             return
         if answer.ok and len(answer.body["gpu_uuids"]) == requested:
@@ -110,7 +110,7 @@ class GpuTracker:
         self._peak = max(self._peak, len(self._holders))
         for other, gpu in conflicts.items():
             # The previous holder may have failed or moved.
-            answer = self._client.call("GET", f"/instances/{other}")
+            answer = self._client.send("GET", f"/instances/{other}")
             now = answer.body["gpu_uuids"] if answer.ok else [gpu]
             if answer.ok and (answer.body["state"] == "error" or answer.body["node"] not in self.nodes):
                 self.release(other)

@@ -25,7 +25,7 @@ from urllib.parse import quote
 
 import yaml
 
-from fleet.cli.api_client import ApiClient, Session
+from fleet.client import Client
 from fleet.config.keys import KEYS
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.db.database import Database
@@ -99,7 +99,7 @@ class LocalControlPlane:
             try:
                 self._prepare_folder(stack)
                 shared = self._start_servers(stack)
-                with closing(self.session().caller()) as caller:
+                with self.client() as caller:
                     self._start_nodes(caller, shared)
             except FleetError as error:
                 raise StartFailed(error.operator_message) from error
@@ -114,9 +114,12 @@ class LocalControlPlane:
             if killed:
                 self.progress(f"killed because they ignored SIGTERM: {', '.join(killed)}")
 
-    def session(self) -> Session:
-        """Return a session of the admin."""
-        return Session(self.url, (self.state / "admin.key").read_text().strip())
+    def admin_key(self) -> str:
+        return (self.state / "admin.key").read_text().strip()
+
+    def client(self) -> Client:
+        """Return a new client of the admin."""
+        return Client(self.url, key=self.admin_key())
 
     def switch_hosts(self) -> None:
         """Kill or start the real hosts as `fleet power` has asked."""
@@ -245,7 +248,7 @@ class LocalControlPlane:
         self.progress(f"queue: {name} on a private socket")
         return f"unix://{quote(str(path))}?db=0"
 
-    def _start_nodes(self, caller: ApiClient, shared: Mapping[str, str]) -> None:
+    def _start_nodes(self, caller: Client, shared: Mapping[str, str]) -> None:
         def start(name: str, *arguments: str, suffix: str = "") -> None:
             command = [command_path(name), *arguments, "--config", str(self.state / "config")]
             self.processes.start(name + suffix, command)
@@ -253,16 +256,16 @@ class LocalControlPlane:
         real = [{"name": name, "backend": "libvirt", "labels": {"kind": "real"}} for name in nodes.NAMES]
         bodies = [*(real if self.packages else ()), *(node.registration() for node in nodes_from(self.simulated))]
         names = {body["name"] for body in bodies}
-        known = {node["name"]: node for node in caller.pages("/nodes")}
+        known = {node["name"]: node for node in caller.get_all("/nodes")}
         for body in bodies:
             if body["name"] not in known:  # a known node keeps the user's changes
-                caller.must("POST", "/nodes", body)
+                caller.request("POST", "/nodes", body)
         # Earlier releases had a simulated node named after this machine, wrongly labelled kind=real.
         old = this_machine_name()
         obsolete = old in known and old not in names and known[old]["backend"] == "simulated"
-        if obsolete and caller.call("DELETE", f"/nodes/{old}").status == HTTPStatus.CONFLICT:
-            caller.must("PUT", f"/nodes/{old}", {"labels": known[old]["labels"] | {"kind": "simulated"}})
-            caller.must("POST", f"/nodes/{old}/cordon")
+        if obsolete and caller.send("DELETE", f"/nodes/{old}").status == HTTPStatus.CONFLICT:
+            caller.request("PUT", f"/nodes/{old}", {"labels": known[old]["labels"] | {"kind": "simulated"}})
+            caller.request("POST", f"/nodes/{old}/cordon")
             start("sf-resources")
             self.progress(f"{old} is cordoned; delete its instances, and the next start removes it")
 
@@ -280,7 +283,7 @@ class LocalControlPlane:
         if self.packages:
             programs = [command_path(name) for name in nodes.DAEMONS]
             for name in nodes.NAMES:
-                token = caller.must("POST", f"/nodes/{name}/token")["token"]
+                token = caller.request("POST", f"/nodes/{name}/token")["token"]
                 folder = self.state / "hosts" / name
                 logs = self.state / "log"
                 self._host_commands[name] = nodes.command(self.packages, folder, logs, shared, token, programs)
@@ -289,23 +292,23 @@ class LocalControlPlane:
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
         self.processes.wait_until(
             f"{len(names)} nodes publish their first sample",
-            lambda: names <= {node["name"] for node in caller.pages("/nodes") if node["state"] == "active"},
+            lambda: names <= {node["name"] for node in caller.get_all("/nodes") if node["state"] == "active"},
             START_SECONDS_MAX,
         )
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
 
 
-def _register_image(caller: ApiClient, packages: Path) -> None:
+def _register_image(caller: Client, packages: Path) -> None:
     """Register the image `tiny`, replacing one that was built from other packages."""
     kernel = packages / "vmlinuz"
     initrd = packages / "initramfs"
     digests = [hashlib.sha256(file.read_bytes()).hexdigest() for file in (kernel, initrd)]
-    existing = caller.call("GET", f"/images/{IMAGE}")
+    existing = caller.send("GET", f"/images/{IMAGE}")
     if existing.ok:
         if [existing.body["sha256"], existing.body["initrd_sha256"]] == digests:
             return
-        caller.must("DELETE", f"/images/{IMAGE}")
-    caller.must("POST", "/images", {"name": IMAGE, "path": str(kernel), "initrd_path": str(initrd)})
+        caller.request("DELETE", f"/images/{IMAGE}")
+    caller.request("POST", "/images", {"name": IMAGE, "path": str(kernel), "initrd_path": str(initrd)})
 
 
 def _ready(port: int) -> bool:

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from fleet.cli.api_client import Unexpected, Unreachable
+from fleet.cli.outcome import Unexpected
 from fleet.cli.output import console, echo
+from fleet.client import ClientError
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
@@ -96,6 +97,6 @@ def running(exit_code_on_signal: int, **options: Any) -> Iterator["LocalControlP
     except KeyboardInterrupt:
         echo(out, "stopped")
         raise typer.Exit(exit_code_on_signal) from None
-    except (StartFailed, Unexpected, Unreachable) as error:
+    except (StartFailed, Unexpected, ClientError) as error:
         echo(out, str(error), "red")
         raise typer.Exit(1) from None

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.api_client import ApiClient, ApiResponse
 from fleet.cli.app import run
 from fleet.cli.refusal_text import remedy_lines
+from fleet.client import Client, Response
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import cluster_config, instances, leases, tasks
 from fleet.model.request import InstanceRequest
@@ -332,19 +332,19 @@ def test_a_run_ends_if_no_worker_takes_a_move(fleet: Cluster) -> None:
 def test_the_command_previews_applies_and_then_finds_nothing(
     fleet: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def call(_client: ApiClient, method: str, path: str, body: Any = None, **_options: Any) -> ApiResponse:
+    def call(_client: Client, method: str, path: str, body: Any = None, **_options: Any) -> Response:
         if path.startswith("/tasks/"):
             fleet.step(path.removeprefix("/tasks/"))
         response = fleet.api.request(method, path, json=body)
-        return ApiResponse(response.status_code, response.json(), 0)
+        return Response(response.status_code, response.json(), 0)
 
     def output(*options: str, code: int = 0) -> str:
         assert run(["rebalance", *options]) == code
         return capsys.readouterr().out
 
-    monkeypatch.setattr(ApiClient, "call", call)
-    monkeypatch.setattr("fleet.cli.session.find_key", lambda *_: "unused")
-    monkeypatch.setattr("fleet.cli.commands.task.POLL_SECONDS", 0)
+    monkeypatch.setattr(Client, "send", call)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr("fleet.client.waiting.POLL_SECONDS", 0)
     fleet.fill(n1=[20] * 3)
     for wrong in (["--wait"], ["--apply", "--dry-run"], ["--min-gain", "nan"], ["--max-moves", "0"]):
         output(*wrong, code=2)

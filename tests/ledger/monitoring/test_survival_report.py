@@ -28,7 +28,9 @@ def test_command_joins_the_pages(ctx, monkeypatch, capsys):
     def get(_path, survive, cursor="", node=None):
         return survival.report(ctx, survive, 9, cursor, node)
 
-    show_survival(SimpleNamespace(output=Output(OutputFormat.HUMAN), get=get), "node", None, everything=False)
+    show_survival(
+        SimpleNamespace(output=Output(OutputFormat.HUMAN), api=SimpleNamespace(get=get)), "node", None, everything=False
+    )
 
     assert capsys.readouterr().out.splitlines()[:3] == [
         "No: the loss of a leaves 1 of its 1 instances without a destination.",

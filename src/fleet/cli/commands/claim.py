@@ -6,15 +6,17 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.namespace import Namespace, namespace_path
 from fleet.cli.durations import duration_option, seconds_of
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
-from fleet.cli.session import CliContext, uuid_segment, without_none
+from fleet.cli.refusal_text import reworded
+from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sizes import DISK, MEMORY, InvalidValue
+from fleet.client import ApiError, ClientError
+from fleet.client.routes import without_none
 
 app = CommandGroup()
 FLAGS: Final = {"cpus": "--cpus", "memory_mb": "--memory", "disk_gb": "--disk"}
@@ -48,13 +50,13 @@ def create(
     """Reserve capacity for a namespace. Its existing instances count against the claim."""
     body = {"limit_cpus": cpus, "limit_memory_mb": memory, "limit_disk_gb": disk, **_expiry(expires_in)}
     with _with_hints(cli, namespace, None, body) as path:
-        _print_claim(cli.output, cli.create(path, body))
+        _print_claim(cli.output, cli.api.request("POST", path, body))
 
 
 @app.command("list")
 def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help="Default: all")] = None) -> None:
     """List claims by namespace, newest first, including expired claims and those of deleted namespaces."""
-    claims = cli.pages("/admin/claims" if namespace is None else _path(namespace))
+    claims = cli.api.get_all("/admin/claims" if namespace is None else _path(namespace))
     claims.sort(key=lambda claim: str(claim["namespace"]))
     if not cli.output.is_human:
         cli.output.listing(claims, ("uuid", "namespace", "state", "coverage_state", *AMOUNTS, *TIMES, "expired"))
@@ -75,7 +77,7 @@ def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help=
 def show(cli: CliContext, namespace: Namespace, uuid: Uuid = None) -> None:
     """Show the limits and usage of a claim, by default the active one."""
     with _with_hints(cli, namespace, uuid or _active(cli, namespace)) as path:
-        _print_claim(cli.output, cli.get(path))
+        _print_claim(cli.output, cli.api.get(path))
 
 
 @app.command()
@@ -94,17 +96,19 @@ def update(
     if not body:
         raise Misused("nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in")
     with _with_hints(cli, namespace, uuid or _active(cli, namespace), body) as path:
-        _print_claim(cli.output, cli.call("PUT", path, body))
+        _print_claim(cli.output, cli.api.request("PUT", path, body))
 
 
 @app.command()
 def delete(cli: CliContext, namespace: Namespace, uuid: Uuid = None) -> None:
     """Delete a claim and release its capacity immediately. The uuid is required."""
     if uuid is None:
-        claims = ", ".join(f"{claim['uuid']} ({claim['coverage_state']})" for claim in cli.pages(_path(namespace)))
+        claims = ", ".join(
+            f"{claim['uuid']} ({claim['coverage_state']})" for claim in cli.api.get_all(_path(namespace))
+        )
         raise Misused("missing: UUID", f"fleet claim delete {namespace} UUID; {namespace} has {claims or 'no claim'}")
     with _with_hints(cli, namespace, uuid) as path:
-        deleted = cli.call("DELETE", path)
+        deleted = cli.api.request("DELETE", path)
     cli.output.text(f"claim {deleted['uuid']} is deleted; it was:")
     _print_claim(cli.output, deleted)
 
@@ -128,7 +132,7 @@ def _expiry(expires_in: int | str | None) -> dict[str, Any]:
 
 def _active(cli: CliContext, namespace: str) -> str:
     """Return the uuid of the active claim. A namespace has at most one."""
-    claims = cli.pages(_path(namespace))
+    claims = cli.api.get_all(_path(namespace))
     for claim in claims:
         if claim["coverage_state"] == "active":
             return str(claim["uuid"])
@@ -164,9 +168,10 @@ def _with_hints(cli: CliContext, namespace: str, uuid: str | None, body: Any = N
     """Yield the claim's path, and add hints to a refusal in the block."""
     try:
         yield _path(namespace, uuid)
-    except CliRefusal as refusal:
+    except ApiError as error:
+        refusal = reworded(error)
         refusal.hints = refusal.hints or tuple(_hints(cli, refusal.document, namespace, uuid, body))
-        raise
+        raise refusal from None
 
 
 def _hints(cli: CliContext, problem: Mapping[str, Any], namespace: str, uuid: str | None, body: Any) -> Iterator[str]:
@@ -183,8 +188,8 @@ def _hints(cli: CliContext, problem: Mapping[str, Any], namespace: str, uuid: st
             yield "Or shrink another claim (`fleet claim list`), delete instances or add nodes; see `fleet resources`."
         case "claim_below_usage":
             claim = {}
-            with contextlib.suppress(CliRefusal, Unreachable):
-                claim = cli.get(_path(namespace, uuid))
+            with contextlib.suppress(ClientError):
+                claim = cli.api.get(_path(namespace, uuid))
             for name, figures in exceeded.items():
                 used = int(figures["used"])  # A claim that is already exceeded may keep its limit.
                 flags.append(f"{FLAGS[name]} {min(used, claim.get(f'limit_{name}', used))}")

@@ -20,9 +20,11 @@ from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import REFUSED, Misused, reason
+from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, console, note, plain, warn
-from fleet.cli.session import PAGE_ITEMS, CliContext
+from fleet.cli.session import CliContext
+from fleet.client.errors import reason
+from fleet.client.session import PAGE_ITEMS
 from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:

@@ -10,10 +10,11 @@ from typer import Argument, Exit, Option
 from fleet.cli.completion import instance_option, strategies
 from fleet.cli.event_text import print_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import CliRefusal, Misused, reason
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.client.errors import reason
 from fleet.model.walk_outcome import WalkOutcome
 
 app = CommandGroup()
@@ -36,7 +37,7 @@ def list_decisions(
     limit: Annotated[int, Option(min=1, help="The maximum number of rows")] = 50,
 ) -> None:
     """List decisions, newest first."""
-    decisions = cli.pages("/decisions", limit=limit, instance=instance, outcome=outcome)
+    decisions = cli.api.get_all("/decisions", limit=limit, instance=instance, outcome=outcome)
     cli.output.listing(decisions, COLUMNS, title="decisions")
 
 
@@ -50,9 +51,9 @@ def show(
     """Show a stored decision. --json prints the complete record."""
     path = f"/decisions/{uuid_segment(uuid, 'decision')}"
     if events:
-        print_events(cli.output, cli.get(f"{path}/events")["items"])
+        print_events(cli.output, cli.api.get(f"{path}/events")["items"])
     elif save is not None:
-        inputs = cli.get(f"{path}/inputs")
+        inputs = cli.api.get(f"{path}/inputs")
         saved = {name: save / f"{name}.json" for name in ("snapshot", "request")}
         try:
             save.mkdir(parents=True, exist_ok=True)
@@ -65,9 +66,9 @@ def show(
         if not cli.output.is_human:
             cli.output.record(saved)
     elif cli.output.is_human:
-        _print_decision(cli.output, cli.get(path))
+        _print_decision(cli.output, cli.api.get(path))
     else:
-        cli.output.record(cli.get(path))
+        cli.output.record(cli.api.get(path))
 
 
 def decide(

@@ -4,25 +4,27 @@ import hashlib
 import math
 import re
 import sys
+from functools import cache, partial
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 from typer import Argument, BadParameter, Option
 
-from fleet.cli.api_client import CHUNK_BYTES, FileBody
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import CliRefusal, Misused, reason
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import console, note, printable, warn
-from fleet.cli.session import CliContext, segment
+from fleet.cli.session import CliContext
 from fleet.cli.sizes import disk_gb
 from fleet.cli.steps import Steps, steps
+from fleet.client.errors import reason
+from fleet.client.file_body import FileBody
+from fleet.client.routes import segment
+from fleet.client.transport import CHUNK_BYTES
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_new_facts
 from fleet.model.arch import arch_within, parse_arch, unsupported_arch_within
 from fleet.model.image import Firmware, ImageFormat
 
 app = CommandGroup()
-ANSWER_SECONDS_MAX: Final = 1000  # longer than the service's own limit for reading a URL
-UPLOADS_MAX: Final = 3  # Another client's failed `add` of the same file can delete an upload.
 LOGGED_PROGRESS_BYTES_MIN: Final = 512 * 1024**2
 SHA256_DIGITS: Final = 64
 Name = Annotated[str, Argument(help="The image's name")]
@@ -61,19 +63,18 @@ def add(
         raise Misused(f"--arch: {error}") from None
     if firmware is not None:  # an API of an earlier release refuses the field
         body["firmware"] = firmware.value
-    if any(image["name"] == name for image in cli.pages("/images")):  # Fail before reading a large file.
+    if any(image["name"] == name for image in cli.api.get_all("/images")):  # Fail before reading a large file.
         detail = f"an image named {name} already exists; remove it first, or choose another name"
         raise CliRefusal({"code": "conflict", "detail": detail})
-    cli.caller().set_timeout(ANSWER_SECONDS_MAX)
     sources = [("", file, digest or ""), *([("initrd_", initrd, "")] if initrd else [])]
-    files: dict[str, Path] = {}
+    files: dict[str, FileBody] = {}
     with steps(console(error=True)) as bars:
         for prefix, source, expected in sources:
             if "://" not in source:
                 path = Path(source).expanduser()
                 _inspect(path, body, is_initrd=bool(prefix), has_initrd=initrd is not None)
                 body[f"{prefix}sha256"] = sha256 = _verify(path, expected, bars)
-                files[sha256] = path
+                files[sha256] = _with_progress(path, "sent", bars)
             elif not source.startswith(("http://", "https://")):
                 raise Misused(f"{source} is not a http:// or https:// address", "for a local file, give its path")
             elif len(expected) > SHA256_DIGITS:
@@ -81,15 +82,7 @@ def add(
             else:
                 note(f"the service downloads {source}, which may take minutes")
                 body |= {f"{prefix}url": source, f"{prefix}sha256": expected}
-        for uploads in range(UPLOADS_MAX + 1):
-            try:
-                image = cli.create("/images", body)
-                break
-            except CliRefusal as refusal:
-                if uploads == UPLOADS_MAX or not refusal.document.get("not_uploaded"):
-                    raise
-                for sha256 in refusal.document["not_uploaded"]:
-                    cli.call("PUT", f"/images/files/{sha256}", _with_progress(files[sha256], "sent", bars))
+        image = cli.api.images.register(body, files).raw
     if image.get("has_copy") is False:
         warn(
             "the service has no copy, because its disk is full or the download is slow. Guests depend on the URL "
@@ -103,11 +96,10 @@ def upload(
     cli: CliContext, name: Name, file: Annotated[Path, Argument(help="The file that the image was added from")]
 ) -> None:
     """Give the service a copy of an image's file, so that no guest depends on its URL."""
-    image = cli.get(f"/images/{segment(name)}")
+    image = cli.api.get(f"/images/{segment(name)}")
     path = file.expanduser()
     if not path.is_file():
         raise Misused(f"{path} is not a regular file")
-    cli.caller().set_timeout(ANSWER_SECONDS_MAX)
     with steps(console(error=True)) as bars:
         try:
             sha256 = _verify(path, "", bars)
@@ -116,8 +108,8 @@ def upload(
         if sha256 not in {image["sha256"], image["initrd_sha256"]}:
             problem = f"{path} has the SHA-256 {sha256}, but image {name} has {image['sha256']}"
             raise Misused(problem, "add another version as a new image")
-        cli.call("PUT", f"/images/files/{sha256}", _with_progress(path, "sent", bars))
-    cli.output.record(cli.get(f"/images/{segment(name)}"))
+        cli.api.images.upload(sha256, _with_progress(path, "sent", bars))
+    cli.output.record(cli.api.get(f"/images/{segment(name)}"))
 
 
 def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: bool) -> None:
@@ -160,16 +152,23 @@ def _verify(path: Path, expected: str, bars: Steps) -> str:
 
 
 def _with_progress(path: Path, verb: str, bars: Steps) -> FileBody:
+    """Its bar appears with the first chunk, because the service may have the file already."""
     size = path.stat().st_size
     if size < LOGGED_PROGRESS_BYTES_MIN and not sys.stderr.isatty():
-        return FileBody(path, size, lambda: None)
-    return FileBody(path, size, bars.count(f"{printable(path.name)}: MiB {verb}", math.ceil(size / CHUNK_BYTES)))
+        return FileBody(path, size)
+    counter = cache(partial(bars.count, f"{printable(path.name)}: MiB {verb}", math.ceil(size / CHUNK_BYTES)))
+
+    def count_chunk() -> None:
+        advance = counter()
+        advance()
+
+    return FileBody(path, size, count_chunk)
 
 
 @app.command("list")
 def list_images(cli: CliContext) -> None:
     """List images."""
-    images = cli.pages("/images")
+    images = cli.api.get_all("/images")
     if not cli.output.is_json:
         images = [image | {"size_mb": math.ceil(image["size_bytes"] / 1024**2)} for image in images]
     columns = ("name", "format", "arch", "min_disk_gb", "size_mb", "created_at", "firmware", "has_copy")
@@ -179,11 +178,11 @@ def list_images(cli: CliContext) -> None:
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
     """Show an image with its digests and its source."""
-    cli.output.record(cli.get(f"/images/{segment(name)}"))
+    cli.output.record(cli.api.get(f"/images/{segment(name)}"))
 
 
 @app.command()
 def remove(cli: CliContext, name: Name) -> None:
     """Remove an image. Its files stay as long as instances use them."""
-    cli.call("DELETE", f"/images/{segment(name)}")
+    cli.api.request("DELETE", f"/images/{segment(name)}")
     cli.output.text(f"image {name} is removed")

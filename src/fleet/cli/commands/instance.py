@@ -8,8 +8,6 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
-from fleet.cli.addresses import await_address, known_addresses
-from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.console_log import print_log
 from fleet.cli.durations import duration_option
@@ -19,12 +17,17 @@ from fleet.cli.instance_text import print_instance, print_login
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
+from fleet.cli.refusal_text import REFUSALS, reworded
 from fleet.cli.resize_text import describe_resize
-from fleet.cli.session import CliContext, segment
+from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, MEMORY
 from fleet.cli.state_text import describe_state
 from fleet.cli.update_options import UpdateOptions
-from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, wait_for
+from fleet.cli.waiting import WaitOptions, await_address, wait_for
+from fleet.client import ApiError, ClientError
+from fleet.client.instances import fetch_remedies
+from fleet.client.routes import segment
+from fleet.client.waiting import WAIT_SECONDS
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
 app = CommandGroup()
@@ -85,15 +88,14 @@ def create(
         hint = f"pass --host {node} to pin it"
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
     if dry_run:
-        print_explanation(cli.output, cli.call("POST", "/placements/explain", body))
+        print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
         return
     try:
-        created = cli.create("/instances", body)
-    except CliRefusal as refusal:
-        document = refusal.document
-        if _fetch_remedies(cli, refusal) and document.get("transient"):
-            with contextlib.suppress(CliRefusal, Unreachable, KeyError):
-                document["make_room"] = cli.call("POST", "/placements/explain", body)["make_room"]
+        created = cli.api.request("POST", "/instances", body)
+    except ApiError as refusal:
+        if fetch_remedies(cli.api, refusal) and refusal.problem.get("transient"):
+            with contextlib.suppress(ClientError, KeyError):
+                refusal.problem["make_room"] = cli.api.request("POST", "/placements/explain", body)["make_room"]
         raise
     _warn(cli, created)
     if created.get("task_id"):
@@ -103,8 +105,9 @@ def create(
         created = follow_pending(cli, created, seconds if waiting.wait else None)
     instance = wait_for(cli, body.get("name", created["uuid"]), created, waiting) if waiting.wait else created
     if waiting.wait_for_address:
-        instance = await_address(cli, instance, waiting.wait_seconds or WAIT_SECONDS)
-        created["addresses"] = known_addresses(instance)
+        reached = await_address(cli, instance, waiting)
+        instance = reached.raw
+        created["addresses"] = reached.known_addresses
     cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
     if body.get("ssh_keys") or body.get("user_data"):
         print_login(cli, instance)
@@ -128,7 +131,7 @@ def list_instances(
     """List instances, newest first. Deleted instances appear only with --state deleted."""
     if node is None and not all_nodes and (node := node_scope.load(cli)):
         note(f"only node {node}, as selected with `fleet node use`; --all shows every node")
-    instances = cli.pages(
+    instances = cli.api.get_all(
         "/instances", limit=limit, state=state, node=node, name=name, search=search, tag=tag, namespace=namespace
     )
     if cli.output.is_human:
@@ -140,7 +143,7 @@ def list_instances(
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
     """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
-    found = cli.get(instance_path(instance))
+    found = cli.api.get(instance_path(instance))
     print_instance(cli, found)
     print_login(cli, found)
 
@@ -156,8 +159,8 @@ def update(
     """Change an instance's name, tags, constraints, protection or restart policy. The guest is not touched."""
     body = options.body()
     if options.tags_without_value:
-        options.require_no_lost_value(cli.get(instance_path(instance))["tags"])
-    answer = cli.call("PATCH", instance_path(instance), body | {"force": force, "dry_run": dry_run})
+        options.require_no_lost_value(cli.api.get(instance_path(instance))["tags"])
+    answer = cli.api.request("PATCH", instance_path(instance), body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
     print_instance(cli, answer)
     if dry_run:
@@ -180,7 +183,7 @@ def events(
     if not why:
         show_events(cli, instance_path(instance), options)
         return
-    explanation = cli.get(f"{instance_path(instance)}/why", expected=expected)
+    explanation = cli.api.get(f"{instance_path(instance)}/why", expected=expected)
     if cli.output.is_human:
         cli.output.text("\n".join(explanation["sentences"]))
     else:
@@ -208,7 +211,7 @@ def adopt(
 ) -> None:
     """Take over a guest that fleet did not create, without interrupting it (admin only)."""
     body = {"domain": domain, "name": name, "namespace": namespace}
-    cli.output.record(cli.call("POST", f"/nodes/{segment(node)}/adopt", body))
+    cli.output.record(cli.api.request("POST", f"/nodes/{segment(node)}/adopt", body))
 
 
 @app.command()
@@ -260,7 +263,7 @@ def show_console(
     """Print the guest's serial console. Escape sequences are removed for a terminal, but not for a file or pipe."""
     if attach and (follow or cli.output.is_json):
         raise Misused("--attach cannot be combined with --follow or --json")
-    found = cli.get(instance_path(instance))
+    found = cli.api.get(instance_path(instance))
     if attach:
         from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
 
@@ -279,14 +282,14 @@ def migrate(
 ) -> None:
     """Move an instance and its disk to another node. A running guest keeps running."""
     if dry_run:
-        preview = cli.call("POST", f"{instance_path(instance)}/migrate", {"node": to, "dry_run": True})
+        preview = cli.api.request("POST", f"{instance_path(instance)}/migrate", {"node": to, "dry_run": True})
         _warn(cli, preview)
         cli.output.record(preview)
         return
     try:
         _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
-    except CliRefusal as refusal:
-        _fetch_remedies(cli, refusal)
+    except ApiError as refusal:
+        fetch_remedies(cli.api, refusal)
         raise
 
 
@@ -300,19 +303,21 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
-    answer = cli.call("POST", f"{instance_path(instance)}/resize", {**size, "deadline_seconds": options.deadline})
+    answer = cli.api.request(
+        "POST", f"{instance_path(instance)}/resize", {**size, "deadline_seconds": options.deadline}
+    )
     _warn(cli, answer)
     uuid = answer["operation_id"]
     if waits := waiting.wait or options.reboot:
         found = wait_for(cli, instance, answer, waiting)
         answer["applies"] = "live" if found["state"] == "running" and not found["pending_resize"] else "next_start"
         if options.reboot and found["pending_resize"]:
-            found = wait_for(cli, instance, cli.call("POST", f"/instances/{found['uuid']}/reboot"), waiting)
+            found = wait_for(cli, instance, cli.api.request("POST", f"/instances/{found['uuid']}/reboot"), waiting)
             answer["rebooted"] = True
         answer |= {name: found[name] for name in ("state", "node", "pending_resize")}
     if cli.output.is_human:
         # The API itself waits for a shrink.
-        is_done = waits or not uuid or cli.get(f"/operations/{uuid}")["state"] == "done"
+        is_done = waits or not uuid or cli.api.get(f"/operations/{uuid}")["state"] == "done"
         cli.output.text(describe_resize(instance, answer, is_done=is_done))
     else:
         cli.output.record(answer)
@@ -327,9 +332,9 @@ def fork(
     force: Annotated[bool, Option("--force", help="Fork even if the node has no room (admin only; recorded)")] = False,
 ) -> None:
     """Start a new instance on the same node from a copy of an instance's disk. The source is not interrupted."""
-    created = cli.create(f"{instance_path(instance)}/fork", {"name": name, "force": force})
+    created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
     _warn(cli, created)
-    copy = wait_for(cli, instance, created, waiting) if waiting.wait else cli.get(f"/instances/{created['uuid']}")
+    copy = wait_for(cli, instance, created, waiting) if waiting.wait else cli.api.get(f"/instances/{created['uuid']}")
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     print_login(cli, copy)
 
@@ -350,45 +355,36 @@ def instance_path(instance: str) -> str:
     return f"/instances/{instance}"
 
 
-def _fetch_remedies(cli: CliContext, refusal: CliRefusal) -> bool:
-    """A busy service omits the remedies, and computes them when the decision is read. Return whether it has."""
-    document = refusal.document
-    if "remedies" in document or not document.get("decision_id"):
-        return False
-    with contextlib.suppress(CliRefusal, Unreachable, KeyError):
-        document["remedies"] = cli.get(f"/decisions/{document['decision_id']}")["record"]["remedies"]
-    return "remedies" in document
-
-
 def _change(
     cli: CliContext, names: list[str], waiting: WaitOptions, action: str, body: Any = None, method: str = "POST"
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others."""
     paths = {name: instance_path(name) for name in names}
     accepted = {}
-    refused = {}
+    errors = {}
     instance = None
     for name, path in paths.items():
         try:
-            accepted[name] = cli.call(method, path + action, body)
+            accepted[name] = cli.api.request(method, path + action, body)
             _warn(cli, accepted[name])
-        except CliRefusal as refusal:
-            refused[name] = refusal
+        except REFUSALS as error:
+            errors[name] = error
     for name, response in accepted.items() if waiting.wait else ():
         try:
             instance = wait_for(cli, name, response, waiting)
             response["state"] = instance["state"]
             if action == "/migrate":
                 response["node"] = instance["node"]
-        except CliRefusal as refusal:
-            refused[name] = refusal
+        except REFUSALS as error:
+            errors[name] = error
     if len(paths) == 1:
-        if refused:
-            raise refused[names[0]]
+        if errors:
+            raise errors[names[0]]
         cli.output.record(accepted[names[0]])
         if instance:  # The forwarded port changes with each start.
             print_login(cli, instance)
         return
+    refused = {name: reworded(error) for name, error in errors.items()}
     done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]
     failed = [{"instance": name, **refusal.document} for name, refusal in refused.items()]
     if cli.output.is_json:

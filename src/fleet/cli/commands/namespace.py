@@ -8,8 +8,9 @@ from typer import Argument, Option
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import CliRefusal
-from fleet.cli.session import CliContext, segment, without_none
+from fleet.cli.session import CliContext
+from fleet.client import ApiError
+from fleet.client.routes import segment, without_none
 
 app = CommandGroup()
 keys = CommandGroup()
@@ -27,13 +28,13 @@ def namespace_path(name: str) -> str:
 @app.command("list")
 def list_namespaces(cli: CliContext) -> None:
     """List the namespaces that you may see."""
-    cli.output.listing(cli.pages("/auth/namespaces"), ("name", "created_at"), title="namespaces")
+    cli.output.listing(cli.api.get_all("/auth/namespaces"), ("name", "created_at"), title="namespaces")
 
 
 @app.command()
 def create(cli: CliContext, name: Namespace) -> None:
     """Create a namespace."""
-    namespace = cli.create("/auth/namespaces", {"name": name})
+    namespace = cli.api.request("POST", "/auth/namespaces", {"name": name})
     if not cli.output.is_json:  # a new namespace has no use and no limits
         namespace = {field: namespace[field] for field in ("name", "created_at")}
     cli.output.record(namespace)
@@ -42,7 +43,7 @@ def create(cli: CliContext, name: Namespace) -> None:
 @app.command()
 def show(cli: CliContext, name: Namespace) -> None:
     """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
-    namespace = cli.get(namespace_path(name))
+    namespace = cli.api.get(namespace_path(name))
     if not cli.output.is_human or "used_cpus" not in namespace:  # an older API reports no use
         cli.output.record(namespace)
         return
@@ -66,16 +67,16 @@ def delete(cli: CliContext, name: Namespace) -> None:
     """Delete a namespace without instances, and revoke its keys and tokens. Its claim is released after a delay."""
     message = f"namespace {name} is deleted"
     # Read the claim first, so that nothing can fail after the deletion. The deletion itself reports a refusal.
-    with contextlib.suppress(CliRefusal):
-        for claim in cli.pages(f"{namespace_path(name)}/claims") if cli.output.is_human else ():
+    with contextlib.suppress(ApiError):
+        for claim in cli.api.get_all(f"{namespace_path(name)}/claims") if cli.output.is_human else ():
             if claim["coverage_state"] == "active":
-                delay = cli.get("/admin/config/CLEANER_DELAY_SECONDS")["value"]
+                delay = cli.api.get("/admin/config/CLEANER_DELAY_SECONDS")["value"]
                 message += (
                     f"\nits claim keeps {claim['limit_cpus']} vCPUs, {claim['limit_memory_mb']} MiB of memory and "
                     f"{claim['limit_disk_gb']} GiB of disk for {delay} s more (CLEANER_DELAY_SECONDS), "
                     f"or until it expires; to release it now: fleet claim delete {name} {claim['uuid']}"
                 )
-    cli.call("DELETE", namespace_path(name))
+    cli.api.request("DELETE", namespace_path(name))
     cli.output.text(message)
 
 
@@ -89,7 +90,7 @@ def events(cli: CliContext, name: Namespace, options: EventOptions) -> None:
 def list_keys(cli: CliContext, namespace: Namespace) -> None:
     """List a namespace's keys without their secrets. Expired keys are removed after a week."""
     columns = ("name", "state", "created_at", "expires_at", "former_ends_at", "read_only")
-    cli.output.listing(cli.pages(f"{namespace_path(namespace)}/keys"), columns, title="keys")
+    cli.output.listing(cli.api.get_all(f"{namespace_path(namespace)}/keys"), columns, title="keys")
 
 
 @keys.command("create")
@@ -100,7 +101,7 @@ def create_key(
     body = without_none(name=name, expires_in_seconds=expires_in)
     if read_only:  # an older API refuses the field
         body["read_only"] = True
-    cli.output.record(cli.create(f"{namespace_path(namespace)}/keys", body))
+    cli.output.record(cli.api.request("POST", f"{namespace_path(namespace)}/keys", body))
 
 
 @keys.command()
@@ -109,11 +110,11 @@ def rotate(
 ) -> None:
     """Give a key a new secret, shown only once. Its lifetime restarts, or becomes --expires-in."""
     body = without_none(grace_seconds=grace, expires_in_seconds=expires_in)
-    cli.output.record(cli.create(f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body))
+    cli.output.record(cli.api.request("POST", f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body))
 
 
 @keys.command("delete")
 def delete_key(cli: CliContext, namespace: Namespace, name: KeyName) -> None:
     """Delete a key. The key and its tokens are invalid everywhere when the command returns."""
-    cli.call("DELETE", f"{namespace_path(namespace)}/keys/{segment(name)}")
+    cli.api.request("DELETE", f"{namespace_path(namespace)}/keys/{segment(name)}")
     cli.output.text(f"key {name} of {namespace} is deleted")

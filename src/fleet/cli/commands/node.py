@@ -3,7 +3,6 @@
 import os
 import re
 import sys
-import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -11,15 +10,18 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
-from fleet.cli.api_client import Unreachable
 from fleet.cli.commands.config import Config, settings_of
-from fleet.cli.commands.task import POLL_SECONDS, Wait, report
+from fleet.cli.commands.task import Wait, report
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
-from fleet.cli.outcome import REFUSED, CliRefusal, Misused
+from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
-from fleet.cli.session import SYSTEM, CliContext, segment, without_none
+from fleet.cli.session import CliContext
+from fleet.client import ClientError
+from fleet.client.credentials import SYSTEM
+from fleet.client.routes import segment, without_none
+from fleet.client.waiting import poll
 
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
@@ -94,7 +96,7 @@ class EvacuateOptions:
 @app.command("list")
 def list_nodes(cli: CliContext) -> None:
     """List nodes with their committed resources and limits."""
-    nodes = cli.pages("/nodes")
+    nodes = cli.api.get_all("/nodes")
     for node in () if cli.output.is_json else nodes:
         for name in DIMENSIONS if node["capacity"] else ():
             used = node["capacity"]["used"][name]
@@ -121,9 +123,9 @@ def spawns(
 ) -> None:
     """Show the latest request of AUTO_SPAWN for a new node in each pool."""
     if clear_failed:
-        cli.call("DELETE", "/admin/spawns/failed")
+        cli.api.request("DELETE", "/admin/spawns/failed")
     columns = ("arch", "pool", "state", "node", "requested_at", "deadline_at", "error")
-    cli.output.listing(cli.get("/admin/spawns")["items"], columns, title="requests for nodes")
+    cli.output.listing(cli.api.get("/admin/spawns")["items"], columns, title="requests for nodes")
 
 
 @app.command()
@@ -132,7 +134,7 @@ def show(cli: CliContext, name: Name) -> None:
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
 
     output = cli.output
-    node = cli.get(_path(name))
+    node = cli.api.get(_path(name))
     if not output.is_human:
         output.record(node)
         return
@@ -182,7 +184,7 @@ def register(
 ) -> None:
     """Register a node, which accepts instances after its first sample. For a known node, replace the given fields."""
     body = {"name": name} if name else _local_registration(config)
-    _print_settings(cli.output, cli.create("/nodes", body | options.body()))
+    _print_settings(cli.output, cli.api.request("POST", "/nodes", body | options.body()))
 
 
 def _local_registration(config: Path | None) -> dict[str, Any]:
@@ -216,8 +218,8 @@ def update(
         body["label_changes"] = added | removed
     if not body:
         raise Misused("nothing to change", "fleet node update --help")
-    before = cli.get(_path(name))["labels"] if removed and cli.output.is_human else {}
-    _print_settings(cli.output, cli.call("PUT", _path(name), body))
+    before = cli.api.get(_path(name))["labels"] if removed and cli.output.is_human else {}
+    _print_settings(cli.output, cli.api.request("PUT", _path(name), body))
     if absent := ", ".join(sorted(removed.keys() - before)):  # probably misspelled
         cli.output.text(f"it had no label {absent} to remove; its labels were: {', '.join(sorted(before)) or 'none'}")
 
@@ -231,8 +233,8 @@ def remove(
 ) -> None:
     """Remove an empty node, or a dead one."""
     if lost and not yes:
-        state = cli.get(_path(name))["state"]
-        count = len(cli.pages("/instances", node=name))
+        state = cli.api.get(_path(name))["state"]
+        count = len(cli.api.get_all("/instances", node=name))
         warning = f"node {name} is {state}; its instances ({count}) will be lost, and fleet will not stop their guests"
         if count:
             warning += f". A removed node cannot be evacuated, so first see: fleet node evacuate {name} --dry-run"
@@ -241,7 +243,7 @@ def remove(
         note(f"{warning}. Make sure that it is off, then type its name:")
         if sys.stdin.readline().strip() != name:
             raise Misused("that is not the node's name; nothing was changed")
-    cli.call("DELETE", _path(name) + ("?lost=true" if lost else ""))
+    cli.api.request("DELETE", _path(name) + ("?lost=true" if lost else ""))
     cli.output.text(f"node {name} is removed")
 
 
@@ -262,21 +264,21 @@ def events(
 @app.command()
 def cordon(cli: CliContext, name: Name) -> None:
     """Stop placing instances on a node. Its existing instances stay."""
-    node = cli.call("POST", f"{_path(name)}/cordon")
+    node = cli.api.request("POST", f"{_path(name)}/cordon")
     cli.output.record({key: node[key] for key in STATUS})
 
 
 @app.command()
 def uncordon(cli: CliContext, name: Name) -> None:
     """Resume placing instances on a node."""
-    node = cli.call("POST", f"{_path(name)}/uncordon")
+    node = cli.api.request("POST", f"{_path(name)}/uncordon")
     cli.output.record({key: node[key] for key in STATUS})
 
 
 @app.command()
 def drain(cli: CliContext, name: Name, options: DrainOptions, wait: Wait = False) -> None:
     """Migrate all instances off a node, then leave it cordoned. An instance that cannot move keeps running."""
-    task = cli.call("POST", f"{_path(name)}/drain", options.body())
+    task = cli.api.request("POST", f"{_path(name)}/drain", options.body())
     if task["parallel"] < (options.parallel or 0) and not task["reason"]:  # a preview says so itself
         note(f"--parallel was lowered from {options.parallel} to {task['parallel']}, the limit of a libvirt node")
     task = report(cli, task, wait=wait)
@@ -293,7 +295,7 @@ def drain(cli: CliContext, name: Name, options: DrainOptions, wait: Wait = False
 @app.command()
 def undrain(cli: CliContext, name: Name) -> None:
     """Cancel a node's drain, if one is running, and place instances on the node again."""
-    node = cli.call("POST", f"{_path(name)}/undrain")
+    node = cli.api.request("POST", f"{_path(name)}/undrain")
     cli.output.record({key: node[key] for key in STATUS})
 
 
@@ -308,7 +310,7 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     )
     if options.restore:  # an older API refuses the field
         body["restore"] = True
-    task = report(cli, cli.call("POST", f"{_path(name)}/evacuate", body), wait=wait)
+    task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
 
@@ -320,13 +322,12 @@ def fence(
     check: Annotated[bool, Option("--check", help="Only read the power state; fail if a live node reads off")] = False,
 ) -> None:
     """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""
-    fencing = cli.call("POST", f"{_path(name)}/fence", {"check": check})
-    deadline = time.monotonic() + FENCING_SECONDS_MAX
+    requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
     try:
-        while fencing["state"] in {"requested", "running"} and time.monotonic() < deadline:
-            time.sleep(POLL_SECONDS)
-            fencing = cli.get(f"/fencings/{fencing['id']}")
-    except (KeyboardInterrupt, Unreachable, CliRefusal):
+        for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
+            if fencing["state"] not in {"requested", "running"}:
+                break
+    except (KeyboardInterrupt, ClientError):
         note(f"no longer waiting; the request stands, and its result will be in: fleet node events {name}")
         raise
     if not cli.output.is_human:
@@ -354,7 +355,7 @@ def use(
     if name is not None and (clear or not is_name(name)):
         raise Misused("give a node or --clear, not both" if clear else f"{name!r} is not a node's name")
     if name and cli.namespace == SYSTEM:  # tenants cannot look nodes up
-        cli.get(_path(name))
+        cli.api.get(_path(name))
     if name or clear:
         node_scope.store(cli, name)
     node = node_scope.load(cli)
@@ -369,10 +370,10 @@ def token(
 ) -> None:
     """Replace a node's token, and show it once. The token allows only that node's samples, operations and images."""
     if revoke:
-        cli.call("DELETE", f"{_path(name)}/token")
+        cli.api.request("DELETE", f"{_path(name)}/token")
         cli.output.text(f"node {name} has no token any more")
     else:
-        cli.output.record(cli.create(f"{_path(name)}/token", None))
+        cli.output.record(cli.api.request("POST", f"{_path(name)}/token", None))
 
 
 def _path(name: str) -> str:

@@ -24,26 +24,26 @@ def list_operations(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List operations, newest first."""
-    operations = cli.pages("/operations", limit=limit, state=state, instance=instance, node=node)
+    operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
     cli.output.listing(operations, COLUMNS, title="operations")
 
 
 @app.command()
 def show(cli: CliContext, uuid: Uuid) -> None:
     """Show an operation."""
-    cli.output.record(cli.get(f"/operations/{uuid_segment(uuid, 'operation')}"))
+    cli.output.record(cli.api.get(f"/operations/{uuid_segment(uuid, 'operation')}"))
 
 
 @app.command()
 def retry(cli: CliContext, uuid: Uuid) -> None:
     """Retry a failed operation, except a resize, a fork, a migration or an evacuation."""
-    cli.output.record(cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
+    cli.output.record(cli.api.request("POST", f"/operations/{uuid_segment(uuid, 'operation')}/retry"))
 
 
 @app.command()
 def cancel(cli: CliContext, uuid: Uuid) -> None:
     """Cancel an operation, except a delete, a running start, or a migration whose guest has left."""
-    operation = cli.call("POST", f"/operations/{uuid_segment(uuid, 'operation')}/cancel")
+    operation = cli.api.request("POST", f"/operations/{uuid_segment(uuid, 'operation')}/cancel")
     cli.output.record(operation)
     if operation["state"] != "cancelled":
         moves = operation["kind"] == "migrate"

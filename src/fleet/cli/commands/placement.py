@@ -13,11 +13,13 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
-from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
-from fleet.cli.session import CliContext, segment, without_none
+from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
 from fleet.cli.survival import show_survival
+from fleet.client import NotFound
+from fleet.client.routes import segment, without_none
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
 
@@ -93,7 +95,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         if not body.get("snapshot"):
             return body
         namespace = body.get("namespace") or cli.namespace
-        snapshot = cli.get(f"/snapshots/{segment(str(body['snapshot']))}", namespace=namespace)
+        snapshot = cli.api.get(f"/snapshots/{segment(str(body['snapshot']))}", namespace=namespace)
         return {name: snapshot[name] for name in IMAGE_DEFAULTS} | body
 
     def body(self, min_disk_of: Callable[[object], int] = lambda _image: 0) -> dict[str, Any]:
@@ -136,10 +138,8 @@ def _min_disk_gb(cli: CliContext, image: object) -> int:
     if not (isinstance(image, str) and is_label(image)):
         return 0
     try:
-        return int(cli.get(f"/images/{image}")["min_disk_gb"])
-    except CliRefusal as refusal:
-        if refusal.document.get("code") != "not_found":
-            raise
+        return int(cli.api.get(f"/images/{image}")["min_disk_gb"])
+    except NotFound:
         return 0
 
 
@@ -166,7 +166,7 @@ def explain(
             raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
         body |= without_none(instance=instance, reason=reason, destinations=destination)
-    print_explanation(cli.output, cli.call("POST", "/placements/explain", body))
+    print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
 
 
 def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
@@ -239,9 +239,9 @@ def capacity(
         raise Misused(problem, "fleet capacity --help")
     query = asdict(constraints) | {"limit": 1000 if all_nodes else CAPACITY_ROWS_MAX}
     query["cpus"], query["memory_mb"], query["disk_gb"] = parse_sizes(shape, "--shape")
-    result = cli.get("/placements/capacity", **query)
+    result = cli.api.get("/placements/capacity", **query)
     while all_nodes and result["next_cursor"] is not None:
-        page = cli.get("/placements/capacity", cursor=result["next_cursor"], **query)
+        page = cli.api.get("/placements/capacity", cursor=result["next_cursor"], **query)
         result = page | {"items": result["items"] + page["items"]}
     output = cli.output
     account = result["charged_to"]

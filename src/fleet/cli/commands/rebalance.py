@@ -1,16 +1,16 @@
 """`fleet rebalance`."""
 
-from typing import Annotated, Final
+from typing import Annotated
 
 from typer import Option
 
 from fleet.cli.commands.task import Wait, report
 from fleet.cli.durations import duration_option
 from fleet.cli.outcome import Misused
-from fleet.cli.session import CliContext, without_none
+from fleet.cli.session import CliContext
 from fleet.cli.sizes import InvalidValue
+from fleet.client.routes import without_none
 
-PLAN_SECONDS_MAX: Final = 600  # the plan for thousands of nodes takes longer than other answers may
 GAIN_HELP = (
     "Move an instance only to a node that is then this many percent less loaded; 0 allows every move that evens out"
     " vCPUs and memory; default: REBALANCE_MIN_GAIN"
@@ -43,8 +43,7 @@ def rebalance(
     if wait and not apply:
         raise Misused("--wait requires --apply")
     body = without_none(dry_run=not apply, max_moves=max_moves, min_gain=min_gain, deadline_seconds=deadline)
-    cli.caller().set_timeout(PLAN_SECONDS_MAX)
-    task = report(cli, cli.call("POST", "/rebalance", body), wait=wait)
+    task = report(cli, cli.api.tasks.rebalance(**body).raw, wait=wait)
     if task.get("broken_before"):
         counts = f"{task['broken_before']} before, {task['broken_after']} after the planned moves"
         cli.output.text(f"instances with a broken constraint: {counts}")

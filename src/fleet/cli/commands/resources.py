@@ -41,7 +41,7 @@ def resources(
 ) -> None:
     """Show the free capacity of each node and of the cluster, and whether the ledger's counters are correct."""
     output = cli.output
-    view = cli.get("/admin/resources", verify="true" if verify else None)
+    view = cli.api.get("/admin/resources", verify="true" if verify else None)
     if output.is_json:
         output.json(view)
         return

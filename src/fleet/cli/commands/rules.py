@@ -17,7 +17,7 @@ HINT: Final = "`fleet instance show NAME` prints the rules; migrate or update an
 @app.command()
 def check(cli: CliContext, namespace: Annotated[str | None, Option(help="Only in this namespace")] = None) -> None:
     """List the constraints of instances that do not hold now. Exit 1 if there are any."""
-    broken = cli.pages("/rules/check", namespace=namespace)
+    broken = cli.api.get_all("/rules/check", namespace=namespace)
     named = [item | {"neighbours": " ".join(other["name"] for other in item["neighbours"])} for item in broken]
     cli.output.listing(broken if cli.output.is_json else named, COLUMNS, title="broken constraints")
     if broken:

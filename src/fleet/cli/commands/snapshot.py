@@ -1,10 +1,6 @@
 """`fleet snapshot`."""
 
-import hashlib
 import math
-import os
-import tempfile
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -13,10 +9,13 @@ from typer import Argument, Option
 from fleet.cli import completion
 from fleet.cli.commands.instance import Instance, instance_path
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import CliRefusal, Misused, reason
+from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.progress import StatusLine
-from fleet.cli.session import CliContext, segment
+from fleet.cli.session import CliContext
 from fleet.cli.waiting import WaitOptions, wait_for
+from fleet.client import UnexpectedResponse
+from fleet.client.errors import reason
+from fleet.client.routes import segment
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")
@@ -32,7 +31,7 @@ def create(
     name: Annotated[str | None, Option(help="Default: the instance's name and the time")] = None,
 ) -> None:
     """Copy an instance's disk to the control plane. The guest keeps running."""
-    accepted = cli.create(f"{instance_path(instance)}/snapshots", {"name": name})
+    accepted = cli.api.request("POST", f"{instance_path(instance)}/snapshots", {"name": name})
     if not waiting.wait:
         cli.output.record(accepted)
         return
@@ -48,7 +47,7 @@ def list_snapshots(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`."""
-    snapshots = cli.pages("/snapshots", limit=limit, instance=instance, namespace=namespace)
+    snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
     if not cli.output.is_json:
         snapshots = [snapshot | {"size_mb": math.ceil(snapshot["size_bytes"] / 1024**2)} for snapshot in snapshots]
     cli.output.listing(snapshots, COLUMNS, title="snapshots")
@@ -64,7 +63,7 @@ def show(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> No
 def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
     """Delete a snapshot. Disks that were made from it do not need it."""
     found = _get(cli, snapshot, namespace)
-    cli.call("DELETE", f"/snapshots/{found['uuid']}")
+    cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
         cli.output.text(f"snapshot {found['name']} is deleted")
     else:
@@ -85,34 +84,20 @@ def export(
         raise Misused(f"{target} is not a regular file", "give the name of the file to write, such as disk.qcow2")
     if target.exists() and not force:
         raise Misused(f"{target} exists", "--force replaces it")
-    found = _get(cli, snapshot, namespace)
+    found = cli.api.snapshots.get(snapshot, namespace=namespace)
+
+    def show(received_bytes: int) -> None:
+        status.show(f"downloading {found.name}: {received_bytes * 100 // max(1, found.size_bytes)} %")
+
     try:
-        with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as folder:
-            draft = Path(folder, "disk")
-            _download(cli, found, draft)
-            draft.replace(target)
+        with StatusLine(cli.output) as status:
+            cli.api.snapshots.export(found, target, show)
     except OSError as error:
         raise CliRefusal({"code": "failed", "detail": f"{target} cannot be written: {reason(error)}"}) from None
-    cli.output.record({"file": str(target), "size_bytes": found["size_bytes"], "sha256": found["sha256"]})
-
-
-def _download(cli: CliContext, snapshot: Mapping[str, Any], path: Path) -> None:
-    digest = hashlib.sha256()
-    path.touch(mode=0o600)  # a disk holds its guest's secrets
-    with path.open("wb") as file, StatusLine(cli.output) as status:
-
-        def write(chunk: bytes) -> None:
-            file.write(chunk)
-            digest.update(chunk)
-            status.show(f"downloading {snapshot['name']}: {file.tell() * 100 // max(1, snapshot['size_bytes'])} %")
-
-        cli.download(f"/snapshots/{snapshot['uuid']}/disk", write)
-        file.flush()
-        os.fsync(file.fileno())
-    if digest.hexdigest() != snapshot["sha256"]:
-        problem = f"its SHA-256 is {digest.hexdigest()}, not {snapshot['sha256']}"
-        raise CliRefusal({"code": "failed", "detail": f"snapshot {snapshot['name']} is damaged: {problem}"})
+    except UnexpectedResponse as error:
+        raise CliRefusal({"code": "failed", "detail": error.message}) from None
+    cli.output.record({"file": str(target), "size_bytes": found.size_bytes, "sha256": found.sha256})
 
 
 def _get(cli: CliContext, snapshot: str, namespace: str | None = None) -> Any:
-    return cli.get(f"/snapshots/{segment(snapshot)}", namespace=namespace)
+    return cli.api.get(f"/snapshots/{segment(snapshot)}", namespace=namespace)

@@ -1,25 +1,22 @@
 """`fleet task`, and the output of all commands that start a task."""
 
-import time
+import math
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
 from typer import Argument, Exit, Option
 
-from fleet.cli.api_client import Unreachable
 from fleet.cli.completion import node_option
 from fleet.cli.flags import CommandGroup
-from fleet.cli.outcome import REFUSED, CliRefusal
+from fleet.cli.outcome import REFUSED
 from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
+from fleet.client import ClientError, WaitFailed
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", "reason")
-POLL_SECONDS: Final = 0.5
-MOVES_PER_POLL: Final = 500  # each answer lists all moves, so a larger task is polled less often
-OUTAGE_SECONDS_MAX: Final = 300
 Id = Annotated[str, Argument(help="The task's id")]
 Wait = Annotated[bool, Option("--wait", help="Follow the task to its end; exit 1 unless it succeeds")]
 HIDDEN_COLUMNS: Final = frozenset(
@@ -36,7 +33,7 @@ def list_tasks(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List tasks, newest first."""
-    tasks = cli.pages("/tasks", limit=limit, state=state, kind=kind, node=node)
+    tasks = cli.api.get_all("/tasks", limit=limit, state=state, kind=kind, node=node)
     rows = tasks if cli.output.is_json else [task | task["progress"] for task in tasks]
     cli.output.listing(rows, COLUMNS, title="tasks")
 
@@ -44,13 +41,13 @@ def list_tasks(
 @app.command()
 def show(cli: CliContext, task: Id, wait: Wait = False) -> None:
     """Show a task with its moves."""
-    report(cli, cli.get(f"/tasks/{uuid_segment(task, 'task')}"), wait=wait)
+    report(cli, cli.api.get(f"/tasks/{uuid_segment(task, 'task')}"), wait=wait)
 
 
 @app.command()
 def cancel(cli: CliContext, task: Id) -> None:
     """End a task and cancel its migrations. Instances that have moved stay on their new nodes."""
-    print_task(cli.output, cli.call("POST", f"/tasks/{uuid_segment(task, 'task')}/cancel"))
+    print_task(cli.output, cli.api.request("POST", f"/tasks/{uuid_segment(task, 'task')}/cancel"))
 
 
 def report(cli: CliContext, task: Mapping[str, Any], *, wait: bool) -> Mapping[str, Any]:
@@ -64,28 +61,28 @@ def report(cli: CliContext, task: Mapping[str, Any], *, wait: bool) -> Mapping[s
 
 def follow(cli: CliContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return the task when it has ended, even if the service restarts meanwhile. Progress goes to standard error."""
-    answered = time.monotonic()
+    if task["state"] != "running":
+        return task
     shown: dict[int, str] = {}
+
+    def show(running: Mapping[str, Any]) -> None:
+        status.show(_summary(running))
+        for position, move in enumerate(running["moves"] if cli.output.is_human else ()):
+            if move["state"] != "planned" and shown.get(position) != (line := _move_line(move)):
+                shown[position] = line
+                echo(status.console, line)
+
     try:
         with StatusLine(cli.output) as status:
-            while task["state"] == "running":
-                status.show(_summary(task))
-                for position, move in enumerate(task["moves"] if cli.output.is_human else ()):
-                    if move["state"] != "planned" and shown.get(position) != (line := _move_line(move)):
-                        shown[position] = line
-                        echo(status.console, line)
-                time.sleep(POLL_SECONDS * max(1, len(task["moves"]) / MOVES_PER_POLL))
-                try:
-                    task = cli.get(f"/tasks/{task['id']}")
-                    answered = time.monotonic()
-                except (Unreachable, CliRefusal) as error:
-                    is_outage = isinstance(error, Unreachable) or error.document.get("status") in {502, 503, 504}
-                    if not is_outage or time.monotonic() - answered > OUTAGE_SECONDS_MAX:
-                        raise
-    except (KeyboardInterrupt, Unreachable, CliRefusal):
+            show(task)
+            # The task's own deadline ends the wait.
+            ended = cli.api.tasks.wait(task["id"], math.inf, lambda running: show(running.raw))
+    except WaitFailed as failure:
+        ended = failure.last
+    except (KeyboardInterrupt, ClientError):
         note(f"no longer waiting; the task continues: fleet task show {task['id']} --wait")
         raise
-    return task
+    return ended.raw
 
 
 def print_task(output: Output, task: Mapping[str, Any]) -> None:

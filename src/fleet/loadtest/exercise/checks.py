@@ -48,7 +48,7 @@ def validation(run: Harness) -> None:
         for body in ([], [1], "x", 1, None):
             run.expect("400 invalid_request", "POST", claims, body)
     with run.check("invalid requests store nothing"):
-        equal("claims", run.admin.pages(claims), [])
+        equal("claims", run.admin.get_all(claims), [])
 
 
 def creation(run: Harness) -> tuple[str, Any]:
@@ -66,10 +66,10 @@ def creation(run: Harness) -> tuple[str, Any]:
         equal("increase", run.claimed() - before, amounts("limit", claim))
     with run.check("the same Idempotency-Key returns the same claim"):
         equal("claim", run.create_claim(run.first, key=key)[0], path)
-        equal("claims", len(run.admin.pages(claims)), 1)
+        equal("claims", len(run.admin.get_all(claims)), 1)
     with run.check("a second claim: 409 claim_exists that names the first"):
         equal("claim", run.expect("409 claim_exists", "POST", claims, run.claim_request())["claim"], claim["uuid"])
-        equal("claims", len(run.admin.pages(claims)), 1)
+        equal("claims", len(run.admin.get_all(claims)), 1)
     with run.check("the create event names the caller"):
         equal("has `by`", bool(run.events(path, "db record created", 1)[0]["by"]), True)
     return path, claim
@@ -93,7 +93,7 @@ def over_capacity(run: Harness, path: str, claim: Any) -> None:
             run.expect("507 claim_capacity", "PUT", path, {f"limit_{name}": amount, "expires_in_seconds": 7200})
         equal("claim", run.read(path), claim)
     with run.check("a refused claim is not stored"):
-        equal("claims", run.admin.pages(claims_of(run.second)), [])
+        equal("claims", run.admin.get_all(claims_of(run.second)), [])
 
 
 def reads(run: Harness, path: str, claim: Any) -> None:
@@ -101,8 +101,8 @@ def reads(run: Harness, path: str, claim: Any) -> None:
     missing = claims_of(f"{run.first}-nowhere")
     with run.check("show and list return the claim as created"):
         equal("shown", run.read(path), claim)
-        equal("listed", run.admin.pages(claims_of(run.first)), [claim])
-        equal("listed in another namespace", run.admin.pages(other), [])
+        equal("listed", run.admin.get_all(claims_of(run.first)), [claim])
+        equal("listed in another namespace", run.admin.get_all(other), [])
     paths = [f"{base}/{uuid}" for base in (other, missing) for uuid in (claim["uuid"], uuid4(), "not-a-uuid")]
     for verb, method, suffix, body in VERBS:
         with run.check(f"{verb} of another namespace's claim: the same 404 as for a missing claim"):
@@ -166,9 +166,9 @@ def deletion(run: Harness, path: str) -> None:
     with run.check("a deleted claim: 404"):
         for _, method, _, body in VERBS[:3]:
             run.expect("404 not_found", method, path, body)
-        equal("claims", run.admin.pages(claims_of(run.first)), [])
+        equal("claims", run.admin.get_all(claims_of(run.first)), [])
     with run.check("the claim's events remain and end with the delete"):
-        last = run.admin.pages(f"{path}/events?newest_first=false")[-1]
+        last = run.admin.get_all(f"{path}/events?newest_first=false")[-1]
         equal("last event", (last["message"], last["payload"].get("claim")), (DELETED, claim["uuid"]))
     with run.check("the namespace's events record both requests and the returned capacity"):
         for message in (*(f"{verb} namespace claim request from REST API" for verb in ("create", "delete")), DELETED):
@@ -271,7 +271,7 @@ def _expiry(run: Harness, path: str, claim: Any, instance: Any) -> None:
         equal("has a new uuid", new_path != path, True)
         equal("used_*", amounts("used", new), amounts("used", claim))
     with run.check("the expired claim stays listed"):
-        listed = [(entry["uuid"], entry["coverage_state"]) for entry in run.admin.pages(claims_of(run.second))]
+        listed = [(entry["uuid"], entry["coverage_state"]) for entry in run.admin.get_all(claims_of(run.second))]
         equal("claims", listed, [(new["uuid"], "active"), (claim["uuid"], "expired")])
     with run.check("deleting the expired claim returns no capacity"):
         before = run.claimed()

@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from fleet.cli.api_client import ApiResponse, Session, Unexpected, Unreachable
-from fleet.cli.outcome import CliRefusal
+from fleet.cli.outcome import CliRefusal, Unexpected
 from fleet.cli.output import OutputFormat, console, echo
-from fleet.cli.session import CliContext, find_key
+from fleet.cli.session import CliContext
+from fleet.client import ApiError, ClientError, Response, UnexpectedResponse
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import ApiTarget, in_real_time
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
@@ -33,7 +33,7 @@ def equal(label: str, actual: object, expected: object) -> None:
         raise Unexpected(f"{label}: expected {expected}, got {actual}")
 
 
-def expect_outcome(label: str, answer: ApiResponse, outcome: str) -> None:
+def expect_outcome(label: str, answer: Response, outcome: str) -> None:
     """`outcome` is `STATUS`, or `STATUS CODE [FIELD]` for an error."""
     status, *problem = outcome.split()
     if answer.status != int(status) or (problem and answer.body.get("code") != problem[0]):
@@ -71,18 +71,25 @@ class Harness:
         self._signals = signals
         self._section = ""
         self._namespaces: dict[str, bool] = {}  # whether the create was answered
-        self.admin = self.log_in(cli.namespace, find_key(cli.namespace, cli.key_file, cli.environ))
+        self.admin = AdminClient.from_env(
+            url=cli.url,
+            namespace=cli.namespace,
+            key_file=cli.key_file,
+            ca_file=cli.ca_file,
+            environ=cli.environ,
+            sleep=self._sleep,
+        )
         target = ApiTarget(self.admin, {}, timeout)
         self._driver = LoadDriver(target, target.tally)
         self._indexes = itertools.count()
 
     def log_in(self, namespace: str, key: str) -> AdminClient:
-        return AdminClient(Session(self._cli.url, key, namespace, sleep=self._sleep, ca_file=self._cli.ca_file))
+        return AdminClient(self._cli.url, namespace, key, self._cli.ca_file, sleep=self._sleep)
 
     def prepare(self, *, instances: bool) -> None:
         """Read the settings and create two namespaces. Raises `CliRefusal` if the checks cannot run on this cluster."""
         try:
-            answer = self.admin.call("GET", "/admin/config")
+            answer = self.admin.send("GET", "/admin/config")
             if not answer.ok:
                 problem = answer.body if isinstance(answer.body, dict) else {}  # a proxy may answer with text
                 raise CliRefusal({"code": "unexpected", "detail": answer.sentence(), **problem})
@@ -97,7 +104,7 @@ class Harness:
                 if limit is not None and limit - used[name] < needed:
                     detail = f"the cluster has {max(0, limit - used[name])} {name} left, and the checks need {needed}"
                     raise CliRefusal({"code": "not_enough_room", "detail": detail})
-            answer = self.admin.call("POST", "/admin/ledger/verify")
+            answer = self.admin.send("POST", "/admin/ledger/verify")
             self._was_consistent = answer.ok and all(
                 difference["row"] != "cluster" for difference in answer.body["differences"]
             )
@@ -133,8 +140,8 @@ class Harness:
         started = time.monotonic()
         try:
             yield
-        except (Unexpected, *MALFORMED) as error:
-            detail = str(error) if isinstance(error, Unexpected) else f"malformed response: {error!r}"
+        except (Unexpected, ApiError, UnexpectedResponse, *MALFORMED) as error:
+            detail = f"malformed response: {error!r}" if isinstance(error, MALFORMED) else str(error)
             self.record("FAIL", name or "a step between checks", detail, time.monotonic() - started)
             if required:
                 raise SectionAborted from error
@@ -147,7 +154,9 @@ class Harness:
     ) -> Any:
         """Send a request, check its `outcome`, and return the response body."""
         self._sleep(0)
-        answer = (by or self.admin).call(method, path, body, key=key or (str(uuid4()) if outcome == "201" else ""))
+        answer = (by or self.admin).send(
+            method, path, body, idempotency_key=key or (str(uuid4()) if outcome == "201" else "")
+        )
         label = f"{method} {path} {body or ''}".strip()
         expect_outcome(label, answer, outcome)
         if answer.ok and "/claims" in path:
@@ -177,7 +186,7 @@ class Harness:
 
     def events(self, path: str, message: str, count: int, claim: str = "") -> list[Any]:
         """Expect `count` events with a message, optionally about one claim. Return their payloads with `level`."""
-        events = self.admin.pages(f"{path}/events?newest_first=false")
+        events = self.admin.get_all(f"{path}/events?newest_first=false")
         found = [event["payload"] | {"level": event["level"]} for event in events if event["message"] == message]
         found = [payload for payload in found if not claim or payload.get("claim") == claim]
         equal(f"events {message!r} of {path}", len(found), count)
@@ -223,7 +232,7 @@ class Harness:
             for namespace in self._namespaces:
                 try:
                     left += self._remove(namespace)
-                except (Unreachable, Unexpected, *MALFORMED) as error:
+                except (ClientError, Unexpected, *MALFORMED) as error:
                     left.append(f"namespace {namespace} and its contents: {error}")
             self.admin.close()
             if time.monotonic() - started >= (self.timeout if left else min(minimum, self.timeout)):
@@ -232,19 +241,19 @@ class Harness:
 
     def _remove(self, namespace: str) -> list[str]:
         def delete(path: str) -> str | None:
-            answer = self.admin.call("DELETE", path)
+            answer = self.admin.send("DELETE", path)
             return None if answer.ok or answer.status == 404 else answer.sentence()
 
         path = f"/auth/namespaces/{namespace}"
         left = []
-        if self.admin.call("GET", path).status == 404:
+        if self.admin.send("GET", path).status == 404:
             return []
         # Listing also finds objects whose create response was lost.
-        for claim in self.admin.pages(f"{path}/claims"):
+        for claim in self.admin.get_all(f"{path}/claims"):
             error = delete(f"{path}/claims/{claim['uuid']}")
             if error:
                 left.append(f"claim {claim['uuid']} of {namespace}: {error}")
-        for instance in self.admin.pages(f"/instances?namespace={namespace}"):
+        for instance in self.admin.get_all(f"/instances?namespace={namespace}"):
             error = None if instance["state"] == "deleting" else delete(f"/instances/{instance['uuid']}")
             left.append(f"instance {instance['uuid']} of {namespace} on {instance['node']}: {error or 'deleting'}")
         if left:

@@ -3,10 +3,10 @@
 from collections import Counter
 from typing import Any
 
-from fleet.cli.api_client import Unreachable
 from fleet.cli.outcome import DONE, REFUSED, UNREACHABLE
 from fleet.cli.output import OutputFormat, console
 from fleet.cli.session import CliContext
+from fleet.client import Unreachable
 from fleet.loadtest.exercise import checks
 from fleet.loadtest.exercise.harness import Harness
 from fleet.loadtest.report import Report

@@ -152,7 +152,7 @@ def test_pages_are_followed_to_end(caller: ApiClient) -> None:
         (200, {"items": [3], "next_cursor": None}, {}),
     ]
 
-    assert caller.pages("/nodes?state=x", limit=2) == [1, 2, 3]
+    assert caller.get_all("/nodes?state=x", limit=2) == [1, 2, 3]
     assert [path for _method, path, _token in Script.seen] == [
         "/nodes?state=x&limit=2",
         "/nodes?state=x&limit=2&cursor=2",
