@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import httpx
 import pytest
 
+from fleet.client import Client, OutOfCapacity
 from fleet.ledger.db import migrate
 from tests.deploy.roots import REPOSITORY
 from tests.e2e.served import METRICS, clean_environment
@@ -186,6 +187,29 @@ def fleet(release: Release, tmp_path: Path, mariadb_url: str, redis_url: str) ->
 
 def from_releases(*releases: Release) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", releases, ids=lambda release: release.commit)
+
+
+@from_releases(FIRST, SECOND)
+def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
+    fleet.add_nodes()
+    key = (fleet.rig.folder / "admin.key").read_text()
+
+    with Client(f"http://{HOST}:{fleet.api.port}", key=key) as client:
+        assert client.instances.explain(cpus=1, memory_mb=256).fits
+        web = client.instances.create("web", cpus=1, memory_mb=256, tags={"role": "web"}).wait()
+        assert (web.state, web.tags) == ("running", {"role": "web"})
+        assert client.instances.find("web").uuid == web.uuid
+        assert client.instances.stop(web).wait().state == "stopped"
+        assert list(client.instances.events(web, limit=1))
+        assert client.nodes.cordon(web.node).scheduling == "cordoned"
+        assert set(client.get_cluster_resources()["per_node"]) == {node.name for node in client.nodes.list()}
+        with pytest.raises(OutOfCapacity):
+            client.instances.create("large", cpus=1, memory_mb=9_000_000)
+        assert client.instances.delete(web).wait().state == "deleted"
+        client.namespaces.create("ci")
+        assert client.keys.create("ci", "first").key
+        limits = {"limit_cpus": 1, "limit_memory_mb": 512, "limit_disk_gb": 1}
+        assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
 @from_releases(FIRST, SECOND)

@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
-from fleet.agent.api_client import NodeApiClient
+from fleet.agent.api_client import NodeApiClient, is_http_url
 from fleet.config import Settings
 from fleet.hypervisor.contract import Fault, HypervisorError, unfit_request
 from fleet.model.disk_snapshot import Part
@@ -75,7 +75,8 @@ def store_access(settings: Settings, control: ControlPlane, node: str) -> StoreA
     """`node` is empty for a worker of several nodes."""
     if isinstance(control, NodeApiClient):
         return StoreOverApi(control)
-    if node and settings.api_urls and settings.node_token_file:
+    # A worker that has DATABASE_URL starts with any API_URL.
+    if node and settings.node_token_file and settings.api_urls and all(map(is_http_url, settings.api_urls)):
         return StoreOverApi(NodeApiClient(settings))
     assert isinstance(control, NodeScope)
     return StoreOnThisHost(control)

@@ -1,179 +1,236 @@
-"""Retry behaviour of the replay client."""
+"""Login, retries, failover and paging, against scripted hosts."""
 
-from __future__ import annotations
-
-import json
-import threading
-from collections.abc import Iterator
-from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any, ClassVar
+import logging
+import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from fleet.cli.api_client import BUSY_RETRIES_MAX, ApiClient, Session, Unexpected, Unreachable
+from fleet.client import (
+    Client,
+    ClientError,
+    InvalidArgument,
+    OutOfCapacity,
+    RateLimited,
+    Unavailable,
+    UnexpectedResponse,
+    Unreachable,
+)
+from fleet.client.session import BUSY_RETRIES_MAX
+from tests.support.scripted_api import DROPPED, dead_host, scripted_api
 
 BUSY = (503, {"code": "placement_busy"}, {"Retry-After": "1"})
 OVERLOADED = (503, {"code": "overloaded"}, {"Retry-After": "2"})
-DROPPED = None
-
-
-class Script(BaseHTTPRequestHandler):
-    """Answers from a list; `None` closes the connection without an answer. `/auth` gives tokens t1, t2, …"""
-
-    protocol_version = "HTTP/1.1"
-    answers: ClassVar[list[Any]] = []
-    seen: ClassVar[list[tuple[str, str, str]]] = []
-    tokens: ClassVar[list[str]] = []
-    refused_logins: ClassVar[list[Any]] = []
-
-    def do_GET(self) -> None:
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        if self.path == "/auth" and self.refused_logins:
-            self.answer(*self.refused_logins.pop())
-            return
-        if self.path == "/auth":
-            self.tokens.append(f"t{len(self.tokens) + 1}")
-            self.answer(200, {"token": self.tokens[-1], "expires_in": 60}, {})
-            return
-        self.seen.append((self.command, self.path, self.headers.get("Authorization", "")))
-        scripted = self.answers.pop(0) if self.answers else (200, {"items": [], "next_cursor": None}, {})
-        if scripted is DROPPED:
-            self.close_connection = True
-            return
-        self.answer(*scripted)
-
-    do_POST = do_PUT = do_DELETE = do_GET  # noqa: N815 - the base class's names
-
-    def answer(self, status: int, body: Any, headers: dict[str, str]) -> None:
-        content = json.dumps(body).encode()
-        self.send_response(status)
-        for name, value in {**headers, "Content-Length": str(len(content))}.items():
-            self.send_header(name, value)
-        self.end_headers()
-        self.wfile.write(content)
-
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
-        """Suppress request logging."""
+NO_LEDGER = (503, {"code": "database_unavailable"}, {"Retry-After": "1"})
+IN_PROGRESS = (409, {"code": "conflict"}, {"Retry-After": "1"})
+BAD_GATEWAY = (502, "a proxy's error page", {})
+BAD_TOKEN = (401, {"code": "unauthenticated"}, {})
+CREATED = (201, {"uuid": "u"}, {})
+REBOOT = "/instances/web/reboot"
 
 
 @pytest.fixture
-def slept() -> list[float]:
-    return []
+def other():
+    with scripted_api() as api:
+        yield api
 
 
 @pytest.fixture
-def caller(slept: list[float]) -> Iterator[ApiClient]:
-    Script.answers, Script.seen, Script.tokens = [], [], []
-    with ThreadingHTTPServer(("127.0.0.1", 0), Script) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        session = Session(f"http://127.0.0.1:{server.server_port}", "key", sleep=slept.append)
-        with closing(session.caller()) as made:
-            yield made
-        server.shutdown()
+def two_hosts(api, other, slept):
+    with Client(f"{api.url}, {other.url}/", key="key", sleep=slept.append) as client:
+        yield client
 
 
-def test_busy_response_is_retried_after_given_delay(caller: ApiClient, slept: list[float]) -> None:
-    Script.answers = [BUSY, BUSY, (201, {"uuid": "u"}, {})]
+@pytest.mark.parametrize("refusal", [BUSY, NO_LEDGER, IN_PROGRESS])
+def test_create_is_repeated_with_its_key_after_the_given_delay(client, api, slept, refusal):
+    api.answers = [refusal, refusal, CREATED]
 
-    answer = caller.call("POST", "/instances", {}, key="k")
-
-    assert (answer.status, answer.repeats) == (201, 2)
+    assert client.request("POST", "/instances", {}) == {"uuid": "u"}
     assert slept == [1.0, 1.0]
+    assert len({seen.headers["Idempotency-Key"] for seen in api.seen}) == 1
 
 
-def test_login_and_download_are_retried_under_overload(caller: ApiClient, slept: list[float]) -> None:
-    Script.refused_logins = [OVERLOADED]
-    Script.answers = [OVERLOADED, (200, "file", {})]
+def test_each_create_has_its_own_key(client, api):
+    client.request("POST", "/instances", {})
+    client.request("POST", "/instances", {})
+
+    assert len({seen.headers["Idempotency-Key"] for seen in api.seen}) == 2
+
+
+def test_login_and_download_are_retried_under_overload(client, api, slept):
+    api.logins = [OVERLOADED]
+    api.answers = [OVERLOADED, (200, "file", {})]
     received = bytearray()
 
-    assert caller.download("/file", received.extend).ok
+    client.download("/file", received.extend)
+
     assert (received, slept) == (b'"file"', [2.0, 2.0])
 
 
-def test_busy_retries_are_bounded(caller: ApiClient) -> None:
-    Script.answers = [BUSY] * (BUSY_RETRIES_MAX + 5)
+def test_download_that_breaks_off_is_not_begun_again(two_hosts, api, other):
+    api.answers = [(200, "file", {"Content-Length": "100", "Connection": "close"})]
 
-    answer = caller.call("POST", "/instances", {}, key="k")
+    with pytest.raises(Unreachable, match="closed early"):
+        two_hosts.download("/file", bytearray().extend)
+
+    assert (len(api.seen), other.seen) == (1, [])
+
+
+def test_busy_retries_are_bounded(client, api):
+    api.answers = [BUSY] * (BUSY_RETRIES_MAX + 5)
+
+    answer = client.send("POST", "/instances", {})
 
     assert (answer.status, answer.repeats) == (503, BUSY_RETRIES_MAX)
-    assert len(Script.seen) == BUSY_RETRIES_MAX + 1
+    assert len(api.seen) == BUSY_RETRIES_MAX + 1
 
 
 @pytest.mark.parametrize(("status", "body"), [(429, {"code": "rate_limited"}), (503, "a proxy's error page")])
 @pytest.mark.parametrize(
     ("header", "waits"), [("45", [45]), ("3600", []), ("Thu, 01 Jan 2015 00:00:00 GMT", [0]), ("soon", [1])]
 )
-def test_retry_never_comes_before_retry_after(caller, slept, status, body, header, waits):
-    Script.answers = [(status, body, {"Retry-After": header})]
+def test_retry_never_comes_before_retry_after(client, api, slept, *, status, body, header, waits):
+    api.answers = [(status, body, {"Retry-After": header})]
 
-    assert caller.call("GET", "/nodes").status == (200 if waits else status)
-    assert (slept, len(Script.seen)) == (waits, 1 + len(waits))
-
-
-def test_refusal_is_not_retried(caller: ApiClient) -> None:
-    Script.answers = [(507, {"code": "out_of_capacity", "transient": True}, {"Retry-After": "15"})]
-
-    answer = caller.call("POST", "/instances", {}, key="k")
-
-    assert (answer.status, answer.repeats, len(Script.seen)) == (507, 0, 1)
+    assert client.send("GET", "/nodes").status == (200 if waits else status)
+    assert (slept, len(api.seen)) == (waits, 1 + len(waits))
 
 
-@pytest.mark.parametrize("refusal", [(401, {"code": "unauthenticated"}, {}), (429, {"budget": "tokens"}, {})])
-def test_expired_token_is_renewed_once(caller: ApiClient, refusal: Any) -> None:
-    Script.answers = [refusal, (200, {"items": [], "next_cursor": None}, {})]
+def test_refusal_is_not_retried(client, api):
+    api.answers = [(507, {"code": "out_of_capacity", "transient": True}, {"Retry-After": "15"})]
 
-    assert caller.get("/nodes") == {"items": [], "next_cursor": None}
-    assert [authorization for _method, _path, authorization in Script.seen] == ["Bearer t1", "Bearer t2"]
-
-
-def test_lost_response_is_retried_when_safe(caller: ApiClient) -> None:
-    caller.get("/nodes")
-    Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
-
-    answer = caller.call("POST", "/instances", {}, key="k")
-
-    assert answer.status == 201
+    with pytest.raises(OutOfCapacity):
+        client.request("POST", "/instances", {})
 
 
-def test_lost_response_to_create_without_key_is_reported(caller: ApiClient) -> None:
-    Script.answers = [DROPPED, (201, {"uuid": "u"}, {})]
-    # A fresh connection: what was sent on it may have arrived.
-    caller._session.token(caller)
-    caller.close()
+def test_limited_login_is_not_retried(client, api):
+    api.logins = [(429, {"code": "rate_limited"}, {"Retry-After": "1"})]
 
-    with pytest.raises(Unreachable, match=r"POST .*/instances"):
-        caller.call("POST", "/instances", {})
+    with pytest.raises(RateLimited, match="login failed"):
+        client.get("/nodes")
 
 
-def test_pages_are_followed_to_end(caller: ApiClient) -> None:
-    Script.answers = [
-        (200, {"items": [1, 2], "next_cursor": "2"}, {}),
-        (200, {"items": [3], "next_cursor": None}, {}),
-    ]
+def test_without_retries_a_host_gets_one_try(api):
+    api.answers = [OVERLOADED]
 
-    assert caller.get_all("/nodes?state=x", limit=2) == [1, 2, 3]
-    assert [path for _method, path, _token in Script.seen] == [
-        "/nodes?state=x&limit=2",
-        "/nodes?state=x&limit=2&cursor=2",
-    ]
+    with Client(api.url, key="key", retries=False) as client, pytest.raises(Unavailable):
+        client.get("/nodes")
 
 
-def test_failed_required_call_reports_response(caller: ApiClient) -> None:
-    Script.answers = [(404, {"code": "not_found", "detail": "no such node"}, {})]
+@pytest.mark.parametrize("refusal", [BAD_TOKEN, (429, {"budget": "tokens"}, {})])
+def test_expired_token_is_renewed_once(client, api, refusal):
+    api.answers = [refusal, refusal]
 
-    with pytest.raises(Unexpected, match="404 not_found: no such node"):
-        caller.get("/nodes/n1")
-
-
-def test_missing_server_is_unreachable() -> None:
-    session = Session("http://127.0.0.1:9", "key", sleep=lambda _seconds: None)
-
-    with closing(session.caller()) as caller, pytest.raises(Unreachable, match=r"127\.0\.0\.1:9"):
-        caller.get("/nodes")
+    assert client.send("GET", "/nodes").status == refusal[0]
+    assert [seen.headers["Authorization"] for seen in api.seen] == ["Bearer token-1", "Bearer token-2"]
 
 
-@pytest.mark.parametrize("url", ["127.0.0.1:13000", "ftp://host", "http://"])
-def test_invalid_address_is_refused(url: str) -> None:
-    with pytest.raises(Unexpected, match="is not a http"):
-        Session(url, "key").caller()
+def test_threads_share_one_login(client, api):
+    with ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(client.get_all, 40 * ["/nodes"])) == 40 * [[]]
+        assert set(threads.map(lambda _: client.token(refused="token-1"), range(8))) == {"token-2"}
+
+    assert api.tokens == ["token-1", "token-2"]
+
+
+def test_dead_host_is_skipped_for_any_request_and_then_avoided(api, slept):
+    with dead_host() as dead, Client([dead, api.url], key="key", sleep=slept.append) as client:
+        client._token = "cached"
+        client.request("POST", REBOOT)
+
+        assert (client.url, len(api.seen), slept) == (api.url, 1, [])
+
+
+@pytest.mark.parametrize("failure", [[DROPPED, DROPPED], [BAD_GATEWAY], [NO_LEDGER]])
+def test_create_goes_to_the_next_host_with_the_same_key(two_hosts, api, other, failure):
+    api.answers = list(failure)
+    other.answers = [CREATED]
+
+    assert two_hosts.request("POST", "/instances", {}) == {"uuid": "u"}
+    assert other.seen[0].headers["Idempotency-Key"] == api.seen[0].headers["Idempotency-Key"]
+    assert two_hosts.url == other.url
+
+
+@pytest.mark.parametrize(
+    ("failure", "error"), [(DROPPED, Unreachable), (BAD_GATEWAY, UnexpectedResponse), (NO_LEDGER, Unavailable)]
+)
+@pytest.mark.parametrize("key", [None, "ignored-by-this-route"])
+def test_request_that_could_apply_twice_is_sent_once(two_hosts, api, other, failure, error, key):
+    api.answers = [failure]
+
+    with pytest.raises(error):
+        two_hosts.request("POST", REBOOT, idempotency_key=key)
+
+    assert (len(api.seen), other.seen) == (1, [])
+
+
+def test_lost_answer_says_that_the_request_may_have_taken_effect(client, api):
+    api.answers = [DROPPED]
+
+    with pytest.raises(Unreachable, match=r"POST /instances\).*\n.*may have taken effect") as raised:
+        client.send("POST", "/instances", {})
+
+    assert raised.value.was_sent
+
+
+def test_error_names_every_host(slept):
+    with dead_host() as one, dead_host() as two, pytest.raises(Unreachable) as raised:
+        Client([one, two], key="key", sleep=slept.append).get("/nodes")
+
+    assert str(raised.value) == "; ".join(
+        f"{url} does not answer (POST /auth): Connection refused" for url in (one, two)
+    )
+    assert not raised.value.was_sent
+
+
+def test_pages_are_read_when_needed_and_may_be_empty(client, api):
+    pages = [([1, 2], "a b"), ([], "c"), ([3], "d")]
+    api.answers = [(200, {"items": items, "next_cursor": cursor}, {}) for items, cursor in pages]
+
+    items = client.iterate("/nodes?state=x", limit=3, node=None)
+
+    assert (next(items), len(api.seen)) == (1, 1)
+    assert list(items) == [2, 3]
+    assert [seen.path.partition("&")[2] for seen in api.seen] == ["limit=3", "limit=1&cursor=a+b", "limit=1&cursor=c"]
+
+
+@pytest.mark.parametrize("url", ["127.0.0.1:13000", "ftp://host", "http://", "", "http://a:port", "http://a,b", []])
+def test_invalid_address_is_refused(url):
+    with pytest.raises(InvalidArgument, match="is not a http"):
+        Client(url, key="key")
+
+
+def test_proxy_variables_and_redirects_are_ignored(api, other, monkeypatch):
+    for name in ("http_proxy", "HTTP_PROXY", "ALL_PROXY"):
+        monkeypatch.setenv(name, other.url)
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    api.answers = [(307, None, {"Location": f"{other.url}/nodes"})]
+
+    with Client(api.url, key="key") as client, pytest.raises(UnexpectedResponse, match="307"):
+        client.get("/nodes")
+
+    assert other.seen == []
+
+
+@pytest.mark.parametrize(
+    ("logins", "answers"),
+    [
+        ([(400, "you sent hush-key", {})], []),
+        ([(200, {"token": "hush\ntoken"}, {})], []),
+        ([BAD_TOKEN], []),
+        ([(200, {"token": "hush-token"}, {})], 4 * [DROPPED]),
+    ],
+)
+def test_secrets_appear_in_no_repr_log_or_traceback(api, caplog, slept, logins, answers):
+    caplog.set_level(logging.DEBUG)
+    api.logins = list(logins)
+    api.answers = list(answers)
+    url = api.url.replace("//", "//user:hush-password@")
+
+    with Client(url, key="hush-key", sleep=slept.append) as client, pytest.raises(ClientError) as raised:
+        client.get("/nodes")
+
+    shown = [repr(client), repr(raised.value), repr(vars(raised.value)), *traceback.format_exception(raised.value)]
+    assert "/auth" in caplog.text
+    assert "hush" not in "".join([*shown, caplog.text])

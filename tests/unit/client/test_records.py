@@ -1,0 +1,85 @@
+"""The client's types against those of the API, and against answers of other releases."""
+
+import subprocess
+import sys
+from dataclasses import fields
+from datetime import UTC, datetime
+
+import pytest
+
+from fleet.api import instance_schemas
+from fleet.api.routers import claims, disk_snapshots, images, namespaces, nodes, operations, rebalance, tasks
+from fleet.client import Instance, NewKey, UnexpectedResponse, records
+from fleet.client.instances import InstanceChanges, InstanceFields
+from fleet.client.namespaces import ClaimChanges, RotateOptions
+from fleet.client.nodes import DrainOptions, EvacuateOptions, NodeFields, RebalanceOptions
+from fleet.model.request import InstanceRequest
+from fleet.model.update import InstanceUpdate
+from fleet.services.inventory.nodes import NodeBody
+
+
+@pytest.mark.parametrize(
+    ("record", "answer"),
+    [
+        (records.UpdatedInstance, instance_schemas.UpdatedAnswer),
+        (records.Operation, operations.OperationAnswer),
+        (records.Image, images.ImageAnswer),
+        (records.Snapshot, disk_snapshots.SnapshotAnswer),
+        (records.Node, nodes.NodeAnswer),
+        (records.Task, tasks.TaskAnswer),
+        (records.Namespace, namespaces.NamespaceAnswer),
+        (records.NewKey, namespaces.NewKeyAnswer),
+        (records.Claim, claims.ClaimAnswer),
+    ],
+)
+def test_record_has_every_field_of_the_answer(record, answer):
+    assert {field.name for field in fields(record)} - {"raw"} == set(answer.model_fields)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "body", "positional"),
+    [
+        (InstanceFields, InstanceRequest, {"name"}),
+        (InstanceChanges, InstanceUpdate, set()),
+        (NodeFields, NodeBody, {"name"}),
+        (DrainOptions, nodes.DrainBody, set()),
+        (EvacuateOptions, nodes.EvacuateBody, set()),
+        (RebalanceOptions, rebalance.RebalanceBody, set()),
+        (RotateOptions, namespaces.RotateBody, set()),
+        (ClaimChanges, claims.ClaimFields, set()),
+    ],
+)
+def test_method_takes_every_field_of_the_body(arguments, body, positional):
+    assert set(arguments.__annotations__) | positional == set(body.model_fields)
+
+
+def test_answer_of_another_release_is_read():
+    instance = Instance.of(
+        {"uuid": "u", "state": "hibernating", "colour": "red", "created_at": "2026-01-02T03:04:05.5Z"}
+    )
+
+    assert (instance.state, instance.raw["colour"]) == ("hibernating", "red")
+    assert instance.created_at == datetime(2026, 1, 2, 3, 4, 5, 500_000, UTC)
+    assert (instance.tags, instance.placement.labels, instance.protected, instance.waiting) == ({}, {}, False, None)
+
+
+@pytest.mark.parametrize("document", [None, "<html>", {"tags": [1]}, {"created_at": "today"}])
+def test_answer_of_another_program_is_refused(document):
+    with pytest.raises(UnexpectedResponse, match="no Instance"):
+        Instance.of(document)
+
+
+def test_new_key_is_not_in_its_repr():
+    key = NewKey.of({"name": "ci", "key": "hush"})
+
+    assert key.key == "hush"
+    assert "hush" not in repr(key)
+
+
+def test_import_loads_nothing_of_the_server():
+    program = "import sys, fleet.client; print(*sys.modules)"
+
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60).split()
+
+    assert {"pydantic", "sqlalchemy", "fastapi", "numpy", "typer", "rich"}.isdisjoint(loaded)
+    assert {name.split(".")[1] for name in loaded if name.startswith("fleet.")} == {"client"}
