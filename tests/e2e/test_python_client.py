@@ -26,7 +26,7 @@ from tests.tidy.tree import ROOT
 
 pytestmark = pytest.mark.system
 
-NODES = [{"name": name, "cpus": 16, "memory_mb": 65_536, "disk_gb": 500} for name in ("n1", "n2")]
+NODES = [{"name": name, "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500} for name in ("n1", "n2")]
 SMALL = {"cpus": 1, "memory_mb": 256, "disk_gb": 1}
 
 

@@ -152,6 +152,7 @@ class Operation(Record):
     kind: str
     state: str
     instance_uuid: str
+    instance_name: str | None
     namespace: str
     node: str | None
     step: str

@@ -46,7 +46,7 @@ def for_operation(
     """Return the operation once it is done. `name` is that of its instance, for messages."""
     for document in poll(session, f"/operations/{segment(uuid)}", timeout, OPERATION_POLL_SECONDS):
         operation = Operation.of(document)
-        subject = f"{operation.kind} of instance {name or operation.instance_uuid}"
+        subject = f"{operation.kind} of instance {name or operation.instance_name or operation.instance_uuid}"
         if operation.state == "done":
             return operation
         if operation.state in {"failed", "cancelled"} or operation.finished_at:
