@@ -20,8 +20,9 @@ class Record:
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Self:
+        record: type = cls  # mypy does not take `type[Self]` for hashable
         try:
-            values = {name: read(document.get(key)) for name, key, read in _readers(cls)}
+            values = {name: read(document.get(key)) for name, key, read in _readers(record)}
         except (AttributeError, TypeError, ValueError):  # their text could quote a key
             raise UnexpectedResponse(f"the answer is not that of fleet: it holds no {cls.__name__}") from None
         return cls(raw=dict(document), **values)

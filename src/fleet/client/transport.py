@@ -55,7 +55,7 @@ class Host:
             connect_seconds=lambda: self.connect_seconds,
             ca_file=ca_file or None,
         )
-        self._pool = self._new_pool()
+        self._pool: HTTPConnectionPool = self._new_pool()
 
     def request(
         self,
@@ -138,13 +138,14 @@ class _Connection(HTTPConnection):
         self._has_answered = False
         self.timeout = min(self._connect_seconds(), answer_seconds)
         try:
-            if isinstance(self, HTTPSConnection):  # read the file each time, so that a new CA needs no restart
-                self.ssl_context = ssl.create_default_context(cafile=self._ca_file)
-            super().connect()
+            self._handshake()
         except (HTTPError, OSError) as error:
             raise NoAnswer(error, was_sent=False) from error
         self.timeout = answer_seconds
         self.sock.settimeout(answer_seconds)
+
+    def _handshake(self) -> None:
+        super().connect()
 
     def request(self, *args: Any, **options: Any) -> None:
         with suppress(
@@ -162,7 +163,10 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    pass
+    def _handshake(self) -> None:
+        """Read the CA file each time, so that a new one needs no restart."""
+        self.ssl_context = ssl.create_default_context(cafile=self._ca_file)
+        super()._handshake()
 
 
 class _Pool(HTTPConnectionPool):

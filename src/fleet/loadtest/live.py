@@ -260,11 +260,11 @@ class LiveRun:
 
     def _await_operations(self, seconds: float, remaining: Callable[[int], None]) -> list[str]:
         """Return the operations that are stuck or failed."""
-        pages = self._client.pages
+        get_all = self._client.get_all
         fewest = math.inf
         deadline = math.inf
         while True:
-            unfinished = pages("/operations?state=pending") + pages("/operations?state=running")
+            unfinished = get_all("/operations?state=pending") + pages("/operations?state=running")
             remaining(len(unfinished))
             if len(unfinished) < fewest:
                 fewest = len(unfinished)
