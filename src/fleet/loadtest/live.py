@@ -264,7 +264,7 @@ class LiveRun:
         fewest = math.inf
         deadline = math.inf
         while True:
-            unfinished = get_all("/operations?state=pending") + pages("/operations?state=running")
+            unfinished = get_all("/operations?state=pending") + get_all("/operations?state=running")
             remaining(len(unfinished))
             if len(unfinished) < fewest:
                 fewest = len(unfinished)
@@ -273,7 +273,7 @@ class LiveRun:
                 break
             time.sleep(min(5.0, 0.3 + len(unfinished) / 500))  # long lists are expensive for the service
         faults = []
-        for operation in unfinished + pages("/operations?state=failed"):
+        for operation in unfinished + get_all("/operations?state=failed"):
             details = operation["error"] or operation["step"] or "no details"
             faults.append(f"operation {operation['uuid']} ({operation['kind']}) is {operation['state']}: {details}")
         return faults
