@@ -233,7 +233,7 @@ class InstanceService:
     def __init__(self, **instances: Any) -> None:
         self.instances = instances
 
-    def call(self, _method: str, path: str) -> Response:
+    def send(self, _method: str, path: str) -> Response:
         reported = self.instances.get(path.rpartition("/")[2])
         if reported is None:
             return Response(404, {"code": "not_found"}, 0.001)
