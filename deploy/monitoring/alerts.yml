@@ -61,7 +61,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}."
+          summary: >-
+            A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
           runbook: docs/operator/monitoring.md#fleetcertificateexpiring
       - alert: FleetCertificateExpiringSoon
         expr: >-
@@ -70,7 +71,8 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}."
+          summary: >-
+            A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
           runbook: docs/operator/monitoring.md#fleetcertificateexpiringsoon
 
   - name: fleet-ledger
