@@ -1,4 +1,4 @@
-"""The statements on the two tables of keys. Earlier releases do not know that of the read-only keys (docs/adr/0035).
+"""The statements on the two tables of keys. Earlier releases do not know that of the read-only keys (docs/adr/0036).
 
 A name is unique across both, unless an earlier release has reused that of a read-only key for an ordinary one.
 """

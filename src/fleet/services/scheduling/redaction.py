@@ -234,7 +234,7 @@ _PAYLOAD: Final = fields(
     "session",  # of an attached console
     # namespaces, claims and keys
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
-    *("expires_at", "expires_in_seconds", "key", "lifetime_seconds", "grace_seconds"),
+    *("expires_at", "expires_in_seconds", "key", "lifetime_seconds", "read_only", "grace_seconds"),
     *("budget", "failures", "window_seconds"),
     claim_dimensions=_PAYER_FIGURES,
     current=fields(*_SIZES),
