@@ -1,17 +1,25 @@
 """`openapi-python-client` makes a usable client of the API's own document."""
 
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.served import As, Names, Served, clean_environment
+from tests.e2e.served import Served, clean_environment
 from tests.support import outside_tools
 
 pytestmark = pytest.mark.system
 
 USER = Path(__file__).with_name("generated_client_user.py")
 SECONDS_MAX = 200
+
+
+@pytest.fixture
+def served(tmp_path: Path, redis_url: str) -> Iterator[Served]:
+    """An API of its own, because the client reads everything that the ledger holds."""
+    with Served(tmp_path, f"sqlite:///{tmp_path}/ledger.db", redis_url, workers=1) as running:
+        yield running
 
 
 def run(*command: str | Path, folder: Path) -> str:
@@ -23,14 +31,13 @@ def run(*command: str | Path, folder: Path) -> str:
     return done.stdout
 
 
-def test_client_is_generated_without_warnings_and_works(
-    served: Served, admin: As, new_name: Names, tmp_path: Path
-) -> None:
+def test_client_is_generated_without_warnings_and_works(served: Served, tmp_path: Path) -> None:
     tools = outside_tools.bin_folder("openapi-python-client")
-    (tmp_path / "openapi.json").write_bytes(admin.get("/openapi.json").content)
+    with served.client() as client:
+        (tmp_path / "openapi.json").write_bytes(client.get("/openapi.json").content)
     (tmp_path / "generator.yaml").write_text("post_hooks: []\n")  # they only format the code
     options = ("--path", "openapi.json", "--config", "generator.yaml", "--meta", "none", "--fail-on-warning")
-    node = new_name("generated")
+    node = "n1"
     served.node(node, labels={"only": node})
 
     run(tools / "openapi-python-client", "generate", *options, folder=tmp_path)

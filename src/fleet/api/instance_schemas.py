@@ -66,7 +66,9 @@ class InstanceAnswer(ResponseModel):
     placement_rules: Annotated[list[dict[str, Any]], DocumentedAs(list[RuleShape])] = source(
         "request.placement_rules", []
     )
-    affinity: Annotated[dict[str, Any], DocumentedAs(TagAffinity)] | None = Field(description="Also in `metadata`")
+    affinity: Annotated[dict[str, Any] | None, DocumentedAs(TagAffinity | None)] = Field(
+        description="Also in `metadata`"
+    )
     region: str = source("request.region", "")
     arch: str = source("request.arch", "", "As requested; empty means that of its image or node")
     strategy: str = source("request.strategy", "", "Empty means the cluster's")

@@ -17,6 +17,8 @@ def complete(document: Schema, routes: Sequence[BaseRoute]) -> None:
     access = {route.operation_id: access_to(route.endpoint) for route in routes if isinstance(route, APIRoute)}
     for operation in _operations(document):
         operation["x-read-only-key"] = access[operation["operationId"]]
+        for parameter in operation.get("parameters", ()):
+            _title_alternatives(parameter["schema"])
     for schema in document["components"]["schemas"].values():
         for field in schema.get("properties", {}).values():
             _title_alternatives(field)
