@@ -90,7 +90,9 @@ async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
     if not token or len(token) > TOKEN_CHARACTERS_MAX:
         raise Unauthenticated(INVALID_TOKEN)
     auth: Authenticator = request.app.state.authenticator
-    caller = auth.cached(token) or await run_sync(auth.verify, token, client_address(request))
+    caller = auth.cached(token)
+    if caller is None:
+        caller = await run_sync(auth.verify, token, client_address(request))
     if caller.read_only:
         await read_only.require_access(request, caller)
     return caller

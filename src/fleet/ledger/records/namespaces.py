@@ -301,9 +301,10 @@ def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
     """Remove at most `batch` keys that expired `age_us` ago, oldest first. Return their number."""
     removed = 0
     for table in KEY_TABLES:
-        for namespace, name in table.long_expired.run(conn, binds, batch=binds["batch"] - removed).all():
-            if table.delete_expired.run(conn, binds, namespace=namespace, name=name).rowcount:
-                events.record(conn, "namespace", namespace, "expired key removed", {"key": name}, by="reconciler")
+        for row in table.long_expired.run(conn, binds, batch=binds["batch"] - removed).all():
+            if table.delete_expired.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
+                payload = {"key": row.name}
+                events.record(conn, "namespace", row.namespace, "expired key removed", payload, by="reconciler")
                 removed += 1
     return removed
 
