@@ -153,3 +153,8 @@ def test_values_are_formatted_as_they_are_typed() -> None:
         "5",
         "hard",
     ]
+
+
+def test_sleepy_factor_has_an_alias() -> None:
+    assert cluster_key("sleepy_vm_overcommit_factor").name == "SLEEPY_OVERCOMMIT_FACTOR"
+    assert ClusterConfig.from_mapping({"SLEEPY_VM_OVERCOMMIT_FACTOR": "4"}).sleepy_overcommit_factor == 4

@@ -18,7 +18,7 @@ Cluster-wide keys are stored in the database. Use `fleet ctl set-config`, `unset
 and cause a warning.
 
 Shaken Fist's names work too: any key may have the prefix `SHAKENFIST_`, and `CLEANER_DELAY` means
-`CLEANER_DELAY_SECONDS`.
+`CLEANER_DELAY_SECONDS`. `SLEEPY_VM_OVERCOMMIT_FACTOR` is another name for `SLEEPY_OVERCOMMIT_FACTOR`.
 """
 HEADINGS = {
     Scope.NODE: "Node",

@@ -10,8 +10,9 @@ from fleet.config.keys import KEYS
 from fleet.config.shell_file import read_shell_file
 from fleet.model.arch import effective_arch
 from fleet.model.cluster_config import canonical_name
-from fleet.model.config_value import ConfigError, ConfigProblem, Scope, format_value, suggestion
+from fleet.model.config_value import ConfigError, ConfigProblem, Scope, format_value
 from fleet.model.machine_config import MACHINE_KEYS, ApiKeys, ControlKeys, NodeKeys, ProcessKeys
+from fleet.model.spelling import suggestion
 
 DEFAULT_PATH = Path("/etc/sf/config")
 NOT_SET = "(not set)"

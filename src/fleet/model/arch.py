@@ -3,6 +3,7 @@
 import re
 
 from fleet.model.input_errors import shown
+from fleet.model.spelling import suggestion
 
 AMD64 = "amd64"
 ARM64 = "arm64"
@@ -16,7 +17,8 @@ _UNSUPPORTED = re.compile(
 def parse_arch(text: str) -> str:
     word = text.strip().lower()
     if word and word not in _SPELLINGS:
-        raise ValueError(f"{shown(text)} is not known; must be one of amd64, arm64 (or x86_64, aarch64)")
+        hint = suggestion(word, _SPELLINGS)
+        raise ValueError(f"{shown(text)} is not known; must be one of amd64, arm64 (or x86_64, aarch64){hint}")
     return _SPELLINGS.get(word, "")
 
 

@@ -1,5 +1,6 @@
 """Strict pydantic models, and the translation of their errors to `{"field": …, "message": …}`."""
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sized
 from itertools import islice
 from typing import Any, TypeVar
@@ -9,9 +10,12 @@ from pydantic_core import InitErrorDetails, PydanticCustomError
 
 from fleet.model.errors import InvalidRequest
 from fleet.model.input_errors import kind_of
+from fleet.model.spelling import suggestion
 
 T = TypeVar("T")
 UNKNOWN_FIELDS_MAX = 5
+_CHOICES = frozenset({"enum", "literal_error"})
+_UNION_MEMBER = re.compile(r"(?:\w+-)?(?:enum|literal)\[.*")  # how pydantic labels one in a location
 _MESSAGES = {
     "missing": "is missing",
     "extra_forbidden": "unknown field",
@@ -66,6 +70,11 @@ def field_of(place: Iterable[str | int]) -> str:
 
 def sentence_of(item: Mapping[str, Any]) -> str:
     """Return the message for one of pydantic's errors."""
+    if item["type"] in _CHOICES:
+        expected = item["ctx"]["expected"]  # such as `'a', 'b' or 'c'`
+        given = item.get("input")
+        hint = suggestion(given, re.findall(r"'([^']+)'", expected)) if isinstance(given, str) else ""
+        return f"must be {expected}{hint}"
     if item["type"] not in _MESSAGES:
         return str(item["msg"]).removeprefix("Value error, ").replace("Input should be", "must be", 1)
     value = item.get("input")
@@ -74,8 +83,24 @@ def sentence_of(item: Mapping[str, Any]) -> str:
     return _MESSAGES[item["type"]].format(kind=kind_of(value), number=number, length=length, **item.get("ctx", {}))
 
 
+def with_joined_choices(errors: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Pydantic reports each member of a union of enums. Turn those errors into one that lists all values."""
+    joined: list[Mapping[str, Any]] = []
+    for item in errors:
+        if item["type"] not in _CHOICES or not (item["loc"] and _UNION_MEMBER.fullmatch(str(item["loc"][-1]))):
+            joined.append(item)
+            continue
+        place = item["loc"][:-1]
+        expected = item["ctx"]["expected"]
+        if joined and joined[-1]["loc"] == place and joined[-1]["type"] in _CHOICES:
+            earlier = joined.pop()["ctx"]["expected"].replace("' or '", "', '")
+            expected = f"{earlier}, {expected}"
+        joined.append({**item, "loc": place, "ctx": {"expected": expected}})
+    return joined
+
+
 def problems_of(error: ValidationError) -> list[dict[str, str]]:
-    errors = error.errors(include_url=False)
+    errors = with_joined_choices(error.errors(include_url=False))
     return [{"field": field_of(item["loc"]) or "body", "message": sentence_of(item)} for item in errors]
 
 

@@ -16,13 +16,16 @@ from fleet.model.config_value import (
     format_value,
     key,
     keys_of,
-    suggestion,
 )
 from fleet.model.machine_config import MACHINE_KEYS, ReservationKeys
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS
+from fleet.model.spelling import suggestion
 
 PREFIX = "SHAKENFIST_"
-ALIASES = {"CLEANER_DELAY": "CLEANER_DELAY_SECONDS"}  # Shaken Fist's names
+ALIASES = {
+    "CLEANER_DELAY": "CLEANER_DELAY_SECONDS",  # Shaken Fist's name
+    "SLEEPY_VM_OVERCOMMIT_FACTOR": "SLEEPY_OVERCOMMIT_FACTOR",  # Atlas's name
+}
 STRATEGY_PATTERN = r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 STRATEGY_SYNTAX = "1 to 63 lower-case letters, digits, '_' and '-', with a letter or digit at both ends"
 

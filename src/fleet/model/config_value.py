@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from decimal import Decimal
-from difflib import get_close_matches
 from enum import StrEnum
 from typing import Any
 
@@ -77,9 +76,3 @@ def format_value(value: object) -> str:
     if isinstance(value, tuple):
         return ",".join(value)
     return "unlimited" if value is None else str(value)
-
-
-def suggestion(name: str, known: Iterable[str], similarity_min: float = 0.6) -> str:
-    """Return "; did you mean X?" for a misspelled name, or an empty string."""
-    found = get_close_matches(name, list(known), n=1, cutoff=similarity_min)
-    return f"; did you mean {found[0]}?" if found else ""

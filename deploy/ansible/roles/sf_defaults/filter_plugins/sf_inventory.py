@@ -18,9 +18,10 @@ sys.path.insert(0, str(SOURCE))
 
 # ruff: noqa: E402 - fleet need not be installed on the controller
 from fleet.model.cluster_config import cluster_key
-from fleet.model.config_value import ConfigError, format_value, suggestion
+from fleet.model.config_value import ConfigError, format_value
 from fleet.model.fence_devices import parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.spelling import suggestion
 
 
 class Kind(NamedTuple):
