@@ -82,8 +82,8 @@ def test_dry_run_and_explain_show_node_and_change_nothing(fleet: Callable[..., E
     refused = fleet("explain", "--cpus", "900000", "--memory", "64")
 
     assert dry.code == explained.code == refused.code == 0
-    assert "is first of" in dry.out
-    assert "is first of" in explained.out
+    assert "; strategy load-aware: " in dry.out
+    assert "; strategy load-aware: " in explained.out
     assert "nodes fit" in refused.out
     assert "Not on:" in refused.out
     assert fleet("instance", "list", "--name", name, "--json").json["items"] == []

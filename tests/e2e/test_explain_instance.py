@@ -116,7 +116,7 @@ def test_cli_explains_existing_instance(fleet: Callable[..., Ended], pair: tuple
     listed = fleet("explain", "--instance", instance, "--reason", "evacuate", "--destination", pair[1], "--json")
 
     assert moved.code == grown.code == listed.code == 0
-    assert f"{pair[1]} is first of 1 of" in moved.out
+    assert f"{pair[1]} is the only one of" in moved.out
     assert grown.json["ranked"] == listed.json["ranked"] == [pair[1]]
 
 

@@ -82,7 +82,9 @@ def test_installed_strategy_is_used_by_name(installed: Path, tmp_path: Path, nam
     assert (code, err) == (0, "")
     answer = json.loads(out)
     assert answer["ranked"] == ["n3", "n4", "n2", "n1", "n5"]
-    assert answer["summary"] == "n3 is first of 5 of 5 nodes: by-rack, rack b with 9000 MiB committed"
+    assert answer["summary"] == (
+        "n3 is the first choice of the 5 nodes that fit; strategy by-rack: rack b with 9000 MiB committed"
+    )
 
 
 def test_flag_overrides_request_and_cluster_strategy(installed: Path, tmp_path: Path) -> None:

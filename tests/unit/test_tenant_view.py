@@ -33,10 +33,14 @@ def test_a_key_may_be_named_like_a_redacted_route(name: str) -> None:
 @pytest.mark.parametrize(
     ("facts", "shown"),
     [
-        ({"ranked_total": 2, "counts": {"labels": {"x": 1}}}, "code; 2 of 3 nodes fit; dropped: 1 labels"),
+        (
+            {"ranked_total": 2, "counts": {"labels": {"x": 1}}},
+            "code; 2 of 3 nodes fit (ruled out: 1 without the requested labels)",
+        ),
         ({"ranked_total": 3}, "code; 3 of 3 nodes fit"),
         ({"counts": {"rules": {"x": 1, "y": 2}}}, "code; 0 of 3 nodes fit: 3 rules"),
-        ({"stage": "capacity_guard", "refused": 2}, "code; all 2 candidates refused at the capacity guard"),
+        ({"stage": "capacity_guard", "refused": 2}, "code; the 2 nodes that were tried have no room"),
+        ({"refused": 1, "dimensions": {"cpus": 1}}, "code; the node has no room: not enough vCPUs"),
         ({"stage": "capacity_guard", "counts": {"labels": {"x": 1}}}, "code"),
         ({"failing_stage": "node"}, "code"),
         ({"failing_stage": "cluster"}, "code; the text"),

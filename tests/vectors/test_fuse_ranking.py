@@ -64,7 +64,7 @@ def test_fuse_v08_figures_show_headroom_after_placement(strategy: str) -> None:
 
     assert found.ordered_by(0)["headroom_cpus"] == 4
     assert found.ordered_by(0)["headroom_ram"] == 2560
-    assert found.summary == f"h1 is first of 1 of 1 nodes: {strategy}, score 63072, leaves 4 vCPUs and 2560 MiB"
+    assert found.summary == f"h1 is the only node, and it fits; strategy {strategy}: leaves 4 vCPUs and 2560 MiB free"
 
 
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])

@@ -19,6 +19,7 @@ from fleet.placement.stage import Filter, NamedStage
 from fleet.placement.stages import failure_reserve, neighbour_rules
 from fleet.placement.stages.backend import serving as backend_serves
 from fleet.placement.stages.image import UNREGISTERED
+from fleet.placement.stages.labels import figures as labels_figures
 from fleet.placement.trace import DecisionTrace
 
 
@@ -102,7 +103,7 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
     query = trace.query
     node = trace.names[query.pin]
     reason = trace.steps_by_name()[name].reason_at(query.pin)
-    sentence = f"node {node} is not eligible: {reason.code} ({reason.meaning})"
+    sentence = f"node {node} is not eligible: {reason.code} ({_pin_problem(name, trace) or reason.meaning})"
     if stage.refusal.startswith("affinity_"):
         return Cause(stage.refusal, name, sentence=f"node {node} fails {name}: {reason.meaning}")
     if not stage.capacity:
@@ -111,6 +112,18 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
         lacking = explanation.amounts_text(explanation.lacking_on(query, trace.frame, query.pin), query.gpus.profile)
         sentence = f"node {node} has no room: {'it lacks ' + lacking if lacking else reason.meaning}"
     return replace(_of_capacity(name, trace), sentence=sentence)
+
+
+def _pin_problem(stage: str, trace: DecisionTrace) -> str | None:
+    """Say what exactly the pinned node lacks, where the reason's meaning is too general."""
+    query = trace.query
+    if stage == "labels":
+        return f"it lacks {', '.join(labels_figures(query, trace.frame, query.pin)['unmatched'])} of the selector"
+    if stage == "region":
+        return f"it is not in the region {query.request.region}"
+    if stage == "node_state" and explanation.never_sampled(trace.frame)[query.pin]:
+        return "it has sent no sample; start sf-resources on it"
+    return None
 
 
 def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:

@@ -19,6 +19,7 @@ import numpy as np
 from fleet.model.cluster_config import parse_cluster_value
 from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
 from fleet.model.input_errors import refusal_of
+from fleet.model.spelling import suggestion
 from fleet.placement.columns import Floats, Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -244,7 +245,7 @@ def strategy_named(name: str, field_name: str = "strategy") -> NamedStrategy:
     """Return the strategy that a user named, or raise InvalidRequest."""
     known = all_strategies()
     if name not in known:
-        message = f"no strategy is called {name[:63]!r}; installed: {', '.join(sorted(known))}"
+        message = f"no strategy is called {name[:63]!r}; installed: {', '.join(sorted(known))}{suggestion(name, known)}"
         raise refusal_of([{"field": field_name, "message": message}])
     return known[name]
 

@@ -9,8 +9,9 @@ import numpy as np
 
 from fleet.model.decision import Decision, StageResult
 from fleet.model.resources import CLUSTER_DIMENSIONS
-from fleet.placement.columns import Mask
+from fleet.placement.columns import Indexes, Mask
 from fleet.placement.explain import explanation
+from fleet.placement.explain.ruled_out import ruled_out
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Filter, NamedStage, Ordering, all_stages
@@ -119,7 +120,7 @@ class DecisionTrace:
 
     def summary(self, decision: Decision) -> str:
         if not decision.refused:
-            return self._ranking_summary(decision, decision.ranked_indices[0])
+            return self._ranking_summary(decision, decision.ranked_indices, decision.ranked_indices[0])
         before, after = self.refusal_text
         counts = (
             f"0 of {decision.node_count} nodes fit: {explanation.refusal_counts(decision.counts)}"
@@ -128,21 +129,37 @@ class DecisionTrace:
         )
         return "; ".join(filter(None, (before, counts, explanation.other_kind(self.query, self.frame), after)))
 
-    def placed_summary(self, decision: Decision, at: int) -> str:
-        """Return the summary of a placement on node `at`, which need not be the first of the ranking."""
-        return decision.summary if at == decision.ranked_indices[0] else self._ranking_summary(decision, at)
+    def placed_summary(self, decision: Decision, at: int, simulated: Indexes | None = None) -> str:
+        """Return the summary of a placement on node `at`, which need not be the first of the ranking.
 
-    def _ranking_summary(self, decision: Decision, at: int) -> str:
-        if self.query.is_fork:
-            return f"{self.names[at]} has the source instance: a fork goes there and skips all stages"
+        The `simulated` nodes are ranked, but were left out.
+        """
         ranked = decision.ranked_indices
-        fit = f"{len(decision.ranked_indices)} of {decision.node_count} nodes"
-        rank = (
-            f"is first of {fit}" if at == ranked[0] else f"was chosen at rank {np.argmax(ranked == at) + 1}; {fit} fit"
-        )
-        note = "" if self.ordering is None else self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
-        text = f"{self.names[at]} {rank}: {decision.strategy}, {note}"
-        return f"{text}; dropped: {explanation.drop_counts(decision.counts)}" if decision.counts else text
+        if simulated is not None:
+            return self._ranking_summary(decision, ranked[~np.isin(ranked, simulated)], at)
+        return decision.summary if at == ranked[0] else self._ranking_summary(decision, ranked, at)
+
+    def _ranking_summary(self, decision: Decision, ranked: Indexes, at: int) -> str:
+        node = self.names[at]
+        if self.query.is_fork:
+            return f"{node} has the source instance: a fork goes there and skips all stages"
+        if self.query.is_pinned:
+            return f"{node} is the requested node, and it fits"
+        assert self.ordering is not None
+        others = ruled_out(decision.counts, simulated=len(self.ordering.ranked) - len(ranked))
+        if decision.node_count == 1:
+            choice = "is the only node, and it fits"
+        elif len(ranked) == 1:
+            choice = f"is the only one of {decision.node_count} nodes that fits{others}"
+        elif at == self.query.resize_home:
+            choice = f"has room for the new size, so the instance stays there; {len(ranked)} nodes fit{others}"
+        elif at == ranked[0]:
+            choice = f"is the first choice of the {len(ranked)} nodes that fit{others}"
+        else:
+            rank = np.argmax(ranked == at) + 1
+            choice = f"is choice {rank} of the {len(ranked)} nodes that fit{others}; the earlier ones were passed over"
+        note = self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
+        return f"{node} {choice}; strategy {decision.strategy}: {note}"
 
     def remedy(self, decision: Decision) -> str:
         return explanation.remedy(decision, self.query, self.frame, self.refused_on_capacity)

@@ -115,7 +115,7 @@ def test_resize_and_fork_are_checked_for_their_increase(db):
     refusal = refused(resize(ctx, grows, Amounts(5, 64)))
 
     assert "failure reserve has no room: cpus (limit 20, used 18, requested 3)" in copy.detail
-    assert copy.remedies()[0].text.startswith("Ask for 2 vCPUs instead of 3")
+    assert "caller" not in {remedy.by for remedy in copy.remedies()}, "a fork cannot ask for less"
     assert refusal.remedies()[0].text.startswith("Ask for 4 vCPUs instead of 5")
     late = overtaken(ctx, lambda: on(placement_setup.process(db), "c", 1))
     assert refused(resize(late, source, Amounts(3, 64))).stage == "failure_reserve"

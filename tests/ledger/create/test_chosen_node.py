@@ -19,7 +19,7 @@ def test_summary_names_chosen_node(db):
     made = created(overtaken(ctx, lambda: created(process(db))))
 
     summary = decisions.get(db, made.decision_id).summary
-    assert summary.startswith("large was chosen at rank 2; 2 of 2 nodes fit: binpack")
+    assert summary.startswith("large is choice 2 of the 2 nodes that fit; the earlier ones were passed over")
     assert "leaves 3 vCPUs" in summary
 
 

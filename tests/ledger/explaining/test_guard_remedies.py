@@ -186,11 +186,12 @@ def test_fork_remedies_apply_to_source_node(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "b", cpus=64)
     larger = InstanceRequest(cpus=3, memory_mb=64)
 
-    code, found = code_and_remedies(ctx, fork(ctx, source.uuid, larger))
+    refusal = fork(ctx, source.uuid, larger)
+    code, found = code_and_remedies(ctx, refusal)
 
-    assert (code, actions(found)) == ("out_of_capacity", ["ask", "wait"])
-    assert fields(found[0]) == {"cpus": 2}
-    assert found[1]["node"] == "a"
+    assert refusal.detail == "node a has no room: 2 of 4 vCPUs in use, 3 more needed"
+    assert (code, actions(found)) == ("out_of_capacity", ["wait"])
+    assert found[0]["node"] == "a"
     set_scheduling(db, "a", "cordoned")
     code, found = code_and_remedies(ctx, fork(ctx, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
     assert (code, [one["change"] for one in found]) == ("pin_ineligible", [[{"action": "uncordon", "node": "a"}]])

@@ -45,7 +45,7 @@ def test_refusal_in_other_process_keeps_room_and_decision_replays(db: Database, 
 
     row = stored.get(db, made.decision_id)
     assert row.node == "wide"
-    assert "keep-room, takes 1 of 72 places for 1x64x0" in row.summary
+    assert "keep-room: takes 1 of 72 places for 1x64x0" in row.summary
     assert encode_decision(decisions.replay(db, row)) == row.record
     inputs = decisions.saved_inputs(db, row)
     request = parse_stored_request(inputs["request"])

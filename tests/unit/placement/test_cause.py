@@ -95,7 +95,7 @@ def test_pin_comes_before_unschedulable_fleet() -> None:
         ({"region": "eu"}, {"region": "us"}, "region", "other_region"),
         ({"arch": "arm64"}, {"arch": "amd64"}, "arch", "other_arch"),
         ({"backend": "firecracker"}, {"gpus": 1}, "backend", "backend_without_gpus"),
-        ({"labels": {"disk": "hdd"}}, {"labels": {"disk": "nvme"}}, "labels", "labels_missing"),
+        ({"labels": {"disk": "hdd"}}, {"labels": {"disk": "nvme"}}, "labels", "labels_missing (it lacks disk=nvme "),
         ({"cpu_max_per_instance": 2}, {"cpus": 4}, "cpu_max_per_instance", "over_cpu_max_per_instance"),
     ],
 )

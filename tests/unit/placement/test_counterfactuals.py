@@ -425,3 +425,55 @@ def test_work_is_bounded_on_ten_thousand_nodes(body: dict[str, Any], monkeypatch
     assert time.thread_time() - started < BUDGET_SECONDS
     assert len(made) <= DECISIONS_MAX
     assert found
+
+
+@pytest.mark.parametrize(
+    ("node", "asked"),
+    [
+        ({"used_disk_gb": 980}, {"disk_gb": 10}),
+        ({"used_disk_gb": 978}, {"disk_gb": 10, "image": "debian", "image_needs": {"min_disk_gb": 3}}),
+        ({"used_disk_gb": 978}, {"disk_gb": 10, "snapshot": "nightly"}),
+        ({"memory_available": 2048 + 63}, {"memory_mb": 1024}),
+        ({"memory_available": 2048 + 127}, {"memory_mb": 1024, "image": "debian", "image_needs": {}}),
+    ],
+)
+def test_no_remedy_is_too_small_for_a_guest(node: dict[str, Any], asked: dict[str, Any]) -> None:
+    found = remedies(request_of(**asked), snapshot_of(a_node(**node)), 0)
+
+    assert {remedy.by for remedy in found} == {"time", "operator"}
+
+
+def test_suggests_a_smaller_disk_that_still_holds_the_image() -> None:
+    texts = remedy_texts(a_node(used_disk_gb=977), disk_gb=10, image="debian", image_needs={"min_disk_gb": 3})
+
+    assert texts[0] == "Ask for 3 GiB of disk instead of 10: then n1 fits."
+
+
+def test_suggested_disk_leaves_room_for_the_files_of_the_image() -> None:
+    node = a_node(worker=True, disk_free_gb=30, blobs_share_instances_disk=True)
+
+    texts = remedy_texts(node, disk_gb=100, image="debian", image_needs={"min_disk_gb": 3, "size_mb": 2048})
+
+    assert texts[0] == "Ask for 8 GiB of disk instead of 100: then n1 fits."
+
+
+def test_no_remedy_sends_a_real_guest_to_a_simulated_node() -> None:
+    real = a_node(name="real", worker=True, labels={"kind": "real"}, used_cpus=42)
+    simulated = a_node(name="sim", backend="simulated")
+    asked = {"image": "debian", **selector(kind="real")}
+
+    assert remedy_texts(real, simulated, **asked, image_needs={}) == [
+        "Wait until real has 1 vCPU more: then real fits."
+    ]
+    assert remedy_texts(a_node(worker=True, labels={"kind": "real"}), simulated, **asked) == []
+
+
+def test_pin_to_a_node_without_a_sample_says_to_start_its_daemon() -> None:
+    snapshot = snapshot_of(a_node(name="n1"), a_node(name="new", state="created", sample_age_seconds=None))
+    request = request_of(placement={"node": "new"})
+
+    assert "start sf-resources on it" in decide(request, snapshot, 0).summary
+    assert [remedy.text for remedy in remedies(request, snapshot, 0)] == [
+        "Start sf-resources on new, which has sent no sample.",
+        "Drop the pin to new: then n1 fits.",
+    ]

@@ -9,13 +9,14 @@ from tests.documents import a_node
 from tests.unit.placement.decisions import decision_on
 
 
-def test_first_node_is_reported_with_its_band_and_weight() -> None:
+def test_first_node_is_reported_in_plain_words() -> None:
     decision = decision_on(
         a_node(name="n1", used_memory_mb=0, memory_total_instance_actual=0), a_node(name="n2", state="error")
     )
 
     assert decision.summary == (
-        "n1 is first of 1 of 2 nodes: load-aware, bucket 0, weight 10.000; dropped: 1 node_state"
+        "n1 is the only one of 2 nodes that fits (ruled out: 1 not active); "
+        "strategy load-aware: load 0.04 per CPU thread, 0 % of its memory committed"
     )
     assert decision.remedy == ""
 

@@ -29,7 +29,7 @@ def test_empty_mix_gives_tightest_fit() -> None:
     decision = decision_on([with_free("a", 11), with_free("b", 8), with_free("c", 8, "T4")], [])
 
     assert list(decision.ranked) == ["b", "a", "c"]
-    assert decision.summary.endswith("keep-room, no recent requests, leaves 7 vCPUs and 54880 MiB")
+    assert decision.summary.endswith("keep-room: no recent requests, leaves 7 vCPUs and 54880 MiB")
 
 
 def test_last_place_of_large_shape_is_kept() -> None:
@@ -48,7 +48,7 @@ def test_request_for_any_gpu_spares_scarce_kind_and_says_so() -> None:
     decision = decision_on(nodes, mix, gpus=1)
 
     assert list(decision.ranked) == ["b", "c", "a"]
-    assert "keep-room, takes 1 of 9 places for GPUs g2 (the same loss on 2 nodes), leaves 29 vCPUs" in decision.summary
+    assert "keep-room: takes 1 of 9 places for GPUs g2 (the same loss on 2 nodes), leaves 29 vCPUs" in decision.summary
     assert "takes 1 of 1 places for GPUs t4, leaves" in decision_on(nodes[:1], mix, gpus=1).summary
 
 

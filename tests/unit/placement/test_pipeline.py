@@ -24,7 +24,9 @@ def test_all_survivors_are_ranked_and_dropped_nodes_have_one_reason() -> None:
     assert decision.counts == {"scheduling_state": {"cordoned": 1}}
     assert decision.outcome == "ranked"
     assert decision.code is None
-    assert f"{decision.ranked[0]} is first of 2 of 3 nodes" in decision.summary
+    assert (
+        f"{decision.ranked[0]} is the first choice of the 2 nodes that fit (ruled out: 1 cordoned)" in decision.summary
+    )
 
 
 def test_empty_fleet_has_no_nodes() -> None:

@@ -191,7 +191,7 @@ def test_unscored_node_is_last_for_spread_and_binpack(strategy: str, changes: di
     ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
 
     assert ordering.ranked[-1] == 0
-    assert ordering.note(2) == "score unknown"
+    assert ordering.note(2) == "its free capacity is unknown"
 
 
 def test_resize_without_memory_growth_stays_on_node_without_memory() -> None:

@@ -15,15 +15,16 @@ import numpy as np
 from fleet.model.decision import Decision
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.placement.explain import what_if
-from fleet.placement.explain.explanation import amounts_text, cheapest, counted, nearest
+from fleet.placement.explain.explanation import amounts_text, cheapest, counted, names_of, nearest, never_sampled
 from fleet.placement.explain.relaxations import (
-    AMOUNT_MIN,
+    AMOUNTS,
     Edit,
     Relaxation,
     Relaxations,
     any_node,
     can_shrink,
     change_of,
+    least_usable,
     updated,
 )
 from fleet.placement.fleet_columns import FleetColumns
@@ -43,7 +44,7 @@ Note = Mapping[str, Any]
 class Remedy:
     change: tuple[Mapping[str, Any], ...]
     text: str
-    node: str | None  # ranks first after the change; None: a new node
+    node: str | None  # ranks first after the change; None: a new node, or one without a sample
     nodes: int  # how many fit after the change
     by: str  # caller, operator or time
     advice: str  # `text` without the node that would then fit
@@ -76,9 +77,12 @@ def remedies(
     """Return the remedies, smallest first; none if the request fits. Pass `decision` if it is already made."""
     frame = snapshot.frame
     decision = decision or decide_on(request, frame, seed)
-    if not decision.refused:
+    # Only a simulated node would take an unknown image, and it would boot nothing.
+    if not decision.refused or decision.code == "unknown_image":
         return ()
     found = _RemedySearch(Relaxations(request, frame), decision).run() if len(frame) else []
+    if not any(change.get("action") == "publish" for remedy in found for change in remedy.change):
+        found = [*_first_sample(request, frame, decision), *found]
     # If the request names nodes, a new one is the last resort. A move to a named node omits the instance's
     # constraints, so no new node can be described for it.
     unpin = list(any_node(request, frame).values())
@@ -86,6 +90,21 @@ def remedies(
     if not (unpin and found) and not is_named_move and (edit := register_node(request, frame, seed)):
         found.append(Remedy.of([*unpin, edit], None))
     return tuple(found)
+
+
+def _first_sample(request: PlacementRequest, frame: FleetColumns, refusal: Decision) -> list[Remedy]:
+    """No decision can verify this remedy, because the size of a node is unknown until it has sent a sample."""
+    names = names_of(frame, never_sampled(frame))
+    if request.placement.node is not None:
+        names = [name for name in names if name == request.placement.node]
+    elif refusal.stage != "node_state":
+        return []
+    if not names:
+        return []
+    edit = Edit(
+        f"start sf-resources on {names[0]}, which has sent no sample", [{"action": "publish", "node": names[0]}]
+    )
+    return [Remedy.of([edit], None)]
 
 
 @dataclass
@@ -152,7 +171,7 @@ class _RemedySearch:
             request = updated(request, edit.fields)
             frame = edit.fleet(frame) if edit.fleet else frame
         # A lowered amount must be the largest that fits: one more is still refused.
-        lowered = [name for edit in edits for name in edit.fields if name in AMOUNT_MIN]
+        lowered = [name for edit in edits for name in edit.fields if name in AMOUNTS]
         if any(relaxation.kind == "no_gpus" for relaxation in group):
             lowered.remove("gpus")
         if any(relaxation.kind == "image_disk" for relaxation in group):
@@ -194,7 +213,7 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
         "sleepy_pool": node.sleepy_pool,
     }
     shape = sizes | {name: value for name, value in optional.items() if value}
-    text = ", ".join(counted(shape[name], name, request.gpu_profile) for name in AMOUNT_MIN if shape.get(name))
+    text = ", ".join(counted(shape[name], name, request.gpu_profile) for name in AMOUNTS if shape.get(name))
     if request.gpus and (kind := f"{request.gpu_kind} {request.gpu_profile}".strip()):
         text += f" ({kind})"
     needs = [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
@@ -220,8 +239,9 @@ def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision
         pinned = updated(request, {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])})
         decision = decide(pinned, snapshot, decision.seed)
         if decision.refused:
-            unpin = change_of("placement.node", note["node"])
-            return [one for one in remedies(pinned, snapshot, decision.seed, decision) if unpin not in one.change]
+            # A fork has no options: it can neither go elsewhere nor be smaller.
+            found = remedies(pinned, snapshot, decision.seed, decision)
+            return [remedy for remedy in found if all("action" in change for change in remedy.change)]
     return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], decision)]
 
 
@@ -238,7 +258,7 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
     if request.reason is not Reason.CREATE:
         # The guard ignores a dimension that does not grow, even if the payer is over its limit.
         less = {name: max(less[name], wanted[name] - int(exceeded[name]["requested"])) for name in less}
-    if can_shrink(request) and all(less[name] >= AMOUNT_MIN[name] for name in less):
+    if can_shrink(request) and all(less[name] >= least_usable(request, snapshot.frame, name) for name in less):
         smaller = decide(updated(request, less), snapshot, ranking.seed)
         if not smaller.refused:
             text = " and ".join(f"{counted(less[name], name)} instead of {wanted[name]}" for name in less)

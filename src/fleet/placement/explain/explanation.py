@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
-from fleet.placement.columns import COLUMN_MAX, CORDONED, UNKNOWN, Ints, Mask
+from fleet.placement.columns import COLUMN_MAX, CORDONED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
@@ -42,6 +42,11 @@ def union(frame: FleetColumns, drops: Iterable[Drop]) -> Mask:
     for drop in drops:
         nodes |= drop.nodes
     return nodes
+
+
+def never_sampled(frame: FleetColumns) -> Mask:
+    is_awaited = np.isin(frame.counter("state"), [STATES.index(state) for state in ("created", "active", "missing")])
+    return np.asarray(is_awaited & (frame.counter("sample_at_us") == UNKNOWN))
 
 
 def names_of(frame: FleetColumns, mask: Mask) -> list[str]:

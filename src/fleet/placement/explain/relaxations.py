@@ -26,10 +26,13 @@ from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stages import failure_reserve
 from fleet.placement.stages.affinity_constraints import carried
 from fleet.placement.stages.queue_state import WAITING_MAX
+from fleet.placement.stages.sufficient_free_disk import room_beside_image
 from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
 
 LABEL_PAIRS_MAX: Final = 4
-AMOUNT_MIN: Final = {"cpus": 1, "memory_mb": 1, "disk_gb": 0, "gpus": 1}
+AMOUNTS: Final = ("cpus", "memory_mb", "disk_gb", "gpus")
+BOOT_MEMORY_MB: Final = 128  # even a minimal Linux needs this much
+BLANK_MEMORY_MB: Final = 64  # for a guest without an image
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +68,21 @@ def updated(request: PlacementRequest, fields: Mapping[str, Any]) -> PlacementRe
 
 
 def can_shrink(request: PlacementRequest) -> bool:
-    """A move or a redirected create keeps the size of its instance."""
-    return request.reason not in MOVES and (request.reason is not Reason.CREATE or request.instance is None)
+    """A move, a fork or a redirected create keeps the size of its instance."""
+    return request.reason is Reason.RESIZE or (request.reason is Reason.CREATE and request.instance is None)
+
+
+def least_usable(request: PlacementRequest, frame: FleetColumns, name: str) -> int:
+    """Return the smallest amount that a remedy may suggest. Less might fit, but be refused or give no usable guest."""
+    if name == "memory_mb":
+        return BOOT_MEMORY_MB if request.image or request.snapshot else BLANK_MEMORY_MB
+    if name != "disk_gb":
+        return 1
+    if request.reason is Reason.RESIZE and request.instance is not None:
+        return max(1, frame.instances[request.instance].amounts.disk_gb)  # a disk cannot shrink
+    if request.image_needs is not None:
+        return max(1, request.image_needs.min_disk_gb)  # with a snapshot, this is the snapshot's size
+    return request.disk_gb if request.snapshot else 1
 
 
 class Relaxations:
@@ -84,6 +100,8 @@ class Relaxations:
         self.no_nodes = union(frame, ())
         if self.query.unknown_destinations:
             self.drops.append(Drop("scheduling_state", "not_a_destination", ~self.no_nodes))
+        if self._asks_for_real_guest():
+            self.drops.append(Drop("simulated", "boots_no_image", frame.nodes.simulated))
         labels = sorted(request.placement.labels.items())
         self.unmatched = {key: ~frame.nodes.labelled(key).equal(value) for key, value in labels}
         self.unmatched_count = sum(self.unmatched.values(), np.zeros(len(frame), dtype=np.int64))
@@ -128,6 +146,14 @@ class Relaxations:
         for relaxation in group:
             fit &= ~relaxation.still_failing
         return fit
+
+    def _asks_for_real_guest(self) -> bool:
+        """Whether the request has an image, and its pin or labels select only real nodes."""
+        request = self.request
+        if request.reason is not Reason.CREATE or not request.image or request.external or not self.frame.nodes.offers:
+            return False
+        selected = ~self._dropped(lambda drop: drop.stage in {"node_pin", "labels"})
+        return bool(selected.any()) and not (selected & self.frame.nodes.simulated).any()
 
     def _dropped(self, test: Callable[[Drop], bool]) -> Mask:
         return union(self.frame, filter(test, self.drops))
@@ -249,7 +275,7 @@ class Relaxations:
             return Edit(text, [change_of(name, wanted, amount)], {name: amount})
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
-        return Relaxation("amount", stages, most < AMOUNT_MIN[name], edit, given_up)
+        return Relaxation("amount", stages, most < least_usable(self.request, self.frame, name), edit, given_up)
 
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
         text = f"ask for {counted(min_disk_gb, 'disk_gb', '')}, the least that holds the image"
@@ -262,6 +288,8 @@ class Relaxations:
         index = self.frame.nodes.index
         home = self.query.resize_home
         most = np.where(self._unknown(stages), -1, frame.headroom(dimension))
+        if dimension == "disk_gb":
+            most = np.minimum(most, room_beside_image(self.query, frame))
         held: dict[int, int] = {}
         if self.request.reason is Reason.RESIZE and self.request.instance is not None:
             charges = frame.instances[self.request.instance].held()

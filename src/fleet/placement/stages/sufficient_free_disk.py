@@ -7,7 +7,7 @@ too, after the node has fetched the image.
 
 import numpy as np
 
-from fleet.placement.columns import UNKNOWN, UNLIMITED, shown, shown_milli
+from fleet.placement.columns import UNKNOWN, UNLIMITED, Ints, Mask, shown, shown_milli
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -43,13 +43,24 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
     holders = list(query.growth)  # these nodes have the image already
     blobs_full = sample.blobs_full & ~frame.mask(holders) if holders else sample.blobs_full
     if (image_gb := _image_gb(query)) and frame.nodes.offers:
-        fetches = frame.nodes.coded("offer").has_value()
-        fetches[holders] = False
+        fetches = _fetching(query, frame)
         added = query.added_each("disk_gb", np.arange(len(frame))) if query.disk_growth else query.amounts.disk_gb
         headroom = np.where(sample.blobs_headroom == UNLIMITED, frame.measured_disk - added, sample.blobs_headroom)
         found.append((UNKNOWN_BLOBS, fetches & sample.unknown("blobs_free_gb")))
         blobs_full = blobs_full | (fetches & (headroom < image_gb))
     return [*found, (BLOBS_FULL, blobs_full)]
+
+
+def room_beside_image(query: PlacementQuery, frame: FleetColumns) -> Ints:
+    """Return the largest disk that leaves room for the image, where a node must fetch it to the same file system."""
+    competes = _fetching(query, frame) & (frame.sample.blobs_headroom == UNLIMITED) & (_image_gb(query) > 0)
+    return np.where(competes, frame.measured_disk - _image_gb(query), UNLIMITED)
+
+
+def _fetching(query: PlacementQuery, frame: FleetColumns) -> Mask:
+    fetches = frame.nodes.coded("offer").has_value()
+    fetches[list(query.growth)] = False
+    return fetches
 
 
 def _image_gb(query: PlacementQuery) -> int:

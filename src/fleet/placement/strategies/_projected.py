@@ -39,8 +39,8 @@ def by_projected_use(*, highest_first: bool) -> Strategy:
         return ranking(frame, candidates, sort_keys, weights_of(decisive), figures, note)
 
     def note(figures: Figures) -> str:
-        packed = f"subscribed {percent(figures['subscribed'])}, " if "subscribed" in figures else ""
-        return f"{packed}projected use {percent(figures['projected_use'])}"
+        packed = f", sleepy memory {percent(figures['subscribed'])}" if "subscribed" in figures else ""
+        return f"use with this instance {percent(figures['projected_use'])}{packed}"
 
     return Strategy(order=order, axis="projected_use", highest_first=highest_first)
 

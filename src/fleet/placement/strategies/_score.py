@@ -36,5 +36,5 @@ def by_score(*, highest_first: bool) -> Strategy:
 
 def _note(figures: Figures) -> str:
     if figures["score"] is None:
-        return "score unknown"
-    return f"score {figures['score']}, leaves {figures['headroom_cpus']} vCPUs and {figures['headroom_ram']} MiB"
+        return "its free capacity is unknown"
+    return f"leaves {figures['headroom_cpus']} vCPUs and {figures['headroom_ram']} MiB free"

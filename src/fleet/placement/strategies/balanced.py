@@ -39,9 +39,8 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
 
 
 def note(figures: Figures) -> str:
-    band = "" if figures["memory_band"] is None else f" (band {figures['memory_band']})"
     memory, disk, cpus = (projected.percent(figures[f"projected_{name}"]) for name in ("memory", "disk", "cpus"))
-    return f"projected memory {memory}{band}, disk {disk}, CPU {cpus}"
+    return f"with this instance, memory {memory}, disk {disk}, CPU {cpus}"
 
 
 STRATEGY = Strategy(order=order, axis="memory_band")

@@ -74,6 +74,12 @@ def weights(frame: FleetColumns, at: Indexes | slice) -> Floats:
     return by_load * np.maximum(WEIGHT_FLOOR, 1.0 - memory_fractions(frame, at))
 
 
+def _load_per_thread(frame: FleetColumns, node: int) -> float | None:
+    load = int(frame.counter("cpu_load_1")[node])
+    threads = int(frame.schedulable[node])
+    return round(load / (1000 * threads), 6) if load != UNKNOWN and threads > 0 else None
+
+
 def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed: int) -> Ordering:
     at = slice(None) if len(candidates) == len(frame) else candidates  # a slice copies no column
     band = bands(frame, at)
@@ -84,7 +90,10 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
     weight = weight[best]
 
     def note(place: int) -> str:
-        return f"bucket {band[best[place]]}, weight {weight[place]:.3f}"
+        node = int(candidates[best[place]])
+        load = _load_per_thread(frame, node)
+        load_text = "unknown load" if load is None else f"load {load:.2f} per CPU thread"
+        return f"{load_text}, {100 * memory_fractions(frame, slice(node, node + 1))[0]:.0f} % of its memory committed"
 
     def figures(node: int) -> Figures:
         one = slice(node, node + 1)
@@ -94,7 +103,7 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
             "cpu_load_1": shown_milli(load),
             "cpu_schedulable": shown(threads),
             "cpu_schedulable_from_fallback": bool(frame.schedulable_from_fallback[node]),
-            "normalised_load": round(load / (1000 * threads), 6) if load != UNKNOWN and threads > 0 else None,
+            "normalised_load": _load_per_thread(frame, node),
             "ram_committed_fraction": round(float(memory_fractions(frame, one)[0]), 6),
             "bucket": int(bands(frame, one)[0]),
             "weight": round(float(weights(frame, one)[0]), 6),

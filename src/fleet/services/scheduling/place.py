@@ -246,6 +246,7 @@ class Placer:
     def _ranking(self) -> tuple[Indexes, Indexes]:
         """Return the nodes to try in order, and separately those that are over their load target."""
         choice = choose(self._decision, failing=self.ctx.failing.last(), excluded=self.excluded)
+        self._simulated = choice.passed_over.get(WalkOutcome.SIMULATED)
         for outcome, nodes in choice.passed_over.items():
             reason = {"reason": "over_demand_target"} if outcome is WalkOutcome.OVER_TARGET else {}
             first = self._view.snapshot.name(nodes[0])
@@ -281,7 +282,8 @@ class Placer:
             rules=Constraints.of(request, self._decision.overridden),
             wait=step.wait,
         )
-        row = self._row(trace.placed_summary(self._decision, step.index), node_id=charge.node_id, waived=step.waived)
+        summary = trace.placed_summary(self._decision, step.index, self._simulated)
+        row = self._row(summary, node_id=charge.node_id, waived=step.waived)
         return Candidate(
             node_id=charge.node_id,
             node=node_index.names[step.index],

@@ -17,7 +17,8 @@ from typing import Any, Final
 
 from fleet.model.admission import Stage
 from fleet.placement.explain.audit import LACKS_METRICS
-from fleet.placement.explain.explanation import drop_counts, refusal_counts
+from fleet.placement.explain.explanation import refusal_counts
+from fleet.placement.explain.ruled_out import ruled_out
 from fleet.services.scheduling.place import Refusal
 
 Document = dict[str, Any]
@@ -35,6 +36,7 @@ _OPEN_STAGES: Final = {
     ("out_of_capacity", "failure_reserve"),
 }
 _OPEN_GUARDS: Final = {Stage.CLUSTER, Stage.RESERVE}
+_RESOURCES: Final = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk", "instances": "slots", "gpus": "GPUs"}
 
 
 def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
@@ -45,13 +47,14 @@ def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
     if (code, facts.get("stage")) in _OPEN_STAGES or facts.get("failing_stage") in _OPEN_GUARDS:
         return f"{code}; {summary}"
     if facts.get("refused"):
-        return f"{code}; all {facts['refused']} candidates refused at the capacity guard"
+        lacking = " or ".join(_RESOURCES[name] for name in facts.get("dimensions", ()) if name in _RESOURCES)
+        nodes = "the node has" if facts["refused"] == 1 else f"the {facts['refused']} nodes that were tried have"
+        return f"{code}; {nodes} no room" + (f": not enough {lacking}" if lacking else "")
     counts = facts.get("counts") or {}
     dropped = sum(sum(reasons.values()) for reasons in counts.values())
     fitting = facts.get("ranked_total", 0)
     if fitting:
-        text = f"{code}; {fitting} of {fitting + dropped} nodes fit"
-        return f"{text}; dropped: {drop_counts(counts)}" if counts else text
+        return f"{code}; {fitting} of {fitting + dropped} nodes fit{ruled_out(counts)}"
     if counts and facts.get("stage") != "capacity_guard":
         return f"{code}; 0 of {dropped} nodes fit: {refusal_counts(counts)}"
     return str(code)

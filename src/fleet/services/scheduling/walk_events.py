@@ -2,12 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
+from fleet.placement.explain.explanation import counted
 from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator
 
 REFUSED: Final = "schedule candidate refused by capacity guard"
@@ -17,6 +19,7 @@ RULE_BROKEN: Final = "schedule candidate skipped, a placement rule was broken me
 FAILED: Final = "schedule failed, "
 WAIVER_NOTE: Final[Mapping[str, Any]] = {"demand_waived": True}
 WAIVED: Final = "no candidate admitted and some refused on demand alone, waiving demand guard"
+NODES_NAMED_MAX: Final = 3
 PAYERS = {Stage.CLAIM: "the namespace's claim", Stage.CLUSTER: "the cluster's unclaimed side"}
 OUTCOMES: Final = {
     Admitted: WalkOutcome.ADMITTED,
@@ -112,8 +115,10 @@ def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> Guar
     stage = min((refused.failing_stage for refused in refusals), key=list(Stage).index, default=Stage.NODE)
     extra = {"failing_stage": str(stage), "refused": len(refusals), "busy": len(walk.busy), "dimensions": exceeded}
     if walk.proven:
-        counts = ", ".join(f"{count} {name}" for name, count in exceeded.items())
-        detail = f"all {len(refusals)} candidates refused at the capacity guard: {counts}"
+        named = [_no_room(name_of_id(refused.node_id), refused) for refused in islice(refusals, NODES_NAMED_MAX)]
+        detail = "; ".join(named)
+        if len(refusals) > len(named):
+            detail += f"; nor is there room on {counted(len(refusals) - len(named), 'more node')}"
         return GuardDenial("out_of_capacity", detail, extra)
     detail = (
         f"{len(walk.busy)} candidates were locked by other placements, {len(walk.broken)} no longer satisfied a rule, "
@@ -121,6 +126,15 @@ def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> Guar
         "there may still be capacity; try again in a second"
     )
     return GuardDenial("placement_busy", detail, extra)
+
+
+def _no_room(node: str, refused: Refused) -> str:
+    full = [
+        f"{figure.used} of {counted(int(figure.limit), figure.dimension)} in use, {figure.requested} more needed"
+        for figure in refused.figures
+        if figure.exceeded and figure.limit is not None and figure.dimension != "demand"
+    ]
+    return f"node {node} has no room: {' and '.join(full) or 'another request took it'}"
 
 
 def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = "") -> GuardDenial:

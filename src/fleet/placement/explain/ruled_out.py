@@ -1,0 +1,63 @@
+"""Why nodes were ruled out, in words that follow a count and need no knowledge of the stages."""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Final
+
+# A reason's own words come before those of its stage. A stage that is not listed appears by name.
+_BY_REASON: Final = {
+    "cordoned": "cordoned",
+    "draining": "draining",
+    "migration_source": "as its current node",
+    "not_a_destination": "unable to receive it",
+}
+_BY_STAGE: Final = {
+    "affinity": "with a lower affinity",
+    "affinity_constraints": "by its required or forbidden tags",
+    "arch": "with another architecture",
+    "backend": "without GPU passthrough",
+    "cpu_features": "without its CPU features",
+    "cpu_max_per_instance": "too small for its vCPUs",
+    "failure_reserve": "by the failure reserve",
+    "features": "too old or without its firmware",
+    "gpu": "short of GPUs",
+    "image": "unable to boot it",
+    "instance_slots": "at max_instances",
+    "is_hypervisor": "without a hypervisor",
+    "labels": "without the requested labels",
+    "neighbour_rules": "by the rules of other instances",
+    "networks": "without its networks",
+    "node_pin": "by the pin",
+    "node_state": "not active",
+    "placement_rules": "by its placement rules",
+    "queue_state": "with a long queue",
+    "region": "outside the region",
+    "sleepy_pool": "by the sleepy pool",
+    "sufficient_free_disk": "short of disk",
+    "sufficient_idle_cpu": "short of vCPUs",
+    "sufficient_idle_disk": "with busy disks",
+    "sufficient_idle_memory": "short of memory",
+}
+
+
+def ruled_out(counts: Mapping[str, Mapping[str, int]], *, simulated: int = 0) -> str:
+    """Return ` (ruled out: 7 short of memory, 3 cordoned)`, or an empty string.
+
+    `simulated` nodes passed all stages, and were left out because they would not boot the image.
+    """
+    totals: Counter[str] = Counter()
+    for stage, reasons in counts.items():
+        for reason, count in reasons.items():
+            totals[_words(stage, reason)] += count
+    if simulated:
+        totals["simulated"] = simulated
+    if not totals:
+        return ""
+    listed = ", ".join(f"{count} {words}" for words, count in totals.most_common())
+    return f" (ruled out: {listed})"
+
+
+def _words(stage: str, reason: str) -> str:
+    if reason.startswith("unknown_"):
+        return "not fully measured"
+    return _BY_REASON.get(reason) or _BY_STAGE.get(stage) or f"by the stage {stage}"
