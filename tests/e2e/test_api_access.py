@@ -200,7 +200,7 @@ def test_unknown_node_gets_same_error_on_every_path(admin: As, method: str, path
 
     answer = admin.call(method, path, body if method == "PUT" else None)
 
-    assert assert_problem(answer, 404, "not_found")["detail"] == "no such node"
+    assert assert_problem(answer, 404, "not_found")["detail"].partition("; did you mean")[0] == "no such node"
 
 
 TOKEN_VERBS = (

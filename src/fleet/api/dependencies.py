@@ -1,7 +1,6 @@
 """What FastAPI injects into routes. The functions are async because a plain function would cost a thread switch."""
 
 import contextlib
-import difflib
 import hashlib
 import json
 import re
@@ -23,6 +22,7 @@ from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
+from fleet.model.spelling import nearest
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
@@ -174,7 +174,7 @@ def resolve_instance(db: Database, caller: Caller, reference: UUID | str) -> str
     same = instances.listing(db, caller.scope, SAME_NAME_SHOWN_MAX, name=reference)
     if not same:
         names = instances.names(db, caller.scope, NAMES_COMPARED_MAX)
-        raise NoSuch("instance", nearest=difflib.get_close_matches(reference, dict.fromkeys(names)))
+        raise NoSuch("instance", nearest=nearest(reference, names))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]
         raise AmbiguousName(f"several instances have the name {reference}: a uuid is needed", instances=listed)

@@ -12,8 +12,9 @@ from starlette.responses import Response
 from starlette.routing import Match
 from starlette.types import Receive, Scope, Send
 
-from fleet.model.body_problems import field_of, sentence_of
+from fleet.model.body_problems import field_of, sentence_of, with_joined_choices
 from fleet.model.errors import FleetError, RequestInProgress
+from fleet.model.spelling import did_you_mean
 from fleet.placement.stage import strategy_problems
 from fleet.telemetry import get_logger
 
@@ -111,6 +112,7 @@ class Problem(BaseModel, extra="allow", defer_build=True):
     code: str = Field(json_schema_extra={"enum": [*sorted(CODES)]})
     errors: list[FieldProblem] | None = None
     missing: str | None = Field(None, description="With `not_found`: the kind of object, such as `namespace`")
+    nearest: list[str] | None = Field(None, description="With an unknown name: similar ones; `detail` ends with them")
     budget: str | None = Field(None, description="With `rate_limited` after failed authentications: which limit")
     read_only: bool | None = Field(None, description="With `forbidden`: true if a read-only key is the reason")
     remedies: list[RemedyAnswer] | None = None
@@ -142,7 +144,7 @@ def problem(code: str, detail: str, *, headers: Mapping[str, str] | None = None,
         "type": f"urn:fleet:problem:{code}",
         "title": title,
         "status": status,
-        "detail": detail[:DETAIL_CHARACTERS_MAX],
+        "detail": detail[:DETAIL_CHARACTERS_MAX] + did_you_mean(extra.get("nearest") or ()),
         "code": code,
         **{name: value for name, value in extra.items() if value is not None},
     }
@@ -185,7 +187,7 @@ async def on_fleet_error(_request: Request, error: FleetError) -> Response:
 async def on_validation_error(_request: Request, error: RequestValidationError) -> Response:
     """Report the problems of body, path, query and headers together."""
     found: list[Mapping[str, str]] = []
-    for item in error.errors()[:PROBLEMS_MAX]:
+    for item in with_joined_choices(error.errors()[:PROBLEMS_MAX]):
         part, *path = item["loc"]
         field = field_of(path) or part
         message = sentence_of(item)

@@ -135,8 +135,8 @@ def test_all_not_found_cases_have_same_message(tenant: Database) -> None:
         for verb in (claims.get, claims.delete):
             with pytest.raises(NotFound) as missing:
                 verb(tenant, ADMIN, namespace, ref)
-            messages.add((missing.value.detail, str(missing.value.extra)))
-    assert messages == {("no such namespace or claim", str({"missing": "namespace_or_claim"}))}
+            messages.add((missing.value.detail, missing.value.extra["missing"], missing.value.extra.get("nearest")))
+    assert messages == {("no such namespace or claim", "namespace_or_claim", None)}
 
 
 # --- one key, one claim ------------------------------------------------------------------------------------------

@@ -46,7 +46,6 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
-from fleet.services.inventory import nodes
 from fleet.services.operations import node_queries
 from fleet.services.operations.create_batch import WaitingCreate
 from fleet.services.operations.delete import delete_instance
@@ -56,6 +55,7 @@ from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import finished_resize, resize_instance
 from fleet.services.operations.update import update_instance
+from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import make_room
 from fleet.services.tasks.steps import expected_seconds
@@ -88,10 +88,8 @@ def require_right_to_addresses(caller: Caller, body: InstanceRequest) -> None:
 
 
 def _refused(
-    ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict, node: str | None = None
+    ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict, nearest: Sequence[str] = ()
 ) -> Response:
-    """`node` is the one that an admin's request named. A tenant gets no similar names, as it may not list the nodes."""
-
     def advice() -> dict[str, Any]:
         return {"remedies": [one.as_dict() for one in refusal.remedies()], **room()} if refusal.remedies else {}
 
@@ -101,11 +99,17 @@ def _refused(
         "transient": refusal.transient,
         "counts": refusal.counts,
         "decision_id": refusal.decision_id,
-        "nearest": nodes.nearest(ctx, node) if node and refusal.code == "node_not_found" else None,
+        "nearest": nearest or None,
         **refusal.extra,
         **(ctx.cpu_budget.spend(ctx.elapsed, advice) or {}),
     }
     return problem(refusal.code, refusal.detail, **extra)
+
+
+def _refused_create(ctx: Context, caller: Caller, namespace: str, body: InstanceRequest, refusal: Refusal) -> Response:
+    room = partial(room_answer, ctx, namespace, body) if caller.is_admin and not body.make_room else dict
+    nearest = misspellings.of_refusal(ctx, refusal.code, [body.placement.node], body.image, is_admin=caller.is_admin)
+    return _refused(ctx, refusal, room, nearest)
 
 
 def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str, Any]:
@@ -144,8 +148,7 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     else:
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
     if isinstance(created, Refusal):
-        room = partial(room_answer, state.context, namespace, body) if caller.is_admin and not body.make_room else dict
-        return await run_sync(_refused, state.context, created, room, body.placement.node if caller.is_admin else None)
+        return await run_sync(_refused_create, state.context, caller, namespace, body, created)
     content = {
         "uuid": created.uuid,
         "node": created.node or None,
@@ -335,12 +338,16 @@ async def migrate(
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
 
+    def refused(refusal: Refusal) -> Response:
+        nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.is_admin)
+        return _refused(ctx, refusal, nearest=nearest)
+
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)
         forecast = Forecast(ctx)
         to = forecast.migrate(instance, body.node)
         if isinstance(to, Refusal):
-            return _refused(ctx, to, node=body.node)
+            return refused(to)
         seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
         shown = to if caller.is_admin or ctx.configuration().show_nodes_to_tenants else None
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
@@ -348,7 +355,7 @@ async def migrate(
 
     def begin() -> Response:
         result = migrate_instance(ctx, visible_instance(ctx, caller, uuid), body.node, by=caller.by)
-        return _refused(ctx, result, node=body.node) if isinstance(result, Refusal) else _accepted(result)
+        return refused(result) if isinstance(result, Refusal) else _accepted(result)
 
     if body.dry_run:
         quota: ExplainQuota = request.app.state.explain_quota

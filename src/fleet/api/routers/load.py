@@ -13,8 +13,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.nodes import load_history
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
-from fleet.model.errors import NoSuch
 from fleet.model.request import Name
+from fleet.services.inventory import nodes
 
 router = make_router("nodes", "")
 NODES_MAX: Final = 200
@@ -47,7 +47,7 @@ def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = 
     """Show a node's CPU and memory load over the last day."""
     found = load_history.listing(ctx.database, seconds, 1, names=[name])
     if not found:
-        raise NoSuch("node")
+        raise nodes.no_such(ctx.database, name)
     return LoadAnswer.of(found[0])
 
 

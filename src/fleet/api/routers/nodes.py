@@ -17,7 +17,7 @@ from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, s
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
-from fleet.model.errors import Conflict, NoSuch
+from fleet.model.errors import Conflict
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
 from fleet.model.input_errors import invalid
@@ -226,7 +226,7 @@ def node_events(
 ) -> Page[EventAnswer] | Page[ScheduledAnswer]:
     """List a node's events, also after its removal. With `scheduling`, list how decisions ranked or dropped it."""
     if node_registry.get(ctx.database, name, deleted=True) is None:
-        raise NoSuch("node")
+        raise nodes.no_such(ctx.database, name)
     if scheduling:
         return search.node_scheduling(ctx, name)
     return search.stored(ctx, EventAnswer, object_type="node", object_id=name)

@@ -19,10 +19,12 @@ from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
+from fleet.model.spelling import did_you_mean
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.explain import capacity, explain, explain_again
+from fleet.services.scheduling import misspellings
 
 router = make_router("instances", "/placements")
 NODES_SHOWN_MAX: Final = 1000
@@ -130,13 +132,21 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             reason = Reason(body.reason)
             target = body.model_dump(include=SIZES, exclude_none=True)
             result = explain_again(ctx, uuid, reason, target=target, node=body.node, destinations=body.destinations)
+            answer = result.as_dict(NODES_SHOWN_MAX)
+            nodes = [body.node, *(body.destinations or ())]
+            image = ""
         else:
             require_right_to_addresses(caller, body)
             namespace = namespaces.target(ctx.database, caller, body.namespace)
             result = explain(ctx, namespace, body)
+            answer = result.as_dict(NODES_SHOWN_MAX)
             if result.decision.refused and caller.is_admin:
-                return json_response(result.as_dict(NODES_SHOWN_MAX) | room_answer(ctx, namespace, body, quick=False))
-        return json_response(result.as_dict(NODES_SHOWN_MAX))
+                answer |= room_answer(ctx, namespace, body, quick=False)
+            nodes = [body.placement.node]
+            image = body.image
+        nearest = misspellings.of_refusal(ctx, result.decision.code, nodes, image, is_admin=caller.is_admin)
+        answer["summary"] += did_you_mean(nearest)
+        return json_response(answer)
 
     quota: ExplainQuota = request.app.state.explain_quota
     return await quota.run(caller.namespace, work)

@@ -76,7 +76,11 @@ SIZED = Sql("SELECT node_id FROM scheduler_node_capacity ORDER BY node_id")
 STALE = Sql("""
     SELECT node_id FROM scheduler_node_capacity WHERE state = 'active' AND sample_at <= {now} - :age_us ORDER BY node_id
 """)
-HELD = Sql("SELECT instance_uuid FROM charges WHERE node_id = :node_id ORDER BY id LIMIT 6")
+HELD_NAMED_MAX = 5
+HELD = Sql("""
+    SELECT c.instance_uuid, i.namespace, i.name FROM charges c LEFT JOIN instances i ON i.uuid = c.instance_uuid
+    WHERE c.node_id = :node_id ORDER BY c.id LIMIT :limit
+""")
 _NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_gpu_pools")
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
 
@@ -292,9 +296,11 @@ def remove_node(db: Database, name: str, *, by: str = "") -> None:
 
 def _remove(conn: Connection, name: str, by: str) -> Record:
     node, row = _locked(conn, _existing(conn, name))
-    if held := HELD.scalars(conn, node_id=node["id"]):
-        listed = ", ".join(held[:5]) + (" and more" if len(held) > 5 else "")
-        raise Conflict(f"node {name!r} still holds {listed}; delete or move them first", instances=held)
+    if held := HELD.all(conn, node_id=node["id"], limit=HELD_NAMED_MAX + 1):
+        names = [f"{one['namespace']}/{one['name']}" if one["name"] else one["instance_uuid"] for one in held]
+        listed = ", ".join(names[:HELD_NAMED_MAX]) + (" and more" if len(held) > HELD_NAMED_MAX else "")
+        uuids = [one["instance_uuid"] for one in held]
+        raise Conflict(f"node {name!r} still holds {listed}; delete them or drain the node first", instances=uuids)
     assert NodeState.DELETED in LEGAL_STATES[NodeState(node["state"])]
     for statement in DELETES:
         statement.run(conn, node_id=node["id"])

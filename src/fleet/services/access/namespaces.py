@@ -12,6 +12,7 @@ from fleet.ledger.records.namespaces import KeySecret, KeyView, NamespaceView
 from fleet.model.errors import Conflict, NoSuch
 from fleet.services.access.authentication import FILE_KEY_PREFIX, SYSTEM, Caller, hashed, require_admin, selector_of
 from fleet.services.base.idempotency import RetryKey, once, once_secret
+from fleet.services.base.similar_names import similar_namespaces
 
 NewKey = tuple[KeyView, str]
 
@@ -33,7 +34,7 @@ def get(db: Database, caller: Caller, name: str, *, deleted: bool = False) -> Na
     """Raise the same NotFound for a missing namespace and for another tenant's."""
     found = namespaces.get(db, name, deleted=deleted) if caller.sees(name) else None
     if found is None:
-        raise NoSuch("namespace")
+        raise NoSuch("namespace", nearest=similar_namespaces(db, name) if caller.is_admin else None)
     return found
 
 
@@ -47,7 +48,7 @@ def delete(db: Database, caller: Caller, name: str) -> None:
     if name == SYSTEM:
         raise Conflict(f"the namespace {SYSTEM} is the admin and cannot be deleted", state="reserved")
     if not namespaces.delete(db, name, by=caller.by):
-        raise NoSuch("namespace")
+        raise NoSuch("namespace", nearest=similar_namespaces(db, name))
 
 
 @dataclass(frozen=True, repr=False)

@@ -4,7 +4,6 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from difflib import get_close_matches
 from typing import Final
 
 from fleet.ledger.db.database import Database
@@ -17,6 +16,7 @@ from fleet.model.gpu_inventory import GpuDevice, GpuInventory
 from fleet.model.input_errors import invalid
 from fleet.model.node import NodeRecord
 from fleet.model.resources import Amounts
+from fleet.model.spelling import suggestion
 from fleet.placement.stage import all_strategies, cluster_strategy, strategy_named
 from fleet.simulation.backtest.measurements import DAEMON_METRIC
 from fleet.simulation.scenario import NodeSpec
@@ -102,7 +102,7 @@ def _kept(nodes: Sequence[NodeRecord], without: Sequence[str]) -> list[NodeRecor
     names = {node.name for node in nodes}
     for name in without:
         if name not in names:
-            hint = "".join(f"; did you mean {nearest}?" for nearest in get_close_matches(name, names, n=1))
+            hint = suggestion(name, names)
             raise invalid("without_nodes", f"no hypervisor with a sample is called {name}{hint}")
     removed = set(without)
     return [node for node in nodes if node.name not in removed]

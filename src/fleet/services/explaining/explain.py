@@ -29,7 +29,7 @@ from fleet.services.base.context import Context
 from fleet.services.operations import addresses
 from fleet.services.operations.create import placement_request, with_image
 from fleet.services.operations.migrate import require_movable
-from fleet.services.scheduling import nothing_to_boot, reschedule, survival
+from fleet.services.scheduling import misspellings, nothing_to_boot, reschedule, survival
 from fleet.services.scheduling.reschedule import move_request, resize_request
 from fleet.services.scheduling.survival import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
@@ -134,6 +134,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     first = int(decision.ranked_indices[0])
     warnings = _broken_constraints(ctx, request, snapshot.frame, first)
     warnings += nothing_to_boot.warnings(request, snapshot.frame.nodes.attributes[first])
+    warnings += misspellings.image_warnings(ctx, request, snapshot.frame.nodes)
     if survives and survives.unprotected:
         warnings += (survival.WARNING,)
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)

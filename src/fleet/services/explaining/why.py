@@ -11,12 +11,14 @@ from fleet.ledger.records.events import EventFilter, EventView
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.json_schemas import IsoTime
 from fleet.model.lifecycle import Origin
+from fleet.model.spelling import did_you_mean
 from fleet.model.timestamps import iso
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
 from fleet.placement.storage.record import decode_decision
 from fleet.services.base.context import Context
+from fleet.services.base.similar_names import similar_nodes
 from fleet.services.explaining.decisions import readable_request, try_replay
 from fleet.services.scheduling import placed_event, redaction, walk_events
 
@@ -66,6 +68,8 @@ def why(ctx: Context, view: InstanceView, expected: str | None = None, *, hide_n
         sentences = [_Sentence(text, for_tenants=True) for text in texts]
     if expected and not (answer.facts and answer.facts["expected"]):
         sentences.append(_Sentence(f"The result for {expected} is not known any more.", for_tenants=True))
+    if expected and not hide_nodes and (similar := similar_nodes(ctx.database, expected)):
+        sentences.append(_Sentence(f"No node is called {expected}{did_you_mean(similar)}", for_tenants=False))
     changes = [*_newest(ctx, view, placed_event.MOVE_BEGUN), *_newest(ctx, view, placed_event.RESIZED)]
     if later := max(changes, key=lambda event: event.event_id, default=None):
         answer.later = {"message": later.message, "at": iso(later.at_us), "payload": dict(later.payload)}

@@ -20,6 +20,7 @@ from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.base.similar_names import similar_images
 from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, open_local
 from fleet.services.images.url_import import URL_SECONDS_MAX, import_url
 
@@ -55,7 +56,7 @@ class NewImage:
 def get(ctx: Context, name: str) -> Image:
     found = images.get(ctx.database, name)
     if found is None:
-        raise NoSuch("image")
+        raise NoSuch("image", nearest=similar_images(ctx.database, name))
     return found
 
 
@@ -189,7 +190,7 @@ def remove(ctx: Context, caller: Caller, name: str) -> Image:
     require_admin(caller)
     found = images.remove(ctx.database, name, by=caller.by)
     if found is None:
-        raise NoSuch("image")
+        raise NoSuch("image", nearest=similar_images(ctx.database, name))
     delete_unneeded(ctx, [file.sha256 for file in found.files])
     return found
 

@@ -7,9 +7,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.nodes.node_tokens import NodeTokenView
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.errors import NoSuch, NotFound
+from fleet.model.errors import NotFound
 from fleet.services.access.authentication import Caller, hashed_token, node_token, require_admin
 from fleet.services.base.idempotency import RetryKey, once_secret
+from fleet.services.inventory import nodes
 
 NewToken = tuple[NodeTokenView, str]
 
@@ -22,7 +23,7 @@ def create(db: Database, caller: Caller, node: str, retry_key: RetryKey | None, 
         token = node_token(node, generated, caller.expires_at_us)
         view = node_tokens.store(db, node, hashed_token(token), keyed, by=caller.by, expires_at_us=caller.expires_at_us)
         if view is None:
-            raise NoSuch("node")
+            raise nodes.no_such(db, node)
         return view, token
 
     def replay(generated: str, stored: Mapping[str, Any]) -> NewToken:
@@ -36,4 +37,4 @@ def revoke(db: Database, caller: Caller, node: str) -> None:
     require_admin(caller)
     revoked = node_tokens.revoke(db, node, by=caller.by)
     if not revoked:
-        raise NoSuch("node") if revoked is None else NotFound("the node has no token")
+        raise nodes.no_such(db, node) if revoked is None else NotFound("the node has no token")

@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
-from difflib import get_close_matches
 from typing import Any, Self
 
 from pydantic import Field, field_validator, model_validator
@@ -24,9 +23,10 @@ from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
 from fleet.model.sample import SampleIn
+from fleet.model.spelling import suggestion
 from fleet.services.access.authentication import Caller
-from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.base.similar_names import similar_nodes
 
 AGE_SECONDS_MAX = 366 * 86_400
 METRICS_MAX = 256
@@ -66,7 +66,7 @@ class NodeFields(GpuFields, json_schema_extra=without_defaults):
     @classmethod
     def _check_backend(cls, backend: str) -> str:
         if backend and backend not in BACKENDS:
-            raise ValueError(f"must be one of {', '.join(BACKENDS)}")
+            raise ValueError(f"must be one of {', '.join(BACKENDS)}{suggestion(backend, BACKENDS)}")
         return backend
 
     def given(self) -> dict[str, Any]:
@@ -150,13 +150,13 @@ def register(db: Database, body: NodeBody, retry_key: RetryKey | None, caller: C
 def get(db: Database, name: str) -> NodeView:
     found = node_registry.get(db, name)
     if found is None:
-        raise NoSuch("node")
+        raise no_such(db, name)
     return found
 
 
-def nearest(ctx: Context, name: str) -> list[str]:
-    """Return the registered nodes that a misspelled name may mean."""
-    return get_close_matches(name, ctx.snapshots.peek().frame.nodes.names)
+def no_such(db: Database, name: str) -> NoSuch:
+    """Only for the admin, because it names other nodes."""
+    return NoSuch("node", nearest=similar_nodes(db, name))
 
 
 def update(db: Database, name: str, body: NodeChange, caller: Caller) -> NodeView:
@@ -169,39 +169,40 @@ def update(db: Database, name: str, body: NodeChange, caller: Caller) -> NodeVie
     label_changes = declared.pop("label_changes", None)
     found = node_registry.update(db, name, declared, label_changes=label_changes, by=caller.by)
     if found is None:
-        raise NoSuch("node")
+        raise no_such(db, name)
     return found
 
 
 def declare_gpus(db: Database, name: str, body: InventoryBody, caller: Caller) -> NodeView:
-    with _as_not_found():
+    with _as_not_found(db, name):
         samples.set_gpus(db, name, GpuListing(cards=body.cards(), slices=body.slices(), strict=True, by=caller.by))
     return get(db, name)
 
 
 def schedule(db: Database, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:
     """After this returns, no admission that ignores the new state can commit."""
-    with _as_not_found():
+    with _as_not_found(db, name):
         samples.set_scheduling(db, name, scheduling, by=caller.by)
     return get(db, name)
 
 
 def remove(db: Database, name: str, caller: Caller) -> None:
-    with _as_not_found():
+    with _as_not_found(db, name):
         samples.remove_node(db, name, by=caller.by)
 
 
 @contextmanager
-def _as_not_found() -> Iterator[None]:
+def _as_not_found(db: Database, name: str) -> Iterator[None]:
     """A node in the URL is `not_found`; `node_not_found` is for nodes named in a body."""
     try:
         yield
     except NodeNotFound:
-        raise NoSuch("node") from None
+        raise no_such(db, name) from None
 
 
 def publish(db: Database, name: str, body: SampleBody, config: ClusterConfig) -> NodeView:
-    get(db, name)
+    if node_registry.get(db, name) is None:
+        raise NoSuch("node")
     sample = SampleIn(
         node_name=name,
         age_seconds=Decimal(str(body.age_seconds)),

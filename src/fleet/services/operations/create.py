@@ -45,7 +45,7 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
-from fleet.services.scheduling import nothing_to_boot, placed_event, survival
+from fleet.services.scheduling import misspellings, nothing_to_boot, placed_event, survival
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
 from fleet.services.scheduling.redaction import refusal_summary
@@ -239,7 +239,7 @@ class Creation:
         if self._operation_id:
             self._ctx.wake(WakeUp(self._operation_id, placed.node_id))
         nodes = self.placer.view.snapshot.frame.nodes
-        warnings = placed.warnings
+        warnings = placed.warnings + misspellings.image_warnings(self._ctx, self.placer.request, nodes)
         if placed.node_id in nodes.by_id:
             warnings += nothing_to_boot.warnings(self.placer.request, nodes.attributes[nodes.by_id[placed.node_id]])
         return replace(self._response(placed.node, placed.decision_id), warnings=warnings)

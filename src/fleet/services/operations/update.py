@@ -17,10 +17,9 @@ from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.inventory import nodes
 from fleet.services.operations.snapshot import require_own_disk
 from fleet.services.operations.submit import own_instance, require_machine
-from fleet.services.scheduling import survival
+from fleet.services.scheduling import misspellings, survival
 from fleet.services.scheduling.place import Refusal
 
 TRIES_MAX: Final = 8
@@ -47,7 +46,7 @@ def update_instance(
         require_own_disk(db, instance)
     pin = wanted.placement.node
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
-        nearest = nodes.nearest(ctx, pin) if namespace is None else []  # only the admin may list the nodes
+        nearest = misspellings.of_refusal(ctx, NodeNotFound.code, [pin], "", is_admin=namespace is None)
         raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
     if wanted.restart is RestartPolicy.ON_FAILURE:
         require_machine(instance)

@@ -25,6 +25,7 @@ from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
+from fleet.services.base.similar_names import similar_namespaces
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.recovery.domain_comparison import charge_for, state_of
@@ -38,7 +39,7 @@ def adopt(
     """Take over the domain with this name or uuid, without interrupting the guest."""
     node = nodes.get(ctx.database, node_name)
     if namespace is not None and namespaces.get(ctx.database, namespace) is None:
-        raise NoSuch("namespace")
+        raise NoSuch("namespace", nearest=similar_namespaces(ctx.database, namespace))
     domain = _named(ask_whole_domains(ctx, node.node_id, node.name), wanted, node)
     if (known := instances.get(ctx.database, domain.uuid)) is not None:
         if known.state is InstanceState.DELETED:

@@ -22,6 +22,7 @@ from fleet.model.request import Reason
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.base.similar_names import similar_nodes
 from fleet.services.inventory import nodes
 from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
@@ -49,7 +50,7 @@ def preview(
     if name in (destinations or ()):
         raise invalid("destinations", f"must not include {name}, the node to drain")
     if unknown := sorted(set(destinations or ()) - node_names.ids(ctx.database).keys()):
-        raise NodeNotFound(f"no node is named {unknown[0]!r}")
+        raise NodeNotFound(f"no node is named {unknown[0]!r}", nearest=similar_nodes(ctx.database, unknown[0]))
     tasks.require_none_running(ctx.database, TaskKind.DRAIN, name)
     reason = ""
     if node.backend == "libvirt" and parallel > LIBVIRT_PARALLEL_MAX:

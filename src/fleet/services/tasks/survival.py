@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from fleet.model.errors import Conflict, NotFound
+from fleet.model.spelling import nearest
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.survival import RACK_LABEL, Restart, failure_domains, foresee
 from fleet.placement.stages import failure_reserve
@@ -17,7 +18,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     frame = ctx.snapshots.peek().frame
     node_index = frame.nodes
     if node is not None and node not in node_index.index:
-        raise NotFound(f"no such node: {node}", missing="node")
+        raise NotFound(f"no such node: {node}", missing="node", nearest=nearest(node, node_index.names))
     if kind == "rack" and not node_index.labelled(RACK_LABEL).present():
         raise Conflict("no node has the label rack; set it with `fleet node update NODE --label rack=NAME`")
     domains = [
