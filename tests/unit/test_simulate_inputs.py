@@ -243,3 +243,17 @@ def test_names_in_mix_are_escaped_in_table_and_plot(tmp_path, capsys):
 
     assert r"rejected, % of [/b]\u001b[2K\n$\x{$" in capsys.readouterr().out
     assert (tmp_path / "plot.png").exists()
+
+
+def test_fill_needs_no_times(trace: tuple[Path, Path], capsys: pytest.CaptureFixture[str]) -> None:
+    trace[1].write_text("name,cpu_milli,memory_mib,num_gpu,gpu_milli\na,4000,4096,1,1000\n")
+    line = ["simulate", "--trace", *map(str, trace), "--seeds", "1", "--strategies", "binpack"]
+
+    assert app.run([*line, "--fill", "100"]) == 0
+    assert app.run(line) == 2
+    assert "with --fill, a task list needs no times" in capsys.readouterr().err
+
+
+def test_misspelled_strategy_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
+    assert app.run(["simulate", "--strategies", "binpack,bestfit"]) == 2
+    assert "did you mean best-fit?" in capsys.readouterr().err

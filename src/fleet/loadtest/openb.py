@@ -64,11 +64,14 @@ class _TaskLine(BaseModel):
     name: str
     cpu_milli: Amount
     memory_mib: Amount
-    creation_time: Seconds
-    deletion_time: Seconds | None = None
     num_gpu: Annotated[int, Field(ge=0, le=10**6), Number] | None = None
     gpu_milli: Amount = 0
     gpu_spec: Annotated[tuple[str, ...], BeforeValidator(_kinds)] = ()
+
+
+class _TimedTaskLine(_TaskLine):
+    creation_time: Seconds
+    deletion_time: Seconds | None = None
 
 
 def read_nodes(path: Path) -> list[NodeSpec]:
@@ -77,10 +80,14 @@ def read_nodes(path: Path) -> list[NodeSpec]:
     return [NodeSpec(row.sn, row.cpu_milli // 1000, row.memory_mib, NODE_DISK_GB, row.gpu, row.model) for row in rows]
 
 
-def read_tasks(path: Path, shares: str = "none") -> list[Arrival]:
-    """Return the tasks in file order. A fraction of a GPU counts as `none` or as a whole `card`."""
+def read_tasks(path: Path, shares: str = "none", *, timed: bool = True) -> list[Arrival]:
+    """Return the tasks in file order. A fraction of a GPU counts as `none` or as a whole `card`.
+
+    Unless `timed`, the columns of times are not read: each task arrives at 0 and stays.
+    """
     tasks = []
-    for index, row in enumerate(_read(path, _TaskLine, ("num_gpu", "gpu_milli", "gpu_spec"))):
+    model = _TimedTaskLine if timed else _TaskLine
+    for index, row in enumerate(_read(path, model, ("num_gpu", "gpu_milli", "gpu_spec"))):
         cpus = max(1, -(-row.cpu_milli // 1000))
         requested = -(-row.gpu_milli // 1000) if row.num_gpu is None else row.num_gpu
         fraction = requested > 0 and 0 < row.gpu_milli < 1000
@@ -89,8 +96,12 @@ def read_tasks(path: Path, shares: str = "none") -> list[Arrival]:
         size_class = {0: cpu_class, 1: "1 GPU"}.get(gpus, f"{gpus} GPUs")
         kinds = row.gpu_spec if gpus else ()
         shape = InstanceShape(size_class, cpus, max(1, row.memory_mib), TASK_DISK_GB, gpus, kinds)
-        at_us = int(row.creation_time * SECOND_US)
-        lifetime_us = None if row.deletion_time is None else max(0, int(row.deletion_time * SECOND_US) - at_us)
+        at_us = 0
+        lifetime_us = None
+        if isinstance(row, _TimedTaskLine):
+            at_us = int(row.creation_time * SECOND_US)
+            if row.deletion_time is not None:
+                lifetime_us = max(0, int(row.deletion_time * SECOND_US) - at_us)
         tasks.append(Arrival(index, at_us, shape, lifetime_us, row.name, fraction))
     return tasks
 
@@ -108,9 +119,11 @@ def _read(path: Path, model: type[Row], gpu_columns: tuple[str, ...]) -> list[Ro
     except (OSError, UnicodeError, csv.Error) as error:
         raise Misused(f"{path}: cannot be read as CSV: {reason(error)}") from error
     missing = [name for name in model.model_fields if name not in header]
-    required = ", ".join(name for name in missing if name not in gpu_columns)
+    required = [name for name in missing if name not in gpu_columns]
     if required:
-        raise Misused(f"{path}: columns {required} are missing; it has {', '.join(header)[:400] or 'nothing'}")
+        message = f"{path}: columns {', '.join(required)} are missing; it has {', '.join(header)[:400] or 'nothing'}"
+        lacks_only_times = set(required) <= {"creation_time", "deletion_time"}
+        raise Misused(message, "with --fill, a task list needs no times" if lacks_only_times else "")
     repeated = ", ".join(name for name in model.model_fields if header.count(name) > 1)
     if repeated:
         raise Misused(f"{path}: more than one column is named {repeated}")

@@ -37,7 +37,9 @@ LOAD_PER_VCPU: Final = 0.2
 def run_replay(nodes_file: Path, tasks_file: Path, options: ReplayOptions) -> bool:
     """Print and write the report. Return whether the run kept the invariants."""
     console = output.console(error=options.as_json)
-    nodes, events, summary = plan(openb.read_nodes(nodes_file), openb.read_tasks(tasks_file, options.shares), options)
+    nodes = openb.read_nodes(nodes_file)
+    tasks = openb.read_tasks(tasks_file, options.shares, timed=not options.fill)
+    nodes, events, summary = plan(nodes, tasks, options)
     with interrupt_on_signals(), ExitStack() as stack:
         if options.url:
             client = AdminClient.from_env(url=options.url, namespace=SYSTEM, key_file=options.key_file)

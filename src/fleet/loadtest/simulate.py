@@ -22,6 +22,7 @@ from fleet.measure.simulated_node import SimulatedNode, read_nodes
 from fleet.model.capacity import memory_reserved_mb
 from fleet.model.cluster_config import FALLBACK_NAMES, ClusterConfig
 from fleet.model.config_value import ConfigError
+from fleet.model.spelling import suggestion
 from fleet.placement.stage import all_strategies
 from fleet.simulation.compare import compare
 from fleet.simulation.run import Simulation
@@ -39,7 +40,8 @@ def run_simulation(options: SimulateOptions) -> bool:
     named = ["all"] if options.strategies is None else list(dict.fromkeys(options.strategies.replace(",", " ").split()))
     strategies = known if named == ["all"] else named
     if not strategies or not set(strategies) <= set(known):
-        raise Misused(f"--strategies {options.strategies!r}: unknown strategy; choose from {', '.join(known)}")
+        hint = suggestion(next((name for name in strategies if name not in known), ""), known)
+        raise Misused(f"--strategies {options.strategies!r}: unknown strategy; choose from {', '.join(known)}{hint}")
     inputs = SimulationInputs(options)
     seeds = range(options.seed, options.seed + options.seeds)
     with steps(output.console(error=True), lines=False) as bars:
@@ -94,7 +96,9 @@ class SimulationInputs:
         except ConfigError as error:
             raise Misused(f"--set: {error}") from None
         self.nodes = self._read_nodes([name for name in FALLBACK_NAMES if name in settings])
-        self._tasks = openb.read_tasks(options.trace[1], options.shares) if options.trace else []
+        self._tasks = (
+            openb.read_tasks(options.trace[1], options.shares, timed=not options.fill) if options.trace else []
+        )
         self._mix = [(task.shape, 1) for task in self._tasks] or read_mix(options.mix)
         self._rate = options.rate or (10.0 if options.trace else 2.0)
         if options.fill:
