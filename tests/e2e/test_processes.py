@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from fleet.trial import processes as module
 from fleet.trial.processes import Processes, StartFailed
 from tests.servers import wait_until
 
 UP_SECONDS_MAX = 60
 SLEEP = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"]
+BUSY = [sys.executable, "-c", "import time\nprint('up', flush=True)\nwhile time.process_time() < 60: pass"]
 DEAF = [
     sys.executable,
     "-c",
@@ -24,6 +26,7 @@ DEAF = [
 PARENT = """
 import os, sys, time
 from pathlib import Path
+from fleet.trial import processes as module
 from fleet.trial.processes import Processes
 processes = Processes(Path(sys.argv[1]), dict(os.environ))
 processes.start("child", [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"])
@@ -81,6 +84,39 @@ def test_failing_process_is_reported_with_end_of_its_log(processes: Processes) -
 
     with pytest.raises(StartFailed, match=r"(?s)failing ended with exit code 3.*the disk is full"):
         processes.wait_until("it answers", lambda: False, UP_SECONDS_MAX)
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Five polls without progress end a start."""
+    monkeypatch.setattr(module, "USUAL_SECONDS", 0)
+    monkeypatch.setattr(module, "NOTE_SECONDS", 0)
+    monkeypatch.setattr(module, "SLOW_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(module, "STALLED_SECONDS_MAX", 0.05)
+
+
+@pytest.mark.usefixtures("impatient")
+def test_start_waits_while_the_late_child_works(tmp_path: Path, processes: Processes) -> None:
+    processes.start("busy", BUSY)
+    processes.wait_until("it is up", lambda: is_up(tmp_path, "busy"), UP_SECONDS_MAX)
+    answers = iter([*[{"host-a": "busy"}] * 20, {}])
+    notes: list[str] = []
+
+    processes.await_start("send a first sample", lambda: next(answers), notes.append)
+
+    assert notes[0].startswith("still waiting for host-a to send a first sample")
+
+
+@pytest.mark.usefixtures("impatient")
+def test_stalled_start_names_what_is_late_and_shows_only_its_log(processes: Processes) -> None:
+    processes.start("idle", SLEEP)
+    processes.start("other", SLEEP)
+
+    with pytest.raises(StartFailed, match="for host-a to answer; nothing is happening") as failure:
+        processes.await_start("answer", lambda: {"host-a": "idle"}, lambda _note: None)
+
+    assert "idle.log" in str(failure.value)
+    assert "other.log" not in str(failure.value)
 
 
 def test_wait_times_out(tmp_path: Path, processes: Processes) -> None:

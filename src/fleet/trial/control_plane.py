@@ -41,7 +41,6 @@ from fleet.trial.processes import Processes, StartFailed
 HOST: Final = "127.0.0.1"
 IMAGE: Final = "tiny"
 UNPACKED_REDIS: Final = "root/usr/bin/redis-server"  # among the packages of the real hosts
-START_SECONDS_MAX: Final = 60.0  # for each step
 SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
@@ -216,9 +215,12 @@ class LocalControlPlane:
         with closing(Database(shared["DATABASE_URL"])) as database:
             migrate(database)
         self.processes.start("sf-api", [*(self.api_command or [command_path("sf-api")]), "--config", str(config)])
-        self.processes.wait_until("sf-api is ready", lambda: _ready(self.port) and key_file.exists(), START_SECONDS_MAX)
+        self._await_server("sf-api", lambda: _ready(self.port) and key_file.exists())
         self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")
         return shared
+
+    def _await_server(self, name: str, is_ready: Callable[[], bool]) -> None:
+        self.processes.await_start("answer", lambda: {} if is_ready() else {name: name}, self.progress)
 
     def _start_queue(self, stack: ExitStack) -> str:
         installed = shutil.which("redis-server") or shutil.which("valkey-server")
@@ -244,7 +246,7 @@ class LocalControlPlane:
         command += ["--port", "0", "--unixsocket", str(path), "--unixsocketperm", "700", "--dir", str(self.state)]
         # No persistence: the sweeper repeats lost wake-ups.
         self.processes.start("redis", [*command, "--save", "", "--maxmemory-policy", "noeviction"])
-        self.processes.wait_until(f"{name} listens", path.is_socket, START_SECONDS_MAX)
+        self._await_server("redis", path.is_socket)
         self.progress(f"queue: {name} on a private socket")
         return f"unix://{quote(str(path))}?db=0"
 
@@ -290,11 +292,12 @@ class LocalControlPlane:
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
-        self.processes.wait_until(
-            f"{len(names)} nodes publish their first sample",
-            lambda: names <= {node["name"] for node in caller.get_all("/nodes") if node["state"] == "active"},
-            START_SECONDS_MAX,
-        )
+
+        def without_sample() -> dict[str, str]:
+            active = {node["name"] for node in caller.get_all("/nodes") if node["state"] == "active"}
+            return {name: name if name in self._host_commands else "sf-resources-simulated" for name in names - active}
+
+        self.processes.await_start("send a first sample", without_sample, self.progress)
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
 
 

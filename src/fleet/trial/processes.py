@@ -1,5 +1,6 @@
 """Child processes that end with the command, even if it is killed, and the signals that stop a command."""
 
+import math
 import os
 import signal
 import subprocess
@@ -10,10 +11,21 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import psutil
+
+from fleet.cli.output import abridge
 from fleet.trial import die_with_parent
 
 STOP_SECONDS_MAX: Final = 10.0
+START_SECONDS_MAX: Final = 600.0  # for each step
+STALLED_SECONDS_MAX: Final = 60.0
+USUAL_SECONDS: Final = 5.0  # after this time, poll less often and look at the processes
+NOTE_SECONDS: Final = 20.0
+POLL_SECONDS: Final = 0.05
+SLOW_POLL_SECONDS: Final = 0.5
 LOG_LINES_SHOWN: Final = 25
+LATE_LOG_LINES_SHOWN: Final = 3
+NAMES_SHOWN_MAX: Final = 5
 
 
 class StartFailed(Exception):
@@ -45,6 +57,15 @@ def interrupt_on_signals(*, deferred: bool = False) -> Iterator[list[int]]:
     finally:
         for number, handler in previous.items():
             signal.signal(number, handler)
+
+
+def _is_working(pid: int) -> bool:
+    """The kernel also calls a process running while it waits for a processor."""
+    with suppress(psutil.Error):
+        parent = psutil.Process(pid)
+        family = (parent, *parent.children(recursive=True))
+        return any(process.status() in {psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP} for process in family)
+    return False
 
 
 class Processes:
@@ -79,14 +100,49 @@ class Processes:
         """Poll `ready`. Raises `StartFailed` if a child ends or the time runs out."""
         deadline = time.monotonic() + seconds
         while not ready():
-            for name, child in self.children.items():
-                if (code := child.poll()) is not None:
-                    cause = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
-                    raise StartFailed(f"{name} {cause}.{self._log_tail(name)}")
+            self._require_running()
             if time.monotonic() > deadline:
                 logs = "".join(map(self._log_tail, self.children))
                 raise StartFailed(f"timed out after {seconds:.0f} s waiting until {goal}.{logs}")
-            time.sleep(0.05)
+            time.sleep(POLL_SECONDS)
+
+    def await_start(self, goal: str, late: Callable[[], Mapping[str, str]], progress: Callable[[str], None]) -> None:
+        """Poll `late`, which returns what has not reached the goal yet, each with the child that is to get it there.
+
+        A busy machine is slow but not broken, so only time without progress counts towards `STALLED_SECONDS_MAX`.
+        Progress is that less is late, or that one of those children runs or waits for a processor or a disk.
+        """
+        started = time.monotonic()
+        next_note = NOTE_SECONDS
+        stalled = 0.0
+        fewest = math.inf
+        while waiting := late():
+            self._require_running()
+            waited = time.monotonic() - started
+            children = sorted(set(waiting.values()))
+            problem = f"{abridge(sorted(waiting), NAMES_SHOWN_MAX)} to {goal}"
+            if len(waiting) < fewest:
+                fewest = len(waiting)
+                stalled = 0.0
+            if stalled >= STALLED_SECONDS_MAX or waited >= START_SECONDS_MAX:
+                cause = "nothing is happening" if stalled >= STALLED_SECONDS_MAX else "the machine may be too busy"
+                logs = "".join(self._log_tail(name, LATE_LOG_LINES_SHOWN) for name in children)
+                raise StartFailed(f"gave up after waiting {waited:.0f} s for {problem}; {cause}.{logs}")
+            if waited >= next_note:
+                progress(f"still waiting for {problem} ({waited:.0f} s; load average {os.getloadavg()[0]:.0f})")
+                next_note = waited + NOTE_SECONDS
+            if waited < USUAL_SECONDS:
+                time.sleep(POLL_SECONDS)
+                continue
+            time.sleep(SLOW_POLL_SECONDS)
+            if not any(_is_working(self.children[name].pid) for name in children):
+                stalled += SLOW_POLL_SECONDS
+
+    def _require_running(self) -> None:
+        for name, child in self.children.items():
+            if (code := child.poll()) is not None:
+                cause = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"
+                raise StartFailed(f"{name} {cause}.{self._log_tail(name)}")
 
     def stop(self, *, seconds: float = STOP_SECONDS_MAX) -> list[str]:
         """Stop all children, the first one last because the others need it. Return those that had to be killed."""
@@ -108,10 +164,10 @@ class Processes:
                 (self._state / f"pid/{name}.pid").unlink(missing_ok=True)
         return killed
 
-    def _log_tail(self, name: str) -> str:
+    def _log_tail(self, name: str, count: int = LOG_LINES_SHOWN) -> str:
         log = self._state / f"log/{name}.log"
         try:
-            lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:] or ["(empty)"]
+            lines = log.read_text(errors="replace").splitlines()[-count:] or ["(empty)"]
         except OSError as error:
             lines = [f"(unreadable: {error})"]
         return f"\nThe end of {log}:" + "".join(f"\n    {line[:400]}" for line in lines)
