@@ -16,7 +16,7 @@ def test_selected_node_narrows_the_list_and_does_not_pin(served, fleet, monkeypa
     assert fleet("node", "use", "--json").json == {"node": "scope-shut"}
     assert "note:" not in fleet(*create, "--host", "scope-open").err
     assert (listed(), listed("--all"), listed("--node", "scope-open")) == (0, 1, 1)
-    assert fleet(*create).err.strip() == (
+    assert fleet(*create).err.splitlines()[0] == (
         'note: create is orchestrator-scheduled; the active host "scope-shut" does not pin placement'
         " (pass --host scope-shut to pin it)"
     )

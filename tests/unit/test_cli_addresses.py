@@ -20,6 +20,7 @@ def create(monkeypatch, capsys):
     monkeypatch.setattr(Client, "request", lambda *_: {"uuid": "1", "state": "creating", "operation_id": "2"})
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr("fleet.cli.node_scope.load", lambda _cli: None)
+    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     def run(*changes):
         answers = iter(changes)

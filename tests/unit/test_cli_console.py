@@ -122,6 +122,7 @@ def test_wait_prints_login_hint_for_guest_with_key(
     monkeypatch.setenv("FLEET_KEY", "unused")
     monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
     monkeypatch.setattr(Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
+    monkeypatch.setattr("fleet.cli.commands.instance.namesake_warnings", lambda *_: [])
 
     assert app.run(["instance", *words, "--wait"]) == 0
 

@@ -26,11 +26,18 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
         (("claim", "create", "--cpus", "1"), "missing: NAMESPACE, --memory, --disk and --expires-in", "claim create"),
         (("node", "show"), "missing: NAME", "node show"),
         ((*ASKED, "--cpus", "four"), "--cpus: 'four' is not a whole number", "instance create"),
+        ((*ASKED, "--cpu", "1"), "there is no option --cpu; did you mean --cpus?", "instance create"),
+        ((*ASKED, "--ram", "1G"), "there is no option --ram; did you mean --memory?", "instance create"),
+        ((*ASKED, "--jsno"), "there is no option --jsno; did you mean --json?", "instance create"),
         (
-            (*ASKED, "--cpu", "1"),
-            "there is no option --cpu; did you mean --cpus or --gpus or --max-cpus?",
-            "instance create",
+            ("instance", "migrate", "x", "--node", "a"),
+            "there is no option --node; did you mean --to?",
+            "instance migrate",
         ),
+        (("instance", "restart", "db"), "no such command 'restart'; did you mean reboot?", "instance"),
+        (("instance", "rm", "db"), "no such command 'rm'; did you mean delete?", "instance"),
+        (("node", "delete", "a"), "no such command 'delete'; did you mean remove?", "node"),
+        (("node", "drian", "a"), "no such command 'drian'; did you mean drain?", "node"),
         ((*ASKED, "--nothing-like-it"), "there is no option --nothing-like-it", "instance create"),
         (("namespace", "events", "ci", "--limit", "0"), "--limit: 0 is below 1, the minimum", "namespace events"),
         (("capacity",), "missing: --shape or --survive", "capacity"),
@@ -44,6 +51,12 @@ def test_usage_error_is_one_sentence(
     read = capsys.readouterr()
     assert read.out == ""
     assert read.err.splitlines() == [f"fleet: {expected}", f"       fleet {help_of} --help"]
+
+
+def test_node_name_in_place_of_a_command_points_to_use(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["host", "build-3"]) == USAGE
+
+    assert "To select it: fleet node use build-3" in capsys.readouterr().err
 
 
 def test_empty_update_is_usage_error(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,6 +15,7 @@ from typer import Option
 from typer.core import TyperCommand
 
 import fleet
+from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.output import Output, OutputFormat, console, print_error
@@ -24,6 +25,7 @@ from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCert
 from fleet.client.credentials import SYSTEM, URL_DEFAULT
 from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
+from fleet.model.spelling import did_you_mean
 
 COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),
@@ -166,6 +168,8 @@ def run(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
     # Python sets a closed stream (`>&-`) to None.
     sys.stdout, sys.stderr = (stream or Path(os.devnull).open("w") for stream in (sys.stdout, sys.stderr))  # noqa: SIM115
+    make_lenient(sys.stdout)
+    make_lenient(sys.stderr)
     try:
         code = typer.main.get_command(app)(args=arguments, prog_name="fleet", standalone_mode=False)
         sys.stdout.flush()  # At interpreter exit, a full disk would print a traceback.
@@ -194,6 +198,8 @@ def report_error(error: Exception, *, as_json: bool) -> int:
     error = _in_terms_of_the_command(error)
     status = REFUSED
     message = getattr(error, "operator_message", str(error))
+    if isinstance(error, FleetError):  # of a command that runs the services itself
+        message += did_you_mean(error.extra.get("nearest") or ())
     hint = ""
     document = None
     code = getattr(error, "code", "unexpected")

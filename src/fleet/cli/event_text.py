@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final
 from typer import Option
 
 from fleet.cli.durations import age, duration_option
+from fleet.cli.flags import one_of
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, plain, printable
 from fleet.cli.session import CliContext
@@ -28,8 +29,8 @@ class EventOptions:
     limit: Annotated[int | None, Option(min=1, max=100_000, help="The number of newest events to show")] = None
 
     def query(self) -> dict[str, Any]:
-        if self.level not in (None, *LEVELS):
-            raise Misused(f"--level {self.level!r}: write one of {', '.join(LEVELS)}")
+        if self.level is not None:
+            one_of("--level", self.level, LEVELS)
         if self.since is not None and self.until is not None and self.since < self.until:
             since = format_duration(self.since)
             until = format_duration(self.until)

@@ -10,8 +10,12 @@ from typing import Any, Final, TypeVar, get_type_hints
 import typer
 from typer.core import TyperGroup
 
+from fleet.cli import guesses
 from fleet.cli.outcome import Misused
 from fleet.cli.session import CliContext
+from fleet.model.input_errors import shown
+from fleet.model.labels import is_label
+from fleet.model.spelling import did_you_mean, suggestion
 
 R = TypeVar("R")
 UsageError: Final[type[Exception]] = typer.BadParameter.__mro__[1]
@@ -26,7 +30,17 @@ class Commands(TyperGroup):
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         _skip_conversion(ctx, self.commands.get(args[0], self))
+        if args[0] not in self.commands and not args[0].startswith("-") and not ctx.resilient_parsing:
+            raise self._unknown_command(ctx.command_path, args[0])
         return super().resolve_command(ctx, args)
+
+    def _unknown_command(self, path: str, word: str) -> Misused:
+        guessed = guesses.guess(word, self.commands, guesses.COMMANDS)
+        hints = []
+        if not guessed and is_label(word):  # probably the name of an object
+            purposes = {"use": "select", "show": "show"}
+            hints = [f"To {aim} it: {path} {name} {word}" for name, aim in purposes.items() if name in self.commands]
+        return Misused(f"no such command {shown(word)}{did_you_mean(guessed)}", "\n".join([*hints, f"{path} --help"]))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Wrap long summaries; typer would truncate them."""
@@ -85,7 +99,7 @@ def spread(command: Callable[..., R]) -> Callable[..., R]:
 
 def one_of(flag: str, value: str, accepted: Collection[str]) -> None:
     if value not in accepted:
-        raise Misused(f"{flag} {value!r}: accepted: {', '.join(accepted)}")
+        raise Misused(f"{flag} {value!r}: write one of {', '.join(accepted)}{suggestion(value, accepted)}")
 
 
 def pairs(texts: list[str], flag: str, *, value_optional: bool = False) -> dict[str, str]:
@@ -111,20 +125,29 @@ def describe_usage_error(error: Any, arguments: Sequence[str]) -> Misused:
         problem = error.message
         if hasattr(error.__cause__, "errors"):  # Typer validates with pydantic, whose messages omit the value.
             from fleet.model.body_problems import sentence_of
-            from fleet.model.input_errors import shown
 
             first = error.__cause__.errors()[0]
             not_integer = first["type"].startswith("int_")
             problem = f"{shown(first['input'])} is not a whole number" if not_integer else sentence_of(first)
+            if choices := error.param.type_descriptor.choices:
+                values = [getattr(choice, "value", choice) for choice in choices]
+                problem = problem.removesuffix(".") + suggestion(str(first["input"]), values)
         message = f"{_name(error.param)}: {problem}"
     elif hasattr(error, "possibilities"):
         message = f"there is no option {error.option_name}"
-        if error.possibilities:
-            message += f"; did you mean {' or '.join(sorted(error.possibilities))}?"
+        if error.ctx and error.option_name.startswith("--"):
+            message += did_you_mean(guesses.guess(error.option_name, _option_names(error.ctx), guesses.OPTIONS))
     else:
         text = error.format_message().removesuffix(".")
         message = text[:1].lower() + text[1:]
     return Misused(message, f"{error.ctx.command_path} --help" if error.ctx else "")
+
+
+def _option_names(ctx: Any) -> list[str]:
+    """Return the long options of a command, and the global ones."""
+    root = ctx.find_root()
+    parameters = (*ctx.command.get_params(ctx), *root.command.get_params(root))
+    return [name for one in parameters for name in (*one.opts, *one.secondary_opts) if name.startswith("--")]
 
 
 def _name(parameter: Any) -> str:

@@ -17,6 +17,8 @@ from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
+from fleet.cli.encodings import is_unicode
+
 GAP: Final = "  "
 PIPE_WIDTH: Final = 240
 FIELD_WIDTH_MIN: Final = 24
@@ -106,7 +108,7 @@ class Output:
             print(printable(line, keep=""))
 
     def json(self, value: Any) -> None:
-        print(printable(json.dumps(value, indent=2, ensure_ascii=False, default=str)))
+        print(printable(json.dumps(value, indent=2, ensure_ascii=not is_unicode(sys.stdout), default=str)))
 
 
 class _EscapingConsole(Console):

@@ -7,6 +7,7 @@ from urllib.parse import parse_qs, unquote
 
 from fleet.cli.outcome import CliRefusal
 from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
+from fleet.model.spelling import did_you_mean
 from fleet.model.timestamps import format_duration
 
 FLAGS: Final = {
@@ -53,7 +54,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
     # `/auth/namespaces/ci/keys/old` gives {"namespace": "ci", "key": "old"}.
     names = {kind: unquote(name) for kind, name in re.findall(r"/(\w+)s/([^/]+)", path)}
     code = document["code"]
-    message = str(document.get("detail") or "")
+    suggested = did_you_mean(document.get("nearest") or ())
+    message = str(document.get("detail") or "").removesuffix(suggested)  # it must follow the name that is added here
     hints: list[str] = []
     if code == "not_found":
         if isinstance(body, Mapping) and body.get("namespace"):
@@ -74,9 +76,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
         hints = [f"List them: fleet instance list --{kind} {name}" for kind, name in names.items()]
     elif code == "conflict" and "namespace" in names and path.endswith("/keys") and body:
         hints = [f"To replace its secret: fleet key rotate {names['namespace']} {body['name']}"]
-    if document.get("nearest"):
-        hints = [f"Did you mean {' or '.join(document['nearest'])}?"]
-    return CliRefusal(document, message=message, hints=hints)
+    return CliRefusal(document, message=message + suggested, hints=hints)
 
 
 def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, list[str]]:

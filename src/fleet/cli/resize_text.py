@@ -6,6 +6,12 @@ from typing import Any, Final
 UNITS: Final = {"cpus": "vCPUs", "memory_mb": "MiB of memory", "disk_gb": "GiB of disk"}
 
 
+def target_size(instance: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the size that was last asked for. During a resize, an instance shows the larger of its two sizes."""
+    pending = instance["pending_resize"]
+    return pending["target"] if pending else instance
+
+
 def describe_pending(pending: Mapping[str, Any]) -> str:
     current = pending["current"]
     target = pending["target"]

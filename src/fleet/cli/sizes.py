@@ -1,13 +1,15 @@
 """Sizes of memory and disks. All units are binary: `2G`, `2Gi`, `2 GB` and `2048M` are equal."""
 
 import re
+from collections.abc import Callable, Mapping
 from decimal import Decimal
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import typer
 
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
+from fleet.model.input_errors import shown
 
 INTEGER: Final = re.compile(r"\s*[-+]?\d{1,100}\s*", re.ASCII)
 """A number without a unit. The service checks its range."""
@@ -51,6 +53,50 @@ def disk_gb(text: str) -> int:
     return int(text) if INTEGER.fullmatch(text) else size_gib(text)
 
 
+class Change(NamedTuple):
+    """An amount with a sign, such as `+1G`."""
+
+    by: int
+
+
+def _count(text: str) -> int:
+    if not INTEGER.fullmatch(text):
+        raise InvalidValue(f"{shown(text)} is not a whole number")
+    return int(text)
+
+
+def _amount_or_change(parse: Callable[[str], int], text: str) -> int | Change:
+    signed = re.fullmatch(r"\s*([-+])\s*([\d.].*)", text, re.ASCII)
+    if signed is None:
+        return parse(text)
+    amount = parse(signed[2])
+    return Change(amount if signed[1] == "+" else -amount)
+
+
+def new_cpus(text: str) -> int | Change:
+    return _amount_or_change(_count, text)
+
+
+def new_memory_mb(text: str) -> int | Change:
+    return _amount_or_change(memory_mb, text)
+
+
+def new_disk_gb(text: str) -> int | Change:
+    return _amount_or_change(disk_gb, text)
+
+
+def absolute(amounts: Mapping[str, Any], read_current: Callable[[], Mapping[str, Any]]) -> dict[str, Any]:
+    """Apply each `Change` to the current amount. The API gets only the results, so that a retry adds nothing twice."""
+    result = dict(amounts)
+    changes = {name: amount.by for name, amount in amounts.items() if isinstance(amount, Change)}
+    current = read_current() if changes else {}
+    for name, by in changes.items():
+        result[name] = current[name] + by
+        if result[name] < 0:
+            raise Misused(f"{name} is {current[name]}, so it cannot shrink by {-by}")
+    return result
+
+
 def parse_sizes(text: str, flag: str) -> tuple[int, int, int]:
     """Parse a shape such as `4x8Gx40G` into vCPUs, MiB of memory and GiB of disk."""
     match = _SHAPE.fullmatch(text.strip())
@@ -66,3 +112,9 @@ def parse_sizes(text: str, flag: str) -> tuple[int, int, int]:
 MEMORY: Final = typer.Option(parser=memory_mb, metavar="SIZE", help="Such as 4G, 4Gi or '4 GB'; default unit: MiB")
 MAX_MEMORY: Final = typer.Option(parser=memory_mb, metavar="SIZE", help="Allow a resize to add memory live, up to this")
 DISK: Final = typer.Option(parser=disk_gb, metavar="SIZE", help="Such as 20G, 20Gi or '20 GB'; default unit: GiB")
+# These give an `int` or a `Change`. Typer takes no union, so their parameters are declared as `Any`.
+NEW_CPUS: Final = typer.Option(parser=new_cpus, metavar="[+-]N", help="The new number of vCPUs, or a change such as +2")
+NEW_MEMORY: Final = typer.Option(
+    parser=new_memory_mb, metavar="[+-]SIZE", help="Such as 4G, +1G or -512M; default unit: MiB"
+)
+NEW_DISK: Final = typer.Option(parser=new_disk_gb, metavar="[+-]SIZE", help="Such as 20G or +5G; default unit: GiB")

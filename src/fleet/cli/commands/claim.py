@@ -14,7 +14,7 @@ from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.refusal_text import reworded
 from fleet.cli.session import CliContext, uuid_segment
-from fleet.cli.sizes import DISK, MEMORY, InvalidValue
+from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
 from fleet.client import ApiError, ClientError
 from fleet.client.routes import without_none
 
@@ -86,9 +86,9 @@ def update(
     namespace: Namespace,
     uuid: Uuid = None,
     *,
-    cpus: Annotated[int | None, Option(help="vCPUs")] = None,
-    memory: Annotated[int | None, MEMORY] = None,
-    disk: Annotated[int | None, DISK] = None,
+    cpus: Annotated[Any, NEW_CPUS] = None,
+    memory: Annotated[Any, NEW_MEMORY] = None,
+    disk: Annotated[Any, NEW_DISK] = None,
     expires_in: Annotated[Any, EXPIRES_IN] = None,
 ) -> None:
     """Resize or extend a claim, by default the active one. The given values change atomically."""
@@ -96,6 +96,7 @@ def update(
     if not body:
         raise Misused("nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in")
     with _with_hints(cli, namespace, uuid or _active(cli, namespace), body) as path:
+        body |= absolute(body, lambda: cli.api.get(path))  # in place, because the hints read it
         _print_claim(cli.output, cli.api.request("PUT", path, body))
 
 

@@ -25,6 +25,7 @@ from fleet.cli.output import Output, console, note, plain, warn
 from fleet.cli.session import CliContext
 from fleet.client.errors import reason
 from fleet.client.session import PAGE_ITEMS
+from fleet.model.spelling import did_you_mean, suggestion
 from fleet.model.timestamps import iso
 
 if TYPE_CHECKING:
@@ -197,7 +198,8 @@ def audit(
 
     kind, _, key = target.partition(":")
     if kind and kind not in OBJECT_TYPES:
-        raise Misused(f"--object {target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example node:hv1")
+        problem = f"--object {target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example node:hv1"
+        raise Misused(problem + suggestion(kind, OBJECT_TYPES))
     by_name = key and not re.fullmatch(r"[0-9a-fA-F]{32}", key.replace("-", ""))
     if kind == "claim" and by_name:
         raise Misused(f"--object {target!r}: {key!r} is not a uuid", "for all claims: --object claim")
@@ -217,6 +219,8 @@ def audit(
             found += page.events
             if (cursor := page.next_cursor) is None:
                 break
+        if key and not found and kind in {"node", "namespace"}:
+            _note_misspelling(database, kind, key)
     rows = [asdict(event) for event in found[:limit]]
     for row in rows:
         row.update(id=row.pop("event_id"), at=iso(row.pop("at_us")), by=row["payload"].get("by"))
@@ -229,6 +233,14 @@ def audit(
     cli.output.listing(rows, AUDIT_COLUMNS if cli.output.is_human else columns, title="events")
     if len(found) > limit:
         cli.output.text(f"… and older ones; --limit shows more than these {limit}", style="dim")
+
+
+def _note_misspelling(database: "Database", kind: str, name: str) -> None:
+    from fleet.services.base.similar_names import similar_namespaces, similar_nodes
+
+    similar = similar_nodes(database, name) if kind == "node" else similar_namespaces(database, name)
+    if similar and name not in similar:
+        note(f"there is no {kind} {name}{did_you_mean(similar)}")
 
 
 def _changes(payload: Mapping[str, Any]) -> Iterator[str]:

@@ -14,13 +14,14 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.instance_text import print_instance, print_login
+from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.refusal_text import REFUSALS, reworded
-from fleet.cli.resize_text import describe_resize
+from fleet.cli.resize_text import describe_resize, target_size
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import DISK, MEMORY
+from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, absolute
 from fleet.cli.state_text import describe_state
 from fleet.cli.update_options import UpdateOptions
 from fleet.cli.waiting import WaitOptions, await_address, wait_for
@@ -57,9 +58,9 @@ class CreateWaitOptions(WaitOptions):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResizeOptions:
-    cpus: Annotated[int | None, Option(help="The new number of vCPUs")] = None
-    memory: Annotated[int | None, MEMORY] = None
-    disk: Annotated[int | None, DISK] = None
+    cpus: Annotated[Any, NEW_CPUS] = None
+    memory: Annotated[Any, NEW_MEMORY] = None
+    disk: Annotated[Any, NEW_DISK] = None
     reboot: Annotated[bool, Option("--reboot", help="Wait, and reboot the guest if a part cannot apply live")] = False
     deadline: Annotated[int | None, duration_option("Give up after this time; default: 10min, or 6h to migrate")] = None
 
@@ -88,7 +89,9 @@ def create(
         hint = f"pass --host {node} to pin it"
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
     if dry_run:
-        print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
+        explanation = cli.api.request("POST", "/placements/explain", body)
+        _add_namesakes(cli, explanation, body.get("name"))
+        print_explanation(cli.output, explanation)
         return
     try:
         created = cli.api.request("POST", "/instances", body)
@@ -97,6 +100,7 @@ def create(
             with contextlib.suppress(ClientError, KeyError):
                 refusal.problem["make_room"] = cli.api.request("POST", "/placements/explain", body)["make_room"]
         raise
+    _add_namesakes(cli, created, body.get("name"))
     _warn(cli, created)
     if created.get("task_id"):
         follow_room(cli, created["task_id"], wait=waiting.wait, must_succeed=not body.get("wait_for_capacity_seconds"))
@@ -138,6 +142,8 @@ def list_instances(
         instances = [{**instance, "state": describe_state(instance)} for instance in instances]
     cli.output.listing(instances, COLUMNS, title="instances")
     print_waits(cli.output, instances)
+    if not instances:
+        note_unknown_node(cli, node)
 
 
 @app.command()
@@ -211,7 +217,10 @@ def adopt(
 ) -> None:
     """Take over a guest that fleet did not create, without interrupting it (admin only)."""
     body = {"domain": domain, "name": name, "namespace": namespace}
-    cli.output.record(cli.api.request("POST", f"/nodes/{segment(node)}/adopt", body))
+    adopted = cli.api.request("POST", f"/nodes/{segment(node)}/adopt", body)
+    _add_namesakes(cli, adopted, adopted["name"])
+    _warn(cli, adopted)
+    cli.output.record(adopted)
 
 
 @app.command()
@@ -303,6 +312,7 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
+    size = absolute(size, lambda: target_size(cli.api.get(instance_path(instance))))
     answer = cli.api.request(
         "POST", f"{instance_path(instance)}/resize", {**size, "deadline_seconds": options.deadline}
     )
@@ -332,11 +342,23 @@ def fork(
     force: Annotated[bool, Option("--force", help="Fork even if the node has no room (admin only; recorded)")] = False,
 ) -> None:
     """Start a new instance on the same node from a copy of an instance's disk. The source is not interrupted."""
-    created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
+    try:
+        created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
+    except ApiError as refusal:
+        fetch_remedies(cli.api, refusal)
+        raise
+    copy = cli.api.get(f"/instances/{created['uuid']}")
+    _add_namesakes(cli, created, copy["name"])
     _warn(cli, created)
-    copy = wait_for(cli, instance, created, waiting) if waiting.wait else cli.api.get(f"/instances/{created['uuid']}")
+    if waiting.wait:
+        copy = wait_for(cli, instance, created, waiting)
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     print_login(cli, copy)
+
+
+def _add_namesakes(cli: CliContext, answer: dict[str, Any], name: str | None) -> None:
+    if warnings := namesake_warnings(cli, name, answer.get("uuid")):
+        answer["warnings"] = [*answer.get("warnings", ()), *warnings]
 
 
 def _warn(cli: CliContext, answer: dict[str, Any]) -> None:

@@ -6,6 +6,7 @@ from typer import Argument, Option
 
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.flags import CommandGroup
+from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.model.lifecycle import OperationState
 
@@ -26,6 +27,8 @@ def list_operations(
     """List operations, newest first."""
     operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
     cli.output.listing(operations, COLUMNS, title="operations")
+    if not operations:
+        note_unknown_node(cli, node)
 
 
 @app.command()

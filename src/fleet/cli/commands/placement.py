@@ -15,13 +15,15 @@ from fleet.cli.flags import pairs
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
+from fleet.cli.resize_text import target_size
 from fleet.cli.session import CliContext
-from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, parse_sizes
+from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, NEW_DISK, NEW_MEMORY, Change, absolute, new_cpus, parse_sizes
 from fleet.cli.survival import show_survival
 from fleet.client import NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.spelling import suggestion
 
 EXPLAIN_ROWS_MAX: Final = 10
 CAPACITY_ROWS_MAX: Final = 20
@@ -133,6 +135,13 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         return body
 
 
+@dataclass(frozen=True, kw_only=True)
+class ExplainOptions(InstanceOptions):
+    cpus: Annotated[Any, Option(parser=new_cpus, metavar="N", help="vCPUs; for a resize also a change: +2")] = None
+    memory: Annotated[Any, NEW_MEMORY] = None
+    disk: Annotated[Any, NEW_DISK] = None
+
+
 def _min_disk_gb(cli: CliContext, image: object) -> int:
     """Simulated nodes take any text as an image, so one that is not registered is no error."""
     if not (isinstance(image, str) and is_label(image)):
@@ -145,7 +154,7 @@ def _min_disk_gb(cli: CliContext, image: object) -> int:
 
 def explain(
     cli: CliContext,
-    options: InstanceOptions,
+    options: ExplainOptions,
     instance: Annotated[str | None, instance_option("An existing instance")] = None,
     reason: Annotated[str | None, Option(help="With --instance: resize, migrate or evacuate")] = None,
     destination: Annotated[list[str] | None, Option(help="An allowed target; repeatable", autocompletion=nodes)] = None,
@@ -157,14 +166,17 @@ def explain(
     if instance is None:
         if reason is not None or destination:
             raise Misused("--reason and --destination apply to an existing instance: add --instance NAME")
+        if any(isinstance(amount, Change) for amount in (options.cpus, options.memory, options.disk)):
+            raise Misused("a size with + or - changes an existing instance: add --instance NAME --reason resize")
         body = options.sized_body(cli)
     else:
         if reason not in REASONS:
-            raise Misused(f"--instance needs --reason {', '.join(REASONS)}")
+            raise Misused(f"--instance needs --reason {', '.join(REASONS)}{suggestion(reason or '', REASONS)}")
         given = without_none(**asdict(options))
         if fixed := [f"--{name.replace('_', '-')}" for name in given if name not in {"cpus", "memory", "disk", "node"}]:
             raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
+        body = absolute(body, lambda: target_size(cli.api.get(f"/instances/{segment(instance)}")))
         body |= without_none(instance=instance, reason=reason, destinations=destination)
     print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
 
@@ -229,7 +241,7 @@ def capacity(
     """
     if survive is not None:
         if survive not in {"node", "rack"}:
-            raise Misused(f"--survive {survive!r}: write node or rack")
+            raise Misused(f"--survive {survive!r}: write node or rack{suggestion(survive, ('node', 'rack'))}")
         if shape is not None or constraints != ConstraintOptions():
             raise Misused("--survive checks the existing instances, so it takes no shape or constraints")
         show_survival(cli, survive, node, everything=all_nodes)

@@ -8,6 +8,7 @@ from typer import Argument, Exit, Option
 
 from fleet.cli.completion import node_option
 from fleet.cli.flags import CommandGroup
+from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.outcome import REFUSED
 from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
@@ -36,6 +37,8 @@ def list_tasks(
     tasks = cli.api.get_all("/tasks", limit=limit, state=state, kind=kind, node=node)
     rows = tasks if cli.output.is_json else [task | task["progress"] for task in tasks]
     cli.output.listing(rows, COLUMNS, title="tasks")
+    if not tasks:
+        note_unknown_node(cli, node)
 
 
 @app.command()

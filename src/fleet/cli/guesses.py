@@ -1,0 +1,41 @@
+"""What an unknown command or option may have meant: another tool's word for it, or a similar spelling."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from fleet.model.spelling import nearest
+
+SIMILARITY_MIN: Final = 0.7  # at 0.6, `restart` resembles `create`
+# Each word has several meanings, of which the first that exists counts.
+COMMANDS: Final[Mapping[str, Sequence[str]]] = {
+    **dict.fromkeys(("restart", "reset"), ("reboot",)),
+    **dict.fromkeys(("rm", "del", "remove", "delete", "destroy", "terminate"), ("delete", "remove")),
+    **dict.fromkeys(("add", "new", "create", "launch", "register"), ("create", "add", "register")),
+    **dict.fromkeys(("get", "info", "describe", "inspect", "status"), ("show",)),
+    **dict.fromkeys(("edit", "set", "modify", "rename"), ("update",)),
+    **dict.fromkeys(("shutdown", "poweroff", "halt"), ("stop",)),
+    **dict.fromkeys(("poweron", "boot", "resume", "unpause"), ("start",)),
+    **dict.fromkeys(("log", "logs", "consoledata"), ("console", "events")),
+    **dict.fromkeys(("clone", "copy"), ("fork",)),
+    **dict.fromkeys(("vm", "vms", "server", "guest"), ("instance",)),
+    **dict.fromkeys(("project", "tenant"), ("namespace",)),
+    "ls": ("list",),
+    "move": ("migrate",),
+}
+OPTIONS: Final[Mapping[str, Sequence[str]]] = {
+    **dict.fromkeys(("--ram", "--mem"), ("--memory",)),
+    **dict.fromkeys(("--vcpu", "--vcpus", "--cores"), ("--cpus",)),
+    **dict.fromkeys(("--storage", "--size", "--disk-size"), ("--disk",)),
+    **dict.fromkeys(("--node", "--host", "--hypervisor", "--target", "--destination"), ("--node", "--to")),
+    **dict.fromkeys(("--project", "--tenant"), ("--namespace",)),
+    **dict.fromkeys(("--key", "--pubkey"), ("--ssh-key",)),
+    "--cloud-init": ("--user-data",),
+    "--net": ("--network",),
+    "--status": ("--state",),
+    "--zone": ("--region",),
+}
+
+
+def guess(word: str, known: Collection[str], synonyms: Mapping[str, Sequence[str]]) -> list[str]:
+    meanings = [meaning for meaning in synonyms.get(word, ()) if meaning in known]
+    return meanings[:1] or nearest(word, known, SIMILARITY_MIN)
