@@ -367,8 +367,9 @@ def test_active_node_whose_sample_ages_is_missing_and_still_counts(db: Database)
 def test_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
     ids = [fleet_setup.node(db, f"n{number}", cpus=10, memory_mb=100, disk_gb=10) for number in range(5)]
     held = fleet_setup.admitted(db, ask(ids[0]))
-    with pytest.raises(Conflict, match=held):
+    with pytest.raises(Conflict, match="still holds tenant/instance;") as refused:
         samples.remove_node(db, "n0")
+    assert refused.value.extra["instances"] == [held]
     fleet_setup.delete(db, held)
     samples.remove_node(db, "n0")
 
