@@ -49,7 +49,7 @@ CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "
 
 
 class NodeCalls:
-    """What `ApiClient` and the route of the node calls do together, without HTTP."""
+    """What `NodeApiClient` and the route of the node calls do together, without HTTP."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
