@@ -2,8 +2,8 @@
 
 Finding has no side effects. ``python -m tests.provision``, which ``./dev test`` calls, installs distribution packages
 as root, without starting a service. As an ordinary user it unpacks them into ``.servers``. If neither works, it reports
-which layer cannot run and why. ``--system`` adds what only the system tests and the soak need. Every wait has a
-timeout.
+which layer cannot run and why. ``--system`` adds what only the system tests and the soak need. A program that Debian
+lacks comes from conda-forge into ``.servers``, if micromamba is installed. Every wait has a timeout.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 UNPACKED = ROOT / ".servers"
+CONDA = UNPACKED / "conda"
 POLICY = Path("/usr/sbin/policy-rc.d")
 APT_SECONDS_MAX = 600
 APT_TRIES = 5
@@ -74,6 +75,8 @@ class Need:
     serves: str
     # Whether an unpacked package is as good as an installed one.
     unpacks: bool = True
+    # The package of conda-forge, for a program that Debian lacks.
+    conda_package: str | None = None
 
 
 MARIADB = Need(
@@ -178,6 +181,14 @@ CHROMIUM = Need(
     serves="tests of the web console",
     unpacks=False,
 )
+OPENTOFU = Need(
+    name="OpenTofu",
+    commands=("tofu",),
+    packages=(),
+    override="FLEET_TEST_TOFU",
+    serves="tests of the Terraform provider",
+    conda_package="opentofu=1.11",
+)
 NEEDS = (MARIADB, REDIS)
 SYSTEM_NEEDS = (
     *NEEDS,
@@ -192,6 +203,7 @@ SYSTEM_NEEDS = (
     IPTABLES,
     SWTPM,
     CHROMIUM,
+    OPENTOFU,
 )
 
 
@@ -212,10 +224,13 @@ def find(need: Need) -> Program | Missing:
     if need is REDIS and (wheel := _valkey_of_wheel()):
         return Program(path=wheel, source="wheel")
     command = "./dev test" if need in NEEDS else "./dev test --system"
+    remedy = f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}"
+    if need.conda_package:
+        remedy = f"put it on PATH, or install micromamba, with which {command} gets it"
     return Missing(
         what=need.name,
         why=f"no {' or '.join(need.commands)} on this machine",
-        remedy=f"{command} gets it where it can; on Debian: apt-get install {' '.join(need.packages)}",
+        remedy=remedy,
     )
 
 
@@ -236,8 +251,8 @@ def cannot_run(reason: str) -> NoReturn:
 
 def _unpacked(need: Need) -> Iterator[Path]:
     for command in need.commands:
-        for folder in ("usr/sbin", "usr/bin"):
-            path = UNPACKED / "root" / folder / command
+        for folder in (UNPACKED / "root/usr/sbin", UNPACKED / "root/usr/bin", CONDA / need.name / "bin"):
+            path = folder / command
             if path.is_file():
                 yield path
 
@@ -263,14 +278,15 @@ def _valkey_of_wheel() -> Path | None:
 def provide(needs: tuple[Need, ...]) -> None:
     """Install all missing dependencies at once and print a line for each dependency."""
     wanted = [need for need in needs if _worth_getting(need)]
-    problem = ""
-    if wanted:
-        print(f"getting {', '.join(need.name for need in wanted)} from the distribution", flush=True)
-        problem = _get(wanted)
+    problems = {need: _conda_install(need) for need in wanted if need.conda_package}
+    packaged = [need for need in wanted if need.packages]
+    if packaged:
+        print(f"getting {', '.join(need.name for need in packaged)} from the distribution", flush=True)
+        problems |= dict.fromkeys(packaged, _get(packaged))
     for need in needs:
         found = find(need)
         if isinstance(found, Missing):
-            tried = f" ({problem})" if problem else ""
+            tried = f" ({problems[need]})" if problems.get(need) else ""
             print(f"  {need.name:<16} MISSING, so these cannot run: {need.serves}. {found.why}{tried}", flush=True)
         else:
             print(f"  {need.name:<16} {found.path} ({found.source})", flush=True)
@@ -296,6 +312,15 @@ def _get(needs: list[Need]) -> str:
         unpackable = [package for need in needs if need.unpacks for package in need.packages]
         problem = _apt_unpack(unpackable) if unpackable else problem
     return problem
+
+
+def _conda_install(need: Need) -> str:
+    if not shutil.which("micromamba"):
+        return "no micromamba here, so nothing was installed"
+    print(f"getting {need.name} from conda-forge", flush=True)
+    folders = ["--root-prefix", str(CONDA / "cache"), "--prefix", str(CONDA / need.name)]
+    channel = ["--override-channels", "--channel", "conda-forge"]
+    return _run(["micromamba", "create", "--yes", "--quiet", *folders, *channel, str(need.conda_package)])
 
 
 def _apt_install(packages: list[str]) -> str:

@@ -45,6 +45,7 @@ COMMANDS: Final = {
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
     "config": ("cli.commands.config:app", "Show and check this machine's configuration."),
     "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
+    "terraform": ("cli.commands.terraform:app", "Install the provider for Terraform and OpenTofu."),
     "decide": ("cli.commands.decision:decide", "Make a placement decision from files, without a service."),
     "replay": ("loadtest.commands:replay", "Replay a recorded trace through the API."),
     "simulate": ("loadtest.commands:simulate", "Compare placement strategies offline, or on past requests."),

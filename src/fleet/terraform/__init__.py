@@ -1,0 +1,1 @@
+"""The provider for Terraform and OpenTofu. All modules but `installation` need the extra `terraform`."""

@@ -1,0 +1,59 @@
+"""The provider's settings, and the client that its resources share."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from threading import Event
+from typing import Any, Final
+
+from tf.schema import Attribute
+
+from fleet.client import Client
+from fleet.terraform.attributes import NUMBER, TEXT, is_known
+from fleet.terraform.problems import Problem
+
+SETTINGS: Final = (
+    Attribute("url", TEXT, "The API, or several hosts with commas; default: FLEET_URL", optional=True),
+    Attribute("namespace", TEXT, "The namespace to log in to; default: FLEET_NAMESPACE, or `system`", optional=True),
+    Attribute("key", TEXT, "The API key; default: FLEET_KEY", optional=True, sensitive=True),
+    Attribute("key_file", TEXT, "The file that holds the key; default: FLEET_KEY_FILE", optional=True),
+    Attribute("ca_file", TEXT, "The CA of an https URL; default: FLEET_CA_FILE, or the system's", optional=True),
+    Attribute("wait_seconds", NUMBER, "The limit of each wait; default: 300, or 6 hours for a disk", optional=True),
+)
+
+
+class Connection:
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self.interrupted = Event()
+        self.wait_seconds: int | None = None
+        self._environ = environ
+        self._client: Client | None = None
+
+    def open(self, settings: Mapping[str, Any]) -> None:
+        """Log in now, so that a wrong key is one error and one failed login, not one for each resource."""
+        if not is_known(dict(settings)):  # a plan that only creates needs no client
+            return
+        if settings["key"] and settings["key_file"]:
+            raise Problem("the provider has both key and key_file; keep one of them")
+        self.wait_seconds = settings["wait_seconds"]
+        if self.wait_seconds is not None and not (isinstance(self.wait_seconds, int) and self.wait_seconds > 0):
+            raise Problem(f"wait_seconds must be a whole number above 0, not {self.wait_seconds}")
+        client = Client.from_env(
+            url=settings["url"],
+            namespace=settings["namespace"],
+            key=settings["key"],
+            key_file=settings["key_file"] and Path(settings["key_file"]).expanduser(),
+            ca_file=settings["ca_file"] and Path(settings["ca_file"]).expanduser(),
+            environ=self._environ,
+        )
+        client.token()
+        self._client = client
+
+    @property
+    def client(self) -> Client:
+        if self._client is None:
+            raise Problem("the provider's settings are not known yet", "first apply what they depend on, with -target")
+        return self._client
+
+    def end_if_interrupted(self, _polled: object) -> None:
+        if self.interrupted.is_set():
+            raise Problem("the wait was interrupted; the operation continues")

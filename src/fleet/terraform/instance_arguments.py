@@ -1,0 +1,205 @@
+"""The arguments of `fleet_instance`, and their translation to and from the API's bodies."""
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import pydantic
+from tf.types import Map, Set, Unknown
+
+from fleet.model.affinity import parse_affinity
+from fleet.model.arch import parse_arch
+from fleet.model.body_problems import problems_of
+from fleet.model.disk_snapshot import KEEP_DEFAULT
+from fleet.model.fixed_addresses import FixedAddresses
+from fleet.model.gpu import parse_kind, parse_profile
+from fleet.model.guest import parse_user_data, user_data_digest
+from fleet.model.input_errors import invalid, refusal_of
+from fleet.model.request import InstanceRequest
+from fleet.model.rules import parse_rules, trim_tags
+from fleet.model.sizes import Size
+from fleet.model.ssh_key import parse_ssh_key
+from fleet.terraform.attributes import (
+    BOOLEAN,
+    NUMBER,
+    TEXT,
+    TEXT_MAP,
+    TEXTS,
+    Argument,
+    Change,
+    Record,
+    State,
+    is_known,
+    without_nulls,
+)
+
+DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
+"""Stands for the user data of an imported instance, because the API returns only its digest."""
+
+JSON_ARGUMENTS: Final = ("placement_rules", "metadata")
+PLACEMENT_FIELDS: Final = {"pin": "node", "node_labels": "labels"}
+MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets and removes single keys of these
+NOT_IN_REQUEST: Final = ("protected", "wait_for_address")
+CHECKED_AGAINST_OTHERS: Final = ("fixed_addresses", "gpu_profile", "snapshot_every_seconds", "snapshot_keep")
+ADDRESSES: Final = Record(mac=TEXT, addresses=TEXTS, gateways=TEXTS, dns=TEXTS)
+
+
+def _keys(keys: list[str | None]) -> set[str]:
+    """A key's comment does not count."""
+    return set(map(_key, without_nulls(keys)))
+
+
+def _key(text: str) -> str:
+    try:
+        return parse_ssh_key(text).split()[1]
+    except ValueError:  # earlier releases have stored damaged keys
+        return text
+
+
+def _digest(user_data: str) -> str:
+    if not user_data or DIGEST.fullmatch(user_data):
+        return user_data
+    return f"sha256:{user_data_digest(parse_user_data(user_data))}"
+
+
+def _fixed_addresses(by_network: dict[str, Any]) -> dict[str, FixedAddresses]:
+    parsed = {network: FixedAddresses.model_validate(one) for network, one in without_nulls(by_network).items()}
+    return {network: one for network, one in parsed.items() if one != FixedAddresses()}
+
+
+def _tags(tags: dict[str, str | None]) -> dict[str, str]:
+    return trim_tags(without_nulls(tags))[0]
+
+
+def _rules(text: str) -> object:
+    return parse_rules(json.loads(text))
+
+
+def _affinity(lists: dict[str, Any]) -> dict[str, set[str]]:
+    return {name: set(tags) for name, tags in parse_affinity(without_nulls(lists)).form().items()}
+
+
+def _metadata(text: str) -> dict[str, Any]:
+    return {key: value for key, value in (json.loads(text) or {}).items() if value is not None}
+
+
+def _keep(count: int) -> int:
+    return count or KEEP_DEFAULT
+
+
+ARGUMENTS: Final = (
+    Argument("name", TEXT, Change.IN_PLACE, "Unique in the namespace"),
+    Argument("cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
+    Argument("memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
+    Argument("disk_gb", NUMBER, Change.IN_PLACE, "The disk in GiB, which only grows; default: the image's", Unknown),
+    Argument("tags", TEXT_MAP, Change.IN_PLACE, "Tags", {}, _tags),
+    Argument("metadata", TEXT, Change.IN_PLACE, "An object, as JSON", "{}", _metadata),
+    Argument("placement_rules", TEXT, Change.IN_PLACE, "A list of rules, as JSON", "[]", _rules),
+    Argument("affinity", Map(TEXTS), Change.IN_PLACE, "Lists of tags, such as `require_without_tag`", {}, _affinity),
+    Argument("node_labels", TEXT_MAP, Change.IN_PLACE, "The labels that its node must have", {}, without_nulls),
+    Argument("pin", TEXT, Change.IN_PLACE, "The node that it must run on; a change migrates it", ""),
+    Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
+    Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
+    Argument("snapshot_every_seconds", NUMBER, Change.IN_PLACE, "Take snapshots this often", 0),
+    Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
+    Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
+    Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
+    Argument("networks", TEXTS, Change.REPLACES, "Default: the node's first network", [], without_nulls),
+    Argument("fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses),
+    Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys", [], _keys),
+    Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", "", _digest, sensitive=True),
+    Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
+    Argument("max_cpus", NUMBER, Change.REFUSED, "The limit of live growth", 0),
+    Argument("max_memory_mb", NUMBER, Change.REFUSED, "The limit of live growth", 0),
+    Argument("gpus", NUMBER, Change.REFUSED, "Cards, or slices with `gpu_profile`", 0),
+    Argument("gpu_kind", TEXT, Change.REFUSED, "A part of the card's name", "", parse_kind),
+    Argument("gpu_profile", TEXT, Change.REFUSED, "A MIG profile", "", parse_profile),
+    Argument("region", TEXT, Change.REFUSED, "The region of its node", ""),
+    Argument("arch", TEXT, Change.REFUSED, "Default: that of its image", "", parse_arch),
+    Argument("strategy", TEXT, Change.REFUSED, "Default: the cluster's", ""),
+    Argument("sleep_after_idle_seconds", NUMBER, Change.REFUSED, "Sleep after being idle for this long", 0),
+    Argument("wait_for_capacity_seconds", NUMBER, Change.IGNORED, "If no node has room, retry for this long", 0),
+    Argument("wait_for_address", BOOLEAN, Change.IGNORED, "The create ends when `addresses` has an entry", False),
+)
+
+
+def check(config: Mapping[str, Any], model: type[InstanceRequest]) -> None:
+    """Raise InvalidRequest for what the API would refuse. Unknown values are checked when they have become known."""
+    known = {name: value for name, value in config.items() if value is not None and is_known(value)}
+    if not is_known(dict(config)):
+        known = {name: value for name, value in known.items() if name not in CHECKED_AGAINST_OTHERS}
+    body = {"cpus": 1, "memory_mb": 1} | request_body(known)
+    if isinstance(body.get("metadata"), dict) and "affinity" in body["metadata"]:
+        raise invalid("metadata", "must not hold the affinity; use the argument affinity")
+    try:
+        model.model_validate(body)
+    except pydantic.ValidationError as error:
+        problems = problems_of(error)
+        for problem in problems:
+            for name, field in PLACEMENT_FIELDS.items():
+                problem["field"] = problem["field"].replace(f"placement.{field}", name)
+        raise refusal_of(problems) from None
+
+
+def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the body of a create, without what fleet chooses."""
+    given = {
+        argument.name: _field_value(argument.name, values[argument.name])
+        for argument in ARGUMENTS
+        if argument.name not in NOT_IN_REQUEST and values.get(argument.name, argument.default) != argument.default
+    }
+    return _with_placement(given)
+
+
+def update_body(prior: State, planned: State) -> dict[str, Any]:
+    """Return the body of an update. It has only what changes, so that a pin that has moved stays where it is."""
+    changes = {}
+    for argument in ARGUMENTS:
+        name = argument.name
+        if argument.change is not Change.IN_PLACE or name in Size._fields or planned[name] == prior[name]:
+            continue
+        if name in MERGED_ARGUMENTS:
+            changes[name] = dict.fromkeys(argument.meaning(prior[name])) | argument.meaning(planned[name])
+        else:
+            changes[name] = _field_value(name, planned[name])
+    return _with_placement(changes)
+
+
+def _field_value(name: str, value: Any) -> Any:
+    if name == "pin":
+        return value or None
+    if name not in JSON_ARGUMENTS:
+        return without_nulls(value)
+    try:
+        return json.loads(value)
+    except ValueError as error:
+        raise invalid(name, f"is not JSON ({error}); write it with jsonencode()") from None
+
+
+def _with_placement(fields: dict[str, Any]) -> dict[str, Any]:
+    placement = {field: fields[name] for name, field in PLACEMENT_FIELDS.items() if name in fields}
+    body = {name: value for name, value in fields.items() if name not in PLACEMENT_FIELDS}
+    return {**body, "placement": placement} if placement else body
+
+
+def arguments_of(instance: Mapping[str, Any]) -> State:
+    """Return the arguments that describe an instance of the API."""
+    values = {argument.name: instance.get(argument.name) or argument.default for argument in ARGUMENTS}
+    size = instance["pending_resize"]["target"] if instance["pending_resize"] else instance
+    metadata = {key: value for key, value in instance["metadata"].items() if key != "affinity"}
+    digest = instance["user_data_sha256"]
+    return values | {
+        **{name: size[name] for name in Size._fields},
+        "image": instance["image"],
+        "metadata": _as_jsonencode(metadata),
+        "placement_rules": _as_jsonencode(instance["placement_rules"]),
+        "affinity": parse_affinity(instance["affinity"] or {}).form(),
+        "pin": instance["placement"]["node"] or "",
+        "node_labels": instance["placement"]["labels"],
+        "user_data": f"sha256:{digest}" if digest else "",
+    }
+
+
+def _as_jsonencode(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), sort_keys=True)

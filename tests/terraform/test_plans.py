@@ -1,0 +1,142 @@
+"""What a configuration plans for a stored object. No API is needed."""
+
+import hashlib
+from pathlib import Path
+
+import pytest
+from msgpack import ExtType
+from tf.types import Unknown
+
+from fleet.model.errors import InvalidRequest
+from fleet.terraform.attributes import Change
+from fleet.terraform.connection import Connection
+from fleet.terraform.image import ImageResource
+from fleet.terraform.instance import InstanceResource
+from fleet.terraform.instance_arguments import update_body
+from fleet.terraform.resource import applied
+
+KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+KNOWN_PREFIX = ExtType(12, b"\x81\x02\xa4web-")  # how Terraform sends "web-${unknown}"
+INSTANCE = InstanceResource(Connection({}))
+IMAGE = ImageResource(Connection({}))
+
+
+def config(**given):
+    unset = dict.fromkeys(attribute.name for attribute in INSTANCE.get_schema().attributes)
+    return unset | {"name": "web", "cpus": 2, "memory_mb": 512} | given
+
+
+def stored(**given):
+    chosen = {"id": "uuid", "node": "n1", "addresses": ["192.0.2.5"], "disk_gb": 10, "image": "", "namespace": "system"}
+    return applied(INSTANCE.plan_create(config(**given)).state, chosen)
+
+
+def test_only_image_network_key_and_user_data_replace_an_instance() -> None:
+    replacing = {argument.name for argument in INSTANCE.ARGUMENTS if argument.change is Change.REPLACES}
+
+    assert replacing == {"image", "snapshot", "networks", "fixed_addresses", "ssh_keys", "user_data"}
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("tags", None, {}),
+        ("tags", {"role": "web"}, {" role": "web ", "unset": None}),
+        ("ssh_keys", [f"{KEY} old@host"], [f"{KEY} new@host\n"]),
+        ("arch", "amd64", "x86_64"),
+        ("metadata", '{"a":1,"b":2}', '{ "b": 2, "a": 1 }'),
+        ("affinity", {"prefer_with_tag": ["a", "b"]}, {"prefer_with_tag": ["b", "a"], "require_with_tag": []}),
+        ("disk_gb", 20, None),
+        ("wait_for_address", False, True),
+    ],
+)
+def test_another_spelling_plans_no_change(name, old, new) -> None:
+    prior = stored(**{name: old})
+
+    assert INSTANCE.plan_update(prior, config(**{name: new})).state == prior
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("image", "debian", "alpine"),
+        ("networks", ["a", "b"], ["b", "a"]),
+        ("ssh_keys", None, [KEY]),
+        ("user_data", "#!/bin/sh", None),
+        ("user_data", "#!/bin/sh", KNOWN_PREFIX),
+    ],
+)
+def test_change_that_replaces(name, old, new) -> None:
+    assert INSTANCE.plan_update(stored(**{name: old}), config(**{name: new})).replaced_by == [name]
+
+
+def test_unrecorded_argument_replaces_nothing() -> None:
+    prior = stored() | {"unrecorded": ["user_data"]}
+
+    assert INSTANCE.plan_update(prior, config(user_data="#!/bin/sh")).state == prior
+
+
+@pytest.mark.parametrize(("name", "value"), [("disk_gb", 9), ("gpus", 1), ("namespace", "other")])
+def test_impossible_change_is_an_error_unless_it_is_unknown_or_part_of_a_replacement(name, value) -> None:
+    with pytest.raises(InvalidRequest, match=f"{name}: .* taint ADDRESS"):
+        INSTANCE.plan_update(stored(), config(**{name: value}))
+
+    assert INSTANCE.plan_update(stored(), config(**{name: Unknown})).replaced_by == []
+    assert INSTANCE.plan_update(stored(), config(**{name: value}, image="new")).replaced_by == ["image"]
+
+
+@pytest.mark.parametrize(("change", "node"), [({"cpus": 3}, Unknown), ({"cpus": 1}, "n1"), ({"pin": "n2"}, Unknown)])
+def test_node_is_unknown_only_if_the_instance_may_migrate(change, node) -> None:
+    planned = INSTANCE.plan_update(stored(), config(**change)).state
+
+    assert (planned["node"], planned["addresses"]) == (node, ["192.0.2.5"])
+
+
+def test_update_removes_what_the_configuration_has_dropped() -> None:
+    prior = stored(tags={"a": "1", "b": "2"}, pin="n1", node_labels={"rack": "r1"}, metadata='{"x":1}')
+
+    planned = INSTANCE.plan_update(prior, config(tags={"a": "3"})).state
+
+    assert update_body(prior, planned) == {
+        "tags": {"a": "3", "b": None},
+        "metadata": {"x": None},
+        "placement": {"node": None, "labels": {"rack": None}},
+    }
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({"cpus": 1.5}, "cpus: must be a whole number"),
+        ({"pin": "no node"}, "pin: must be 1-63 letters"),
+        ({"placement_rules": "[{"}, "placement_rules: is not JSON"),
+        ({"placement_rules": "[{}]", "name": KNOWN_PREFIX}, "a rule needs resource"),
+        ({"metadata": '{"affinity":{}}'}, "use the argument affinity"),
+        ({"ssh_keys": ["-----BEGIN OPENSSH PRIVATE KEY-----"]}, "is a private key"),
+    ],
+)
+def test_invalid_argument_is_found_in_the_plan(given, message) -> None:
+    with pytest.raises(InvalidRequest, match=message):
+        INSTANCE.plan_create(config(**given))
+
+
+def test_unknown_values_pass_the_check() -> None:
+    INSTANCE.check(config(gpus=Unknown, gpu_profile="1g.10gb", tags={"a": KNOWN_PREFIX}, cpus=Unknown))
+
+
+def test_image_is_replaced_only_for_another_content(tmp_path: Path) -> None:
+    (tmp_path / "same").write_bytes(b"disk")
+    (tmp_path / "other").write_bytes(b"other")
+    digest = hashlib.sha256(b"disk").hexdigest()
+    given = dict.fromkeys(argument.name for argument in IMAGE.ARGUMENTS) | {"name": "disk", "source": "gone"}
+    prior = applied(IMAGE.plan_create(given).state, {"sha256": digest})
+
+    def replaced_by(**changes) -> list[str]:
+        return IMAGE.plan_update(prior, given | changes).replaced_by
+
+    assert replaced_by() == []
+    assert replaced_by(source=str(tmp_path / "same")) == []
+    assert replaced_by(source="https://mirror.example/disk", sha256=digest.upper()) == []
+    assert replaced_by(source=str(tmp_path / "other")) == ["source"]
+    assert replaced_by(source="https://mirror.example/disk") == ["source"]
+    assert replaced_by(sha256="0" * 64) == ["sha256"]

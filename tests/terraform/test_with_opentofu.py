@@ -1,0 +1,344 @@
+"""The provider under the real OpenTofu, against a real API with two simulated nodes."""
+
+import os
+import re
+import shutil
+import signal
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psutil
+import pytest
+
+from fleet.cli.app import run
+from fleet.client import Client
+from fleet.services.recovery import domain_audit
+from tests.faults.api_load import Api
+from tests.faults.cluster import IMAGE, NODES, Cluster
+from tests.faults.rig import WAIT_SECONDS_MAX, Rig
+from tests.provision import OPENTOFU, required
+from tests.servers import HOST, wait_until
+from tests.support.fleet_setup import execute, rows
+from tests.terraform.workspace import Workspace, ended, has_ended, standing_provider
+
+pytestmark = pytest.mark.system
+
+BEFORE_CREATE = "worker_before_hypervisor_create"
+KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+RULES = [{"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "noisy"}}]
+SMALL = """
+resource "fleet_instance" "web" {
+  name      = "web"
+  cpus      = 1
+  memory_mb = 64
+}
+"""
+DETAILED = f"""
+resource "fleet_instance" "db" {{
+  name            = "db"
+  cpus            = 1
+  memory_mb       = 64
+  disk_gb         = 2
+  image           = "{IMAGE}"
+  ssh_keys        = ["{KEY} me@host\\n"]
+  user_data       = "#cloud-config\\nhostname: db\\n"
+  tags            = {{ role = "db" }}
+  affinity        = {{ prefer_without_tag = ["role=db"] }}
+  placement_rules = jsonencode([{{ resource = "virtual_machine", operator = "has_not", tags = {{ role = "noisy" }} }}])
+  metadata        = jsonencode({{ owner = "ops" }})
+  pin             = "n1"
+}}
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    required(OPENTOFU)
+    with ExitStack() as stack:
+        running = Cluster(stack, [BEFORE_CREATE], None)
+        counted = "SELECT 1 FROM cluster_capacity WHERE counted_nodes = 2"
+        running.wait(lambda: bool(rows(running.rig.db, counted)), "claims can be granted")
+        yield running
+
+
+def access_to(api: Api) -> dict[str, str]:
+    return {"FLEET_URL": f"http://{HOST}:{api.port}", "FLEET_KEY_FILE": str(api.rig.folder / "admin.key")}
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Client]:
+    cluster.publish()
+    with Client.from_env(environ=access_to(cluster.api)) as admin:
+        yield admin
+        cluster.release(BEFORE_CREATE)
+        for instance in admin.instances.list():
+            admin.instances.update(instance, protected=False)
+            admin.instances.delete(instance).wait(WAIT_SECONDS_MAX)
+
+
+@pytest.fixture(scope="module")
+def running_provider(cluster: Cluster) -> Iterator[dict[str, str]]:
+    with standing_provider(access_to(cluster.api)) as variable:
+        yield variable
+
+
+@pytest.fixture
+def tofu(client: Client, running_provider: dict[str, str], tmp_path: Path) -> Workspace:
+    return Workspace(tmp_path, running_provider)
+
+
+@pytest.fixture
+def launching(cluster: Cluster, client: Client, tmp_path: Path) -> Workspace:
+    """OpenTofu starts the installed provider itself, as it does for users."""
+    return Workspace(tmp_path, access_to(cluster.api))
+
+
+def test_life_of_instances_an_image_and_a_claim(cluster: Cluster, client: Client, tofu: Workspace) -> None:
+    client.namespaces.create("team")
+    shutil.copy(cluster.folder / IMAGE, tofu.folder / "disk.img")
+    tofu.write("""
+        resource "fleet_image" "disk" {
+          name   = "disk"
+          source = abspath("disk.img")
+        }
+        resource "fleet_claim" "team" {
+          namespace       = "team"
+          limit_cpus      = 1
+          limit_memory_mb = 1024
+          limit_disk_gb   = 10
+        }
+        resource "fleet_instance" "web" {
+          count     = 2
+          name      = "web-${count.index}"
+          cpus      = 1
+          memory_mb = 64
+          disk_gb   = fleet_image.disk.min_disk_gb + 1
+          image     = fleet_image.disk.id
+          tags      = { role = "web", image = "sha256-${fleet_image.disk.sha256}", unset = null }
+        }
+        resource "fleet_instance" "app" {
+          for_each  = toset(["app"])
+          name      = each.key
+          namespace = fleet_claim.team.namespace
+          cpus      = 1
+          memory_mb = 128
+          user_data = "#cloud-config\\n# ${fleet_instance.web[0].id} ${join(",", fleet_instance.web[0].addresses)}\\n"
+          protected = true
+        }
+    """)
+    web = {f"fleet_instance.web[{index}]" for index in range(2)}
+    app = 'fleet_instance.app["app"]'
+
+    assert tofu.apply() == dict.fromkeys([*web, app, "fleet_image.disk", "fleet_claim.team"], "create")
+    first = client.instances.get("web-0")
+    assert (first.state, first.disk_gb, first.image) == ("running", 2, "disk")
+    assert first.tags == {"role": "web", "image": f"sha256-{client.images.get('disk').sha256}"}
+    assert (client.instances.get("app").namespace, client.instances.get("app").protected) == ("team", True)
+    assert "Warning" not in tofu.assert_no_change().output
+
+    client.instances.update("web-0", tags={"role": "changed", "added": "by hand"})
+    client.instances.delete("web-1").wait(WAIT_SECONDS_MAX)
+    assert tofu.apply() == {"fleet_instance.web[0]": "update", "fleet_instance.web[1]": "create"}
+    assert client.instances.get(first.uuid).tags == first.tags
+
+    tofu.edit("memory_mb = 64", f"memory_mb = 96\nplacement_rules = jsonencode({RULES})".replace("'", '"'))
+    tofu.edit("min_disk_gb + 1", "min_disk_gb + 2")
+    tofu.edit("limit_cpus      = 1", "limit_cpus = 2\nexpires_in_seconds = 3600")
+    assert tofu.apply() == dict.fromkeys([*web, "fleet_claim.team"], "update")
+    changed = client.instances.get(first.uuid)
+    assert (changed.memory_mb, changed.disk_gb, changed.placement_rules) == (96, 3, RULES)
+    [claim] = client.claims.list("team")
+    assert (claim.limit_cpus, claim.expires_at is None) == (2, False)
+
+    tofu.edit("min_disk_gb + 2", "min_disk_gb")
+    assert "the disk has 3 GiB and cannot shrink to 1" in tofu.fail("plan").words
+    tofu.edit("min_disk_gb", "min_disk_gb + 2")
+
+    tofu.edit("#cloud-config", "#cloud-config\\n# another")
+    protected = tofu.uuid("app")
+    assert "instance app is protected" in tofu.fail("apply", "-auto-approve").words
+    assert tofu.uuid("app") == protected
+    client.instances.update("app", protected=False)
+    tofu.edit("protected = true", "")
+    assert tofu.apply() == {app: "replace"}
+    assert client.instances.get(protected).state == "deleted"
+
+    tofu.succeed("destroy", "-auto-approve")
+    assert (client.instances.list(), client.claims.list("team")) == ([], [])
+    assert [image.name for image in client.images.list()] == [IMAGE]
+
+
+def test_import_plans_no_change(cluster: Cluster, client: Client, tofu: Workspace) -> None:
+    client.namespaces.create("lab")
+    client.claims.create("lab", limit_cpus=1, limit_memory_mb=512, limit_disk_gb=5, expires_in_seconds=3600)
+    client.instances.create("web", namespace="lab", cpus=1, memory_mb=64, user_data="#!/bin/sh\n").wait()
+    client.instances.create(
+        "db",
+        cpus=1,
+        memory_mb=64,
+        disk_gb=2,
+        image=IMAGE,
+        ssh_keys=[KEY],
+        user_data="#cloud-config\nhostname: db\n",
+        tags={"role": "db"},
+        metadata={"owner": "ops", "affinity": {"prefer_without_tag": ["role=db"]}},
+        placement_rules=RULES,
+        placement={"node": "n1"},
+    ).wait()
+    others = f"""
+        resource "fleet_image" "disk" {{
+          name   = "{IMAGE}"
+          source = "{cluster.folder / IMAGE}"
+        }}
+        resource "fleet_claim" "lab" {{
+          namespace          = "lab"
+          limit_cpus         = 1
+          limit_memory_mb    = 512
+          limit_disk_gb      = 5
+          expires_in_seconds = 3600
+        }}
+    """
+    ids = {"instance.db": "db", "instance.web": "lab/web", "image.disk": IMAGE, "claim.lab": "lab"}
+    imports = "".join(f'import {{\nto = fleet_{address}\nid = "{name}"\n}}\n' for address, name in ids.items())
+    tofu.write(DETAILED + SMALL + others + imports)
+
+    assert tofu.apply() == {f"fleet_{address}": "import" for address in ids}
+    tofu.assert_no_change()
+
+    tofu.edit("hostname: db", "hostname: other")
+    execute(cluster.rig.db, "UPDATE namespace_claims SET expires_at = created_at")
+    assert tofu.changes("plan") == {"fleet_instance.db": "replace", "fleet_claim.lab": "replace"}
+    client.claims.delete("lab", tofu.uuid("lab"))
+
+
+def test_moves_failures_and_restores_plan_no_change(cluster: Cluster, client: Client, tofu: Workspace) -> None:
+    tofu.write(DETAILED.replace("n1", "n2"))
+    tofu.apply()
+    tofu.write(DETAILED)
+    assert tofu.apply() == {"fleet_instance.db": "update"}
+    assert client.instances.get("db").node == "n1"
+
+    client.tasks.wait(client.nodes.drain("n1", ignore_pins=True), WAIT_SECONDS_MAX)
+    client.nodes.uncordon("n1")
+    assert client.instances.get("db").placement.node == "n2"
+    tofu.assert_no_change()
+    tofu.edit('role = "db"', 'role = "primary"')
+    assert tofu.apply() == {"fleet_instance.db": "update"}
+    assert client.instances.get("db").node == "n2"
+
+    snapshot = client.snapshots.wait(client.snapshots.create("db"), WAIT_SECONDS_MAX)
+    client.instances.stop("db").wait(WAIT_SECONDS_MAX)
+    client.instances.restore("db", snapshot.uuid).wait(WAIT_SECONDS_MAX)
+    tofu.assert_no_change()
+
+    cluster.lose("n2")
+    execute(cluster.rig.db, "UPDATE nodes SET worker = NULL WHERE name = 'n2'")  # saves two timeouts
+    task = client.nodes.evacuate("n2", fenced=True)
+    cluster.wait(lambda: client.tasks.get(task).finished_at is not None, "the evacuation leaves it behind")
+    assert "instance db is in state lost" in tofu.assert_no_change().words
+
+    task = client.nodes.evacuate("n2", fenced=True, restore=True)
+    client.tasks.wait(task, WAIT_SECONDS_MAX)
+    assert client.instances.get("db").node == "n1"
+    assert "Warning" not in tofu.assert_no_change().output
+    cluster.revive("n2")
+    cluster.wait(lambda: not cluster.rig.driver("n2").domains(), "the returning node removes its copy")
+    client.nodes.uncordon("n2")
+
+
+def test_rebuilt_ledger_plans_no_change(
+    cluster: Cluster, tofu: Workspace, tmp_path: Path, redis_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tofu.write(DETAILED)
+    tofu.apply()
+    (tmp_path / "rebuilt").mkdir()
+    empty_database = cluster.mariadb.url(cluster.mariadb.create_database())
+
+    with closing(Rig(tmp_path / "rebuilt", empty_database, redis_url)) as rig, closing(Api(rig)) as api:
+        for node in NODES:
+            for domain in cluster.rig.driver(node).domains():
+                rig.driver(node).put(domain)
+        rig.start_worker()
+        for name, value in rig.environment.items():
+            monkeypatch.setenv(name, value)
+        monkeypatch.setattr("fleet.telemetry.SYSTEM_LOG", tmp_path / "no-log")
+        wait_until(
+            lambda: not domain_audit.audit(rig.context).unanswered,
+            seconds=WAIT_SECONDS_MAX,
+            what="both nodes answer",
+            poll_seconds=0.5,
+        )
+        assert run(["ctl", "rebuild-ledger"]) == 0
+        assert rig.instance(tofu.uuid("db")).origin == "rebuilt"
+
+        url, key_file = access_to(api).values()
+        tofu.write(f'{DETAILED}provider "fleet" {{\nurl = "{url}"\nkey_file = "{key_file}"\n}}')
+        tofu.assert_no_change()
+        (tofu.folder / "terraform.tfstate").unlink()
+        assert "cannot compare" in tofu.succeed("import", "fleet_instance.db", "db").words
+        tofu.assert_no_change()
+
+
+def test_apply_after_a_kill_makes_no_duplicate(cluster: Cluster, client: Client, launching: Workspace) -> None:
+    launching.write(SMALL)
+    is_creating = cluster.hold(BEFORE_CREATE)
+    with launching.started("apply", "-auto-approve") as process:
+        cluster.wait(is_creating, "the worker has the create")
+        providers = psutil.Process(process.pid).children()
+        process.kill()
+    cluster.release(BEFORE_CREATE)
+    assert providers
+    cluster.wait(lambda: all(map(has_ended, providers)), "the provider follows OpenTofu")
+
+    refused = launching.fail("apply", "-auto-approve")
+
+    [instance] = client.instances.list()
+    [command] = re.findall(r"(?m)^ *tofu (import .*)$", refused.output)
+    assert command == f"import fleet_instance.web {instance.uuid}"
+    launching.succeed(*command.split())
+    launching.assert_no_change()
+
+
+def test_failed_waits_store_the_uuid(cluster: Cluster, client: Client, launching: Workspace) -> None:
+    launching.write(SMALL)
+    is_creating = cluster.hold(BEFORE_CREATE)
+    with launching.started("apply", "-auto-approve") as process:
+        cluster.wait(is_creating, "the worker has the create")
+        os.killpg(process.pid, signal.SIGINT)  # as Ctrl-C does
+        assert "the wait was interrupted" in ended(process).words
+    assert (launching.uuid("web"), launching.stored("web")["status"]) == (client.instances.get("web").uuid, "tainted")
+
+    launching.write(SMALL.replace("web", "slow") + 'provider "fleet" { wait_seconds = 1 }')
+    assert "is not done after 1s" in launching.fail("apply", "-auto-approve", "-target=fleet_instance.slow").words
+    slow = client.instances.get("slow").uuid
+    assert (launching.uuid("slow"), launching.stored("slow")["status"]) == (slow, "tainted")
+
+    cluster.release(BEFORE_CREATE)
+    launching.write(SMALL.replace("web", "slow"))
+    assert launching.apply() == {"fleet_instance.web": "delete", "fleet_instance.slow": "replace"}
+    assert [instance.uuid for instance in client.instances.list()] == [launching.uuid("slow")]
+
+
+def test_problems_are_shown_in_fleets_words_and_without_the_key(cluster: Cluster, launching: Workspace) -> None:
+    key = (cluster.folder / "admin.key").read_text().strip()
+    wrong_key = f"{key[:-6]}wrong0"
+    log = launching.folder / "trace.log"
+    tracing = {"TF_LOG": "trace", "TF_LOG_PATH": str(log), "FLEET_KEY_FILE": ""}
+    launching.write(SMALL.replace("= 1", "= 4") + 'variable "key" {}\nprovider "fleet" { key = var.key }')
+
+    refused = launching.fail("apply", "-auto-approve", TF_VAR_key=key, **tracing)
+    denied = launching.fail("plan", TF_VAR_key=wrong_key, **tracing)
+    with socket.socket() as reserved:
+        reserved.bind((HOST, 0))
+        url = f"http://{HOST}:{reserved.getsockname()[1]}"
+        unreachable = launching.fail("plan", TF_VAR_key=key, FLEET_URL=url, **tracing)
+
+    assert "Ask for 3 vCPUs instead of 4" in refused.words
+    assert "out_of_capacity; fleet decision show" in refused.words
+    assert "the namespace or its key is wrong" in denied.words
+    assert f"{url} does not answer" in unreachable.words
+    everything = refused.output + denied.output + unreachable.output + log.read_text()
+    assert "ConfigureProvider" in log.read_text()
+    assert key[:-6] not in everything
