@@ -18,34 +18,15 @@ from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import Output, OutputFormat
 from fleet.cli.session import CliContext
 from fleet.cli.websocket import open_websocket
-from tests.e2e.served import Served
 from tests.support.certificates import certificate_until
+from tests.support.tls_api import ServedWithTls
 
 pytestmark = pytest.mark.system
-
-CERTIFICATE = (
-    "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=api "
-    "-addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem"
-)
-
-
-class ServedWithTls(Served):
-    def answers(self) -> bool:
-        try:
-            tls = ssl.create_default_context(cafile=self.folder / "cert.pem")
-            return httpx.get(f"{self.url}/readyz", verify=tls).is_success
-        except httpx.HTTPError:
-            return False
 
 
 @pytest.fixture
 def api(tmp_path):
-    subprocess.run(CERTIFICATE.split(), cwd=tmp_path, check=True, capture_output=True)
-    api = ServedWithTls(tmp_path, f"sqlite:///{tmp_path}/fleet.db", f"unix://{tmp_path}/no-redis", workers=1)
-    api.url = api.url.replace("http:", "https:")
-    with api.config.open("a") as config:
-        config.write(f"API_TLS_CERT_FILE={tmp_path}/cert.pem\nAPI_TLS_KEY_FILE={tmp_path}/key.pem\n")
-    return api
+    return ServedWithTls(tmp_path)
 
 
 def test_client_needs_the_ca(api, tmp_path, capsys, monkeypatch):
