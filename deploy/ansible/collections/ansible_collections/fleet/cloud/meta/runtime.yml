@@ -1,0 +1,13 @@
+---
+# Earlier versions evaluate any text from an inventory as a template, also a tenant's tags.
+requires_ansible: ">=2.19.0"
+action_groups:
+  all:
+    - claim
+    - image
+    - instance
+    - instance_info
+    - key
+    - namespace
+    - node
+    - node_info

@@ -1,0 +1,240 @@
+"""`fleet.cloud.instance`."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_options, instance_replacement
+from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
+from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import (
+    BEING_CREATED,
+    require_fit,
+    settled,
+    try_create,
+)
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+
+from fleet.client import Accepted, Instance, NameTaken, NotFound, WaitError
+
+HALTED: Final = frozenset({"sleeping", "paused"})
+
+
+class ActionModule(FleetAction):
+    def apply(self, run: ModuleRun) -> None:
+        options = run.options
+        if not (options["name"] or options["uuid"]):
+            raise CannotApply("one of name and uuid is required")
+        if options["uuid"] and options["replace"]:
+            raise CannotApply("replace cannot be combined with uuid, because the replacement gets another one")
+        with run.alone("instance", run.namespace, options["uuid"] or options["name"]):
+            try:
+                instance = _converge(run)
+            except WaitError as error:  # a `rescue` may want to read its console, or to delete it
+                left = run.client.instances.get(error.uuid)
+                if left.state != "deleted":
+                    run.result["instance"] = left.raw
+                raise
+        run.result["instance"] = instance and instance.raw
+
+
+def _converge(run: ModuleRun) -> Instance | None:
+    instance = _find(run)
+    if run.options["state"] == "absent":
+        if instance is not None:
+            _delete(run, instance)
+        return instance if run.is_check else None
+
+    if instance is not None and instance.state == "deleting":
+        if not run.is_check:
+            settled(run, instance)
+        instance = None
+    if instance is None:
+        return _create(run)
+    return _change(run, instance)
+
+
+def _find(run: ModuleRun) -> Instance | None:
+    options = run.options
+    instances = run.client.instances
+    try:
+        if options["uuid"]:
+            found = instances.get(options["uuid"])
+            is_meant = found.uuid == options["uuid"].lower() and options["namespace"] in {None, found.namespace}
+            return found if is_meant and found.state != "deleted" else None
+        instance = instances.find(options["name"], namespace=run.namespace)
+    except NotFound:  # the uuid, or the namespace
+        return None
+    if instance is not None and not options["replace"] and options["state"] != "absent":
+        return instance
+    old = instance_replacement.unfinished(run)
+    if old is None:
+        return instance
+    run.record({"unfinished_replacement_of": old.uuid}, {})
+    return (instance or old) if run.is_check else instance_replacement.finish(run, old, instance)
+
+
+def _delete(run: ModuleRun, instance: Instance) -> None:
+    if instance.protected:
+        raise CannotApply(f"instance {instance.name} is protected", "a task with `protected: false` allows the delete")
+    deleting = None
+    if not run.is_check:
+        with suppress(NotFound):  # another playbook was faster
+            deleting = run.client.instances.delete(instance)  # this joins a delete that has begun
+    if instance.state != "deleting":
+        run.record({"name": instance.name, "uuid": instance.uuid, "state": instance.state}, {"state": "absent"})
+    if deleting is not None and run.options["wait"]:
+        deleting.wait(run.options["wait_seconds"])
+
+
+def _create(run: ModuleRun) -> Instance | None:
+    if run.options["uuid"]:
+        raise CannotApply(f"no instance has the uuid {run.options['uuid']}", "leave out uuid to create one")
+    run.require("cpus", "memory_mb", purpose=f"instance {run.options['name']} does not exist, and a create")
+    request = instance_options.new_request(run)
+    described = instance_options.shown(request) | {
+        "state": "stopped" if run.options["state"] == "stopped" else "running"
+    }
+    if run.is_check:
+        try_create(run, request)
+        run.record({"state": "absent"}, described | run.given("protected"))
+        return None
+    try:
+        created = run.client.instances.create(unique_name=True, **request)
+    except NameTaken as taken:  # another playbook was faster
+        return _change(run, run.client.instances.get(taken.instance_uuid or request["name"]))
+    run.record({"state": "absent"}, described)
+    steps = _Steps(run, run.client.instances.get(created.uuid), is_new=True)
+    steps.started(created)
+    return steps.apply()
+
+
+def _change(run: ModuleRun, instance: Instance) -> Instance:
+    """Refuse what can be foreseen before anything changes."""
+    run.result["instance"] = instance.raw
+    before, after = instance_options.fixed_differences(run, instance)
+    if after and run.options["replace"]:
+        successor = instance_replacement.replace(run, instance)
+        run.record({**before, "uuid": instance.uuid}, {**after, "uuid": "(new)" if run.is_check else successor.uuid})
+        return instance if run.is_check else _Steps(run, successor, is_new=True).apply()
+    if after:
+        names = ", ".join(name.removesuffix("_sha256") for name in after)
+        message = f"instance {instance.name} differs in {names}, which cannot change in place"
+        raise CannotApply(message, "leave that out, or add `replace: true`, which deletes the instance with its disk")
+    if instance.state == "error":
+        message = f"instance {instance.name} is in error: {instance.error}"
+        raise CannotApply(message, f"fleet instance events {instance.uuid}", "`state: absent` deletes it")
+    disk_gb = instance_options.size_of(instance)["disk_gb"]
+    if run.options["disk_gb"] is not None and run.options["disk_gb"] < disk_gb and not instance.external:
+        raise CannotApply(f"the disk of instance {instance.name} has {disk_gb} GiB, and cannot shrink")
+    if instance.state == "lost":
+        run.warn(f"instance {instance.name} is lost, because its node is dead")
+    return _Steps(run, instance, is_new=False).apply()
+
+
+class _Steps:
+    """The changes in place. Each waits for the operation before it, so `wait: false` skips only the last wait."""
+
+    def __init__(self, run: ModuleRun, instance: Instance, *, is_new: bool) -> None:
+        self._run = run
+        self._options = run.options
+        self._instances = run.client.instances
+        self._instance = instance
+        self._is_new = is_new
+        self._operation: Accepted | None = None
+
+    def apply(self) -> Instance:
+        migrates = self._migrate()
+        self._update(migrates=migrates)
+        # A sleeping or paused guest cannot be resized, and one that starts or reboots last gets its whole new size.
+        powers_first = self._options["state"] == "stopped" or self._instance.state in HALTED
+        if powers_first:
+            self._power()
+        self._resize()
+        if not powers_first:
+            self._power()
+        if self._run.is_check:
+            return self._instance
+
+        if self._options["wait"] or self._options["wait_for_address"]:
+            self._await_operation()
+        instance = self._instances.get(self._instance)
+        if self._options["wait_for_address"] and instance.state == "running" and "22" not in instance.ports:
+            instance = self._instances.wait_for_address(instance, self._options["wait_seconds"])
+        if instance.pending_resize and self._run.given(*instance_options.SIZES):
+            self._run.warn(f"instance {instance.name} gets its new size at its next start; `state: rebooted` does that")
+        return instance
+
+    def started(self, operation: Accepted) -> None:
+        self._run.warn(*operation.warnings)
+        self._operation = operation
+
+    def _await_operation(self) -> None:
+        if self._operation is not None:
+            self._instance = self._operation.wait(self._options["wait_seconds"])
+            self._operation = None
+        elif self._instance.state in BEING_CREATED:
+            self._instance = settled(self._run, self._instance)
+            if self._instance.state in {"error", "deleted"}:
+                cause = self._instance.error or "it was deleted"
+                raise CannotApply(f"create of instance {self._instance.name} failed: {cause}")
+
+    def _migrate(self) -> bool:
+        instance = self._instance
+        node = self._options["node"]
+        if not node or instance.node in {node, None}:
+            return False
+        if not self._options["migrate"]:
+            if instance_options.has_moved_pin(self._run, instance):
+                where = f"instance {instance.name} and its pin are on {instance.node}, not on {node}"
+                self._run.warn(f"{where}; `migrate: true` moves it there")
+            return False
+        if self._run.is_check:
+            self._run.client.request("POST", f"/instances/{instance.uuid}/migrate", {"node": node, "dry_run": True})
+        else:
+            self._await_operation()
+            self.started(self._instances.migrate(instance, node=node))
+        self._run.record({"node": instance.node}, {"node": node})
+        return True
+
+    def _update(self, *, migrates: bool) -> None:
+        is_check = self._run.is_check
+        body = instance_options.update_body(self._run, self._instance)
+        if not body:
+            return
+        if migrates and not is_check:  # constraints cannot change during a migration
+            self._await_operation()
+        force = self._options["force"] or (migrates and is_check)  # the dry run sees it on its old node
+        updated = self._instances.update(self._instance, force=force, dry_run=is_check, **body)
+        if not (migrates and is_check):
+            self._run.warn(*updated.warnings)
+        self._run.record(instance_options.changeable(self._instance), instance_options.changeable(updated))
+
+    def _resize(self) -> None:
+        current = instance_options.size_of(self._instance)
+        wanted = self._run.given(*instance_options.SIZES)
+        changes = {name: amount for name, amount in wanted.items() if amount != current[name]}
+        if self._is_new or not changes:
+            return
+        if not self._run.is_check:
+            self._await_operation()
+            self.started(self._instances.resize(self._instance, **changes))
+        elif self._instance.state not in BEING_CREATED and any(changes[name] > current[name] for name in changes):
+            require_fit(self._run, self._instances.explain_resize(self._instance, **changes))
+        self._run.record(current, current | changes)
+
+    def _power(self) -> None:
+        state = "running" if self._instance.state in BEING_CREATED else self._instance.state
+        wanted = self._options["state"]
+        if wanted in {"present", state} or (wanted == "rebooted" and self._is_new):
+            return
+        act: Callable[[Instance], Accepted]
+        if wanted == "stopped":
+            act = self._instances.stop
+        elif state == "running":
+            act = self._instances.reboot
+        else:
+            act = self._instances.start
+        if not self._run.is_check:
+            self._await_operation()
+            self.started(act(self._instance))
+        self._run.record({"state": state}, {"state": wanted})

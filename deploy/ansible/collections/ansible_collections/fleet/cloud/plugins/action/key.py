@@ -1,0 +1,117 @@
+"""`fleet.cloud.key`. A secret goes from the API into its file, and never into a result or a message."""
+
+import os
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+
+from fleet.client import Client, Key, NewKey, NotFound, Unauthenticated
+from fleet.client.errors import reason
+
+
+class ActionModule(FleetAction):
+    def apply(self, run: ModuleRun) -> None:
+        with run.alone("key", run.namespace, run.options["name"]):
+            key = _find(run)
+            if run.options["state"] == "absent":
+                key = key and _delete(run, key)
+            elif key is None:
+                key = _create(run)
+            else:
+                key = _keep_usable(run, key)
+        run.result["key"] = key and {name: value for name, value in key.raw.items() if name != "key"}
+
+
+def _find(run: ModuleRun) -> Key | None:
+    try:
+        keys = run.client.keys.list(run.namespace)
+    except NotFound:  # the namespace; a create reports that
+        return None
+    return next((key for key in keys if key.name == run.options["name"]), None)
+
+
+def _delete(run: ModuleRun, key: Key) -> Key | None:
+    if not run.is_check:
+        run.client.keys.delete(key.namespace, key.name)
+    run.record({"state": key.state}, {"state": "absent"})
+    return key if run.is_check else None
+
+
+def _create(run: ModuleRun) -> Key | None:
+    fields = run.given("read_only", "expires_in_seconds")
+    key = _issue(run, partial(run.client.keys.create, run.namespace, run.options["name"], **fields))
+    run.record({"state": "absent"}, {"state": "active", "dest": run.options["dest"], **fields})
+    return key
+
+
+def _keep_usable(run: ModuleRun, key: Key) -> Key:
+    if run.options["read_only"] not in {None, key.read_only}:
+        kind = "read-only" if key.read_only else "not read-only"
+        raise CannotApply(f"key {key.name} is {kind}, and that cannot change", "`state: absent` deletes it")
+    if run.options["rotate"] != "always":
+        problem = _why_unusable(run, key)
+        if problem is None:
+            return key
+        if run.options["rotate"] == "never":
+            raise CannotApply(problem, "`rotate: when_needed` gives the key a new secret, and ends the old one")
+    fields = run.given("grace_seconds", "expires_in_seconds")
+    rotated = _issue(run, partial(run.client.keys.rotate, key.namespace, key.name, **fields))
+    run.record({"secret": "old"}, {"secret": "new"})
+    return rotated or key
+
+
+def _why_unusable(run: ModuleRun, key: Key) -> str | None:
+    if key.state == "expired":
+        return f"key {key.name} has expired"
+    if run.options["dest"] is None:
+        return None
+    secret = _stored_secret(run)
+    if not secret:
+        return f"key {key.name} exists, but {run.options['dest']} does not hold it, and fleet shows a secret only once"
+    with Client(run.client.urls, key.namespace, secret, run.client.ca_file) as holder:
+        try:
+            holder.token()
+        except Unauthenticated:
+            return f"{run.options['dest']} holds a former secret of key {key.name}"
+    return None
+
+
+def _stored_secret(run: ModuleRun) -> str:
+    """Return the file's secret, or nothing if it is missing or empty. A secret starts with the name of its key."""
+    dest = Path(run.options["dest"])
+    name = run.options["name"]
+    try:
+        content = dest.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise CannotApply(f"{dest} cannot be read: {reason(error)}") from None
+    if content and content.rpartition(".")[0] != name:
+        raise CannotApply(f"{dest} holds something else than a secret of key {name}", "choose another dest")
+    return content
+
+
+def _issue(run: ModuleRun, request: Callable[[], NewKey]) -> Key | None:
+    """Open the file before the request, because a secret that cannot be stored is lost."""
+    run.require("dest", purpose=f"the new secret of key {run.options['name']}")
+    _stored_secret(run)
+    if run.is_check:
+        return None
+    dest = Path(run.options["dest"]).resolve()
+    try:
+        with ExitStack() as stack:
+            draft = stack.enter_context(tempfile.NamedTemporaryFile("w", dir=dest.parent, delete=False))  # mode 0600
+            stack.callback(Path(draft.name).unlink, missing_ok=True)
+            key = request()
+            draft.write(f"{key.key}\n")
+            draft.flush()
+            os.fsync(draft.fileno())
+            Path(draft.name).replace(dest)
+    except OSError as error:
+        raise CannotApply(f"{dest} cannot be written: {reason(error)}") from None
+    return key

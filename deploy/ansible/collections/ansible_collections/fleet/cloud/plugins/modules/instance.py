@@ -1,0 +1,218 @@
+"""The documentation and the arguments of `fleet.cloud.instance`. `action/instance.py` has its code."""
+
+DOCUMENTATION = r"""
+module: instance
+short_description: Create, change and delete instances
+description:
+  - Finds an instance by its name, creates it if it is missing, and otherwise changes it in place.
+  - An option that is left out keeps its value.
+  - An option that is fixed at creation cannot change in place. If it differs, the task fails before it changes
+    anything, unless O(replace=true).
+  - In check mode, fleet tries a create, a resize or an update as a dry run, so that a refusal fails the task.
+author: The fleet authors
+extends_documentation_fragment: [fleet.cloud.api, fleet.cloud.api.module]
+options:
+  name:
+    description: The instance's name. With O(uuid), the name that it shall have.
+    type: str
+  uuid:
+    description: Selects an existing instance, for example one of two that have the same name.
+    type: str
+  namespace:
+    description: The instance's namespace. The default is O(api_namespace), and only the admin can name another.
+    type: str
+  state:
+    description:
+      - V(present) leaves the power alone; a new instance runs.
+      - V(running) also wakes a sleeping instance, and resumes a paused one.
+      - V(rebooted) restarts a running instance on every run, and starts any other.
+    type: str
+    choices: [present, running, stopped, rebooted, absent]
+    default: present
+  cpus:
+    description: The number of vCPUs. Required for a create.
+    type: int
+  memory_mb:
+    description:
+      - The memory in MiB. Required for a create.
+      - A size that a running guest cannot take applies at its next start, and the task warns of that.
+    type: int
+  disk_gb:
+    description: The disk in GiB. It can only grow. A new instance gets the smallest disk that holds its image.
+    type: int
+  tags:
+    description: The instance's tags.
+    type: dict
+  purge_tags:
+    description: Whether to remove the tags that O(tags) does not list.
+    type: bool
+    default: true
+  metadata:
+    description: Free-form data. It replaces the former data.
+    type: dict
+  node:
+    description:
+      - Pins the instance to this node. An empty string removes the pin.
+      - A drain or a migration can move a pin. The task then leaves it there, unless O(migrate=true).
+    type: str
+  migrate:
+    description: Whether to migrate an instance that is on another node than O(node). Admin only.
+    type: bool
+    default: false
+  node_labels:
+    description: The labels that its node must have. They replace the former ones.
+    type: dict
+  placement_rules:
+    description: Placement rules in the form of the REST API. They replace the former ones.
+    type: list
+    elements: dict
+  affinity:
+    description: The affinity in the form of the REST API. It replaces the former one.
+    type: dict
+  force:
+    description: Whether to store tags and constraints that do not hold where the instances are now.
+    type: bool
+    default: false
+  protected:
+    description: A protected instance cannot be deleted or replaced.
+    type: bool
+  restart:
+    description: V(on-failure) starts the guest again after a crash or a panic.
+    type: str
+    choices: ["no", on-failure]
+  snapshot_every_seconds:
+    description: How often to take a snapshot. V(0) ends the schedule.
+    type: int
+  snapshot_keep:
+    description: The number of scheduled snapshots to keep.
+    type: int
+  image:
+    description: The name of the image to boot. Fixed at creation.
+    type: str
+  ssh_keys:
+    description: Public SSH keys. Fixed at creation; their order and their comments do not count.
+    type: list
+    elements: str
+  user_data:
+    description: User data for cloud-init. Fixed at creation. A diff shows only its SHA-256.
+    type: str
+  networks:
+    description: The names of its networks. The default is the node's first one. Fixed at creation.
+    type: list
+    elements: str
+  fixed_addresses:
+    description: For some of O(networks), their C(mac), C(addresses), C(gateways) and C(dns). Fixed at creation.
+    type: dict
+  max_cpus:
+    description: The limit up to which a running guest can get more vCPUs. Fixed at creation.
+    type: int
+  max_memory_mb:
+    description: The limit up to which a running guest can get more memory. Fixed at creation.
+    type: int
+  region:
+    description: The region of its node. Fixed at creation.
+    type: str
+  arch:
+    description: V(amd64) or V(arm64). The default is that of the image. Fixed at creation.
+    type: str
+  gpus:
+    description: The number of GPUs, or of slices with O(gpu_profile). Fixed at creation.
+    type: int
+  gpu_kind:
+    description: The kind of its GPUs. Fixed at creation.
+    type: str
+  gpu_profile:
+    description: The MIG profile of its slices. Fixed at creation.
+    type: str
+  sleep_after_idle_seconds:
+    description: The idle time after which it goes to sleep. Fixed at creation.
+    type: int
+  external:
+    description: Only reserve the capacity, because the caller creates the machine. Fixed at creation.
+    type: bool
+  snapshot:
+    description: The name or uuid of a snapshot to start from, in place of O(image). Only a create reads it.
+    type: str
+  strategy:
+    description: The placement strategy. Only a create reads it.
+    type: str
+  wait_for_capacity_seconds:
+    description: How long the instance waits if no node has room. Only a create reads it.
+    type: int
+  replace:
+    description:
+      - Whether to replace the instance if an option that is fixed at creation differs. B(This deletes its disk.)
+      - The new instance takes over the options that are left out. The old one is deleted when the new one runs, so
+        the fleet needs room for both, and they cannot have the same fixed address.
+    type: bool
+    default: false
+  wait:
+    description: Whether to wait until the last operation has ended. A replacement always waits.
+    type: bool
+    default: true
+  wait_for_address:
+    description: Whether to wait until a running instance has an address or a forwarded SSH port.
+    type: bool
+    default: false
+  wait_seconds:
+    description: The limit of each wait. After it the task fails, and fleet carries on.
+    type: int
+    default: 600
+"""
+
+EXAMPLES = r"""
+- name: Run a web server
+  fleet.cloud.instance:
+    name: web
+    image: debian-12
+    cpus: 2
+    memory_mb: 2048
+    disk_gb: 20
+    ssh_keys: ["{{ lookup('file', '~/.ssh/id_ed25519.pub') }}"]
+    tags: {role: web}
+    wait_for_address: true
+
+- name: Add a tag, and keep the others
+  fleet.cloud.instance:
+    name: web
+    tags: {canary: "yes"}
+    purge_tags: false
+
+- name: Replace it with one that boots a newer image
+  fleet.cloud.instance:
+    name: web
+    image: debian-13
+    replace: true
+
+- name: Stop each host of the play, which comes from the inventory plugin
+  fleet.cloud.instance:
+    uuid: "{{ fleet_uuid }}"
+    state: stopped
+
+- name: Delete it
+  fleet.cloud.instance:
+    name: web
+    state: absent
+"""
+
+RETURN = r"""
+instance:
+  description:
+    - The instance with all fields of C(GET /instances/{uuid}), or null if it does not exist.
+    - In check mode, the instance as it is now.
+  returned: success, and after a failure that leaves an instance
+  type: dict
+  sample:
+    uuid: 0c1d5c1e-8f6b-4a39-9d59-3a1f0d6b7c42
+    name: web
+    namespace: shop
+    state: running
+    node: host-a
+    addresses: [192.0.2.50]
+    tags: {role: web}
+problem:
+  description: fleet's problem document, with its C(code), and the C(remedies) of a refusal.
+  returned: when fleet refuses a request
+  type: dict
+  sample: {code: out_of_capacity, status: 507}
+"""

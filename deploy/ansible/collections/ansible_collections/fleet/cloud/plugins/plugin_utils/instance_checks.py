@@ -1,0 +1,48 @@
+"""The waits and the dry runs that changing and replacing an instance share."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+
+from fleet.client import ApiError, Explanation, Instance, NotFound
+from fleet.client.waiting import poll
+
+BEING_CREATED: Final = frozenset({"pending", "creating"})
+CHANGING: Final = BEING_CREATED | {"deleting"}
+
+
+def settled(run: ModuleRun, instance: Instance) -> Instance:
+    """Wait for a create or a delete that another run has started."""
+    if instance.state not in CHANGING:
+        return instance
+    seconds = run.options["wait_seconds"]
+    for document in poll(run.client, f"/instances/{instance.uuid}", seconds):
+        instance = Instance.of(document)
+        if instance.state not in CHANGING:
+            return instance
+    message = f"instance {instance.name} is still {instance.state} after {seconds} s"
+    raise CannotApply(message, f"fleet instance events {instance.uuid}")
+
+
+def require_fit(run: ModuleRun, explanation: Explanation, *hints: str) -> None:
+    """Raise the refusal that the real request would get."""
+    if explanation.fits:
+        run.warn(*explanation.warnings)
+        return
+    problem = explanation.charged_to.get("refuses")
+    if explanation.code or not problem:
+        problem = {"code": explanation.code, "detail": explanation.summary}
+    raise ApiError({**problem, "remedies": explanation.raw.get("remedies") or []}, *hints)
+
+
+def try_create(run: ModuleRun, request: Mapping[str, Any], *hints: str) -> None:
+    """Raise if fleet would refuse the create, unless waiting or an earlier task of a real run may help."""
+    try:
+        require_fit(run, run.client.instances.explain(**request), *hints)
+    except ApiError as refusal:
+        may_come = run.is_check and (isinstance(refusal, NotFound) or refusal.code == "unknown_image")
+        may_wait = refusal.code == "out_of_capacity" and request.get("wait_for_capacity_seconds")
+        if not (may_come or may_wait):
+            raise
+        run.warn(f"instance {request['name']} could not be created now: {refusal.message}")

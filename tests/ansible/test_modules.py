@@ -1,0 +1,363 @@
+"""The modules of the collection, run by `ansible-playbook` against a cluster with simulated nodes."""
+
+import hashlib
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from fleet.client import Client, Unauthenticated
+from fleet.trial.control_plane import LocalControlPlane
+from tests.ansible.controller import Controller, task
+from tests.hypervisor.image_files import qcow2
+from tests.servers import free_port
+
+pytestmark = pytest.mark.system
+
+SIZE = {"cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500}
+BROKEN = {"failures": {"create": {"probability": 1.0, "transient": False}}}
+NODES = [
+    *({"name": name, "labels": {"pool": "main"}, **SIZE} for name in ("a", "b")),
+    *({"name": name, "labels": {"pool": "drain"}, **SIZE} for name in ("c", "d")),
+    {"name": "broken", "labels": {"pool": "broken"}, "faults": BROKEN, **SIZE},
+]
+SMALL = {"cpus": 1, "memory_mb": 128, "disk_gb": 2, "node_labels": {"pool": "main"}}
+SSH_KEY = Ed25519PrivateKey.generate().public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+USER_DATA = "#cloud-config\npassword: sesame-in-user-data\n"
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory, redis_server):
+    state = tmp_path_factory.mktemp("cluster") / "var"
+    with LocalControlPlane(state=state, simulated=NODES, redis_url=redis_server.url()) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def admin(plane):
+    with Client.from_env(url=plane.url, key_file=plane.state / "admin.key", environ={}) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def controller(plane, tmp_path_factory):
+    home = tmp_path_factory.mktemp("home")
+    controller = Controller(home, FLEET_URL=plane.url, FLEET_KEY_FILE=str(plane.state / "admin.key"))
+    controller.run("fleet", "ansible", "install")
+    return controller
+
+
+def assert_outcomes(played):
+    """Each task's name starts with the outcome that it must have."""
+    outcomes = played.outcomes()
+    assert outcomes == {name: name.partition(":")[0] for name in outcomes}, played.failures()
+
+
+def test_instance_changes_in_place_and_only_once(controller, admin):
+    web = partial(task, "instance", name="web")
+    rule = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
+    whole = {
+        **SMALL,
+        "image": "debian",
+        "arch": "x86_64",
+        "ssh_keys": [f" {SSH_KEY}\tme\n"],
+        "user_data": USER_DATA,
+        "tags": {"role": " web ", "version": 7, "public": True},
+        "metadata": {"owner": {"team": "shop"}},
+        "placement_rules": [rule],
+        "restart": False,  # as YAML reads `no`
+        "protected": True,
+    }
+    read_only = {"api_key_file": str(controller.home / "reader.key")}
+    (controller.home / "reader.key").write_text(admin.keys.create("system", "reader", read_only=True).key)
+    changes = {"tags": {"role": "shop"}, "cpus": 2, "disk_gb": 3, "state": "stopped"}
+    played = controller.play(
+        {
+            "changed: check a create": web(check=True, **whole, **read_only),
+            "changed: create": web(**whole),
+            "ok: again": web(**whole),
+            "ok: only the name": web(),
+            "ok: another comment on the key": web(ssh_keys=[f"{SSH_KEY} other"]),
+            "changed: check changes": web(check=True, **changes, **read_only),
+            "changed: change": web(**changes),
+            "ok: change again": web(**changes),
+            "changed: add a tag": web(tags={"canary": None}, purge_tags=False),
+            "failed: other image": web(image="ubuntu", user_data="#!/bin/sh", tags={}),
+            "failed: smaller disk": web(disk_gb=1, tags={}),
+            "failed: check too large": web(check=True, memory_mb=2**30),
+            "failed: delete while protected": web(state="absent"),
+            "changed: start": web(state="running", protected=False),
+            "changed: reboot": web(state="rebooted"),
+            "ok: list": task("instance_info", tags=["role=shop", "canary"]),
+            "changed: check a delete": web(check=True, state="absent"),
+            "changed: delete": web(state="absent", wait=False),
+            "ok: delete again": web(state="absent"),
+            "changed: create stopped": web(**SMALL, state="stopped", wait=False),
+        }
+    )
+
+    assert_outcomes(played)
+    created = played["changed: create"]["instance"]
+    assert (created["state"], created["protected"]) == ("running", True)
+    assert created["tags"] == {"role": "web", "version": "7", "public": "true"}
+    assert played["changed: check changes"]["instance"] == created
+    assert played["changed: change"]["diff"] == played["changed: check changes"]["diff"]
+    assert played["changed: change"]["diff"]["after"] == changes
+    assert "differs in image, user_data" in played["failed: other image"]["msg"]
+    (listed,) = played["ok: list"]["instances"]
+    assert (listed["uuid"], listed["cpus"], listed["state"]) == (created["uuid"], 2, "running")
+    assert listed["tags"] == {"role": "shop", "canary": ""}
+    assert (listed["metadata"], listed["placement_rules"]) == (whole["metadata"], [rule])
+    assert admin.instances.get(created["uuid"]).state == "deleted"
+    assert "stop" in {operation.kind for operation in admin.operations.list(instance="web")}
+    assert "sesame" not in played.output
+
+
+def test_old_instance_is_deleted_only_when_its_replacement_runs(controller, admin):
+    db = partial(task, "instance", name="db")
+    replace = partial(db, image="new", user_data=USER_DATA, replace=True)
+    played = controller.play(
+        {
+            "changed: create": db(**SMALL, image="old", user_data=USER_DATA, tags={"role": "db"}),
+            "failed: user data left out": db(image="new", replace=True),
+            "failed: invalid": replace(tags={"a=b": "c"}),
+            "failed: no room": replace(memory_mb=2**30),
+            "failed: its node fails": replace(node_labels={"pool": "broken"}),
+            "changed: check": replace(check=True),
+            "ok: still there": task("instance_info", tags=["role=db"]),
+            "changed: replace": replace(),
+            "ok: again": replace(),
+        }
+    )
+
+    assert_outcomes(played)
+    old = played["changed: create"]["instance"]
+    assert "simulated failure" in played["failed: its node fails"]["msg"]
+    assert [(one["uuid"], one["name"]) for one in played["ok: still there"]["instances"]] == [(old["uuid"], "db")]
+    (new,) = admin.instances.list(tags={"role": "db"})
+    assert (new.name, new.image, new.disk_gb, new.placement.labels) == ("db", "new", 2, {"pool": "main"})
+    assert admin.instances.get(old["uuid"]).state == "deleted"
+
+
+def test_interrupted_replacement_is_finished_by_the_next_run(controller, admin):
+    def create(name, image):
+        return admin.instances.create(name, cpus=1, memory_mb=128, image=image, placement={"node": "a"}).wait()
+
+    def retire(instance):
+        digest = hashlib.sha256(f"{instance.name} {instance.uuid}".encode()).hexdigest()[:12]
+        return admin.instances.update(instance, name=f"{instance.name}-replaced-{digest}")
+
+    before_create = retire(create("early", "old"))
+    retire(create("late", "old"))
+    successor = create("late", "new")
+    bystander = create("late-replaced-0123456789ab", "old")
+
+    played = controller.play(
+        {
+            "changed: early": task("instance", name="early", **SMALL | {"disk_gb": 0}),
+            "changed: late": task("instance", name="late", image="new", replace=True),
+        }
+    )
+
+    assert_outcomes(played)
+    assert [(one.uuid, one.name) for one in admin.instances.list(search="early")] == [(before_create.uuid, "early")]
+    assert {one.uuid for one in admin.instances.list(search="late")} == {successor.uuid, bystander.uuid}
+
+
+def test_forks_make_one_object_and_report_one_change(controller, admin):
+    tasks = {
+        "namespace": task("namespace", name="forks"),
+        "key": task("key", namespace="forks", name="ci", dest=str(controller.home / "forks.key")),
+        "instance": task("instance", namespace="forks", name="shared", **SMALL),
+    }
+
+    played = controller.play(tasks, "--forks", "4", inventory="h1,h2,h3,h4")
+
+    for results in played.by_task.values():
+        assert not any(result["failed"] for result in results), played.output
+        assert sorted(result["changed"] for result in results) == [False, False, False, True]
+    assert len(admin.instances.list(namespace="forks")) == 1
+
+
+def test_drain_moves_a_pin_and_the_play_leaves_it_there(controller, admin):
+    pinned = partial(task, "instance", name="pinned", cpus=1, memory_mb=128, node="c")
+    node = partial(task, "node", name="c")
+    drain = partial(node, state="drained", destinations=["d"], ignore_pins=True)
+    played = controller.play(
+        {
+            "changed: create": pinned(),
+            "changed: check a stuck drain": node(check=True, state="drained"),
+            "changed: label and cordon": node(labels={"rack": 4}, purge_labels=False, state="cordoned"),
+            "ok: label and cordon again": node(labels={"rack": 4, "pool": "drain"}, state="cordoned"),
+            "changed: drain": drain(),
+            "ok: drain again": drain(),
+            "ok: moved": pinned(),
+            "changed: enable": node(state="enabled", labels={"pool": "drain"}),
+            "changed: check the way back": pinned(check=True, migrate=True),
+            "changed: migrate back": pinned(migrate=True),
+            "changed: unpin": pinned(node=""),
+            "failed: mistyped": node(name="e", state="drained"),
+            "failed: remove a used node": node(state="absent"),
+            "ok: remove a missing node": node(name="e", state="absent"),
+            "ok: show": task("node_info", name="c"),
+        }
+    )
+
+    assert_outcomes(played)
+    assert "system/pinned cannot move now" in played["changed: check a stuck drain"]["warnings"][0]
+    assert [(move["name"], move["to"]) for move in played["changed: drain"]["drain"]["moves"]] == [("pinned", "d")]
+    assert played["ok: moved"]["instance"]["placement"]["node"] == "d"
+    instance = admin.instances.get("pinned")
+    assert (instance.node, instance.placement.node) == ("c", None)
+    (shown,) = played["ok: show"]["nodes"]
+    assert (shown["scheduling"], shown["labels"]) == ("enabled", {"pool": "drain"})
+
+
+def test_secrets_reach_their_file_and_no_output(controller, plane):
+    home = controller.home
+    (home / "notes").write_text("not a key\n")
+    admin_key = (plane.state / "admin.key").read_text().strip()
+    key = partial(task, "key", namespace="shop", name="ci", dest=str(home / "first.key"))
+    lost = partial(key, dest=str(home / "second.key"))
+    as_tenant = {"FLEET_NAMESPACE": "shop", "FLEET_KEY_FILE": str(home / "second.key")}
+    played = controller.play(
+        {
+            "changed: check before the namespace exists": key(check=True),
+            "changed: namespace": task("namespace", name="shop"),
+            "failed: no file": key(dest=None),
+            "failed: no folder": key(dest=str(home / "missing/key")),
+            "failed: another file": key(dest=str(home / "notes")),
+            "changed: create": key(),
+            "ok: again": key(),
+            "failed: lost": lost(),
+            "changed: rotate": lost(rotate="when_needed"),
+            "ok: rotate again": lost(rotate="when_needed"),
+            "failed: former secret": key(),
+            "failed: tenant": task("namespace", name="other", api_key="") | {"environment": as_tenant},
+            "changed: another key": key(name="temporary", dest=str(home / "third.key")),
+            "changed: revoke": key(name="temporary", state="absent"),
+        },
+        "-vvvv",
+        module_defaults={"group/fleet.cloud.all": {"api_key": "{{ vaulted }}"}},
+        vars={"vaulted": "{{ lookup('file', lookup('env', 'FLEET_KEY_FILE')) }}"},
+    )
+
+    assert_outcomes(played)
+    assert played["failed: tenant"]["problem"]["code"] == "forbidden"
+    assert (home / "notes").read_text() == "not a key\n"
+    assert (home / "second.key").stat().st_mode & 0o777 == 0o600
+    first, second, revoked = ((home / f"{name}.key").read_text().strip() for name in ("first", "second", "third"))
+    with Client(plane.url, "shop", second) as tenant:
+        assert [one.name for one in tenant.keys.list("shop")] == ["ci"]
+    with Client(plane.url, "shop", revoked) as tenant, pytest.raises(Unauthenticated):
+        tenant.token()
+    for secret in (admin_key, first, second, revoked):
+        assert secret.rpartition(".")[2] not in played.output
+
+
+def test_namespace_and_its_claim(controller):
+    namespace = partial(task, "namespace", name="ci")
+    claim = partial(task, "claim", namespace="ci")
+    limits = {"limit_cpus": 2, "limit_memory_mb": 1024, "limit_disk_gb": 10, "expires_in_seconds": 86400}
+    played = controller.play(
+        {
+            "changed: check the namespace": namespace(check=True),
+            "changed: namespace": namespace(),
+            "ok: namespace again": namespace(),
+            "failed: incomplete": claim(limit_cpus=2),
+            "changed: check": claim(check=True, **limits),
+            "changed: claim": claim(**limits),
+            "ok: claim again": claim(**limits, renew_within_seconds=3600),
+            "changed: grow": claim(limit_cpus=3),
+            "changed: renew": claim(expires_in_seconds=864000, renew_within_seconds=172800),
+            "changed: for good": claim(expires_in_seconds=0),
+            "failed: too large": claim(limit_cpus=10**6),
+            "changed: release": claim(state="absent"),
+            "ok: release again": claim(state="absent"),
+            "changed: delete": namespace(state="absent"),
+            "ok: delete again": namespace(state="absent"),
+        }
+    )
+
+    assert_outcomes(played)
+    assert played["changed: grow"]["diff"] == {"before": {"limit_cpus": 2}, "after": {"limit_cpus": 3}}
+    assert played["changed: grow"]["claim"]["expires_at"] == played["changed: claim"]["claim"]["expires_at"]
+    assert played["changed: for good"]["claim"]["expires_at"] is None
+    assert played["failed: too large"]["problem"]["code"] == "claim_capacity"
+
+
+@pytest.fixture
+def files_url(controller):
+    """The URL of the playbook's folder `files`."""
+    files = controller.home / "files"
+    files.mkdir()
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=files)) as server:
+        Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_image_is_replaced_only_by_a_valid_one(controller, admin, files_url):
+    files = controller.home / "files"
+    (files / "one-arm64.qcow2").write_bytes(qcow2(2**30))
+    (files / "two.qcow2").write_bytes(qcow2(2**31))
+    (files / "bad.qcow2").write_bytes(qcow2(backing=512))
+    image = partial(task, "image", name="base")
+    played = controller.play(
+        {
+            "changed: check": image(check=True, src="one-arm64.qcow2"),
+            "changed: add": image(src="one-arm64.qcow2"),
+            "failed: missing file": image(src="three.qcow2"),
+            "failed: differs": image(src="two.qcow2"),
+            "failed: invalid": image(src="bad.qcow2", replace=True),
+            "changed: check a replacement": image(check=True, src="two.qcow2", replace=True),
+            "ok: unchanged": image(src="one-arm64.qcow2"),
+            "changed: replace": image(src="two.qcow2", replace=True),
+            "ok: replace again": image(src="two.qcow2", replace=True),
+            "changed: from a URL": image(src=f"{files_url}/one-arm64.qcow2?signature=1", replace=True),
+            "ok: signed again": image(src=f"{files_url}/one-arm64.qcow2?signature=2"),
+            "changed: remove": image(state="absent"),
+            "ok: remove again": image(state="absent"),
+        }
+    )
+
+    assert_outcomes(played)
+    assert played["changed: add"]["image"]["arch"] == "arm64"
+    assert played["changed: replace"]["image"]["min_disk_gb"] == 2
+    assert admin.images.list() == []
+
+
+def test_errors_show_the_message_of_fleet(controller, admin):
+    twins = [admin.instances.create("twin", cpus=1, memory_mb=64, external=True).uuid for _ in range(2)]
+    large = partial(task, "instance", name="large", cpus=1, memory_mb=2**20)
+    (controller.home / "wrong.yml").write_text("wrong: admin.not-the-secret")
+    unused = f"http://127.0.0.1:{free_port()}"
+    played = controller.play(
+        {
+            "failed: refusal": large(),
+            "failed: check": large(check=True),
+            "failed: wrong key": large(api_key="{{ wrong }}"),
+            "failed: unreachable": large(api_url=unused),
+            "failed: mistyped": large(memory=1),
+            "failed: no size": task("instance", name="large"),
+            "failed: ambiguous": task("instance", name="twin", state="absent"),
+            "changed: by uuid": task("instance", uuid=twins[0], name="other-twin"),
+        },
+        "-vvvv",
+        vars_files=["wrong.yml"],
+    )
+
+    assert_outcomes(played)
+    for name in ("failed: refusal", "failed: check"):
+        problem = played[name]["problem"]
+        assert problem["code"] == "out_of_capacity"
+        assert problem["remedies"][0]["text"] in played[name]["msg"]
+    assert "login failed" in played["failed: wrong key"]["msg"]
+    assert "not-the-secret" not in played.output
+    assert unused in played["failed: unreachable"]["msg"]
+    assert played["failed: mistyped"]["msg"].startswith("Unsupported parameters: memory.")
+    assert played["failed: no size"]["msg"].endswith("needs cpus, memory_mb")
+    assert all(uuid in played["failed: ambiguous"]["msg"] for uuid in twins)
