@@ -17,6 +17,15 @@ from tests.support.browser import Page, open_page
 
 pytestmark = pytest.mark.system
 MARKUP = "<b>bold</b>"
+HOLD_THE_NEXT_POST = """{
+    const real = fetch;
+    const released = new Promise((resolve) => (window.release = resolve));
+    window.fetch = (path, options) => {
+        if (options.method !== "POST") return real(path, options);
+        window.fetch = real;
+        return released.then(() => real(path, options));
+    };
+}"""
 
 
 @pytest.fixture(scope="module")
@@ -29,6 +38,19 @@ def browser(served: Served, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 def page(browser: Page) -> Iterator[Page]:
     yield browser
     browser.run("$('#sign-out').click()")
+
+
+def sign_in_to_new_namespace(served: Served, admin: As, page: Page, new_name: Names) -> str:
+    namespace = new_name("ns")
+    admin.post("/auth/namespaces", {"name": namespace})
+    page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
+    return namespace
+
+
+def reserve(admin: As, namespace: str, *names: str) -> list[str]:
+    """Create external instances, which run and are deleted without a worker."""
+    request = {"namespace": namespace, "cpus": 1, "memory_mb": 64, "external": True}
+    return [admin.post("/instances", {**request, "name": name}).raise_for_status().json()["uuid"] for name in names]
 
 
 def test_create_form_has_every_option_of_the_command_line(served: Served, page: Page) -> None:
@@ -82,7 +104,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     served.node(node, labels={"only": node})
     admin.post("/auth/namespaces", {"name": namespace})
     page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
-    sections = ["Overview", "Instances", "Snapshots", "Images", "Rules", "Operations", "Decisions"]
+    sections = ["Overview", "Instances", "Snapshots", "Images", "Namespace", "Rules", "Operations", "Decisions"]
     assert page.texts("#sections a") == sections
 
     page.visit("create")
@@ -182,3 +204,204 @@ def test_admin_uploads_an_image_that_a_tenant_can_only_use(
     page.visit("images")
     assert not page.texts(".title button")
     admin.delete(f"/images/{name}").raise_for_status()
+
+
+def test_admin_creates_a_namespace_and_a_key_and_deletes_both(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    namespace = new_name("ns")
+    served.node(new_name("node"))
+    page.send("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
+    page.sign_in("system", served.admin_key)
+    page.visit("namespaces")
+    page.activate("Create namespace")
+    page.fill("Name", "system")
+    page.activate("Create")
+    page.sees("namespace system exists already")
+    page.fill("Name", namespace)
+    page.activate("Create")
+    page.sees("It has no key")
+
+    page.activate("Create key")
+    page.fill("Name", "wall")
+    page.fill("Expires in", "90d")
+    page.toggle("Read-only")
+    page.activate("Create")
+    page.activate("Copy")
+    page.sees("Copied.")
+    key = page.run("navigator.clipboard.readText()")
+    assert page.texts(".secret code") == [key]
+    page.press("Escape")
+    page.sees("read-only")
+    page.wait_for(f"!document.body.textContent.includes('{key}')")
+    (stored,) = admin.get(f"/auth/namespaces/{namespace}/keys").json()["items"]
+    assert stored["read_only"]
+    assert stored["expires_at"]
+
+    with As.login(served.url, namespace, key) as wall:
+        page.run("$('[aria-label=Keys] td button').focus()")
+        page.press("Enter")
+        page.sees("stop working at once")
+        page.activate("Delete")
+        page.sees("It has no key")
+        page.wait_for("!$('dialog')")
+        assert wall.get("/instances").status_code == 401
+
+    (uuid,) = reserve(admin, namespace, "last")
+    page.activate("Delete namespace")
+    page.activate("Delete")
+    page.sees("still holds 1 instance")
+    assert page.texts("dialog a") == ["Show its instances"]
+    admin.delete(f"/instances/{uuid}").raise_for_status()
+    page.activate("Delete")
+    page.sees("Create namespace")
+    assert admin.get(f"/auth/namespaces/{namespace}").status_code == 404
+
+
+def test_key_is_shown_although_its_dialog_was_closed_and_is_copied_without_https(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    page.send("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
+    sign_in_to_new_namespace(served, admin, page, new_name)
+    page.visit("namespaces")
+    page.activate("Create key")
+    page.fill("Name", "late")
+    page.tab_to("Create", "button")
+    page.run(HOLD_THE_NEXT_POST)
+    page.press("Enter")
+    page.press("Escape")
+    page.wait_for("!$('dialog')")
+
+    page.run("release()")
+
+    page.sees("cannot show it again")
+    page.run("Object.defineProperty(navigator, 'clipboard', {value: undefined, configurable: true}); null")
+    page.activate("Copy")
+    page.sees("Copied.")
+    page.run("delete navigator.clipboard")
+    assert page.run("navigator.clipboard.readText()").startswith("late.")
+
+
+def test_tenant_sees_only_its_namespace_and_is_warned_of_deleting_its_own_key(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    namespace = sign_in_to_new_namespace(served, admin, page, new_name)
+    page.visit("namespaces/system")
+    page.sees("no such namespace")
+
+    page.visit("namespaces")
+
+    page.sees("this session")
+    assert page.texts("main h1, main h2") == [namespace, "Use", "Keys", "Events"]
+    assert page.texts("main button") == ["Create key", "Delete"]
+    page.activate("Delete")
+    page.sees("You are signed in with this key")
+
+
+def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As, page: Page, new_name: Names) -> None:
+    node = new_name("node")
+    name = new_name("wall")
+    served.node(node)
+    made = admin.post("/instances", {"name": name, "cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()
+    key = admin.post("/auth/namespaces/system/keys", {"name": name, "read_only": True}).json()["key"]
+    page.sign_in("system", key)
+    page.sees("read-only")
+    views = page.run("$$('#sections a').map((link) => link.hash.slice(2))")
+    assert {"nodes", "namespaces", "backtests"} <= set(views)
+
+    for view in (*views, f"nodes/{node}", "namespaces/system", f"instances/{made['uuid']}"):
+        page.visit(view)
+        assert not page.texts("main :is(button:not(.pager *), [type=checkbox], .empty[role=status])"), view
+
+    assert "Console" not in page.texts("main h2")
+    admin.delete(f"/auth/namespaces/system/keys/{name}").raise_for_status()
+
+
+def test_selection_outlasts_updates_and_filters_and_each_row_gets_its_result(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    served.node(new_name("node"))
+    namespace = sign_in_to_new_namespace(served, admin, page, new_name)
+    _, guarded, _ = reserve(admin, namespace, "old", "guarded", "bystander")
+    admin.call("PATCH", f"/instances/{guarded}", {"protected": True}).raise_for_status()
+    page.visit("instances")
+    page.toggle("guarded")
+    page.toggle("old")
+    page.run("document.activeElement.blur()")  # A list holds its rows still while it has the focus.
+
+    reserve(admin, namespace, "newcomer")
+
+    page.sees("newcomer")
+    assert page.run("$$('.select:checked').map((box) => box.ariaLabel)") == ["guarded", "old"]
+    page.fill("Name or uuid", "guard")
+    page.sees("2 selected, 1 not in this list")
+    page.activate("Delete")
+    page.sees("It is protected")
+    assert page.texts("dialog td a") == ["guarded", "old"]
+    page.activate("Delete 2 instances")
+    page.sees("1 done, 1 refused")
+    refused, done = page.texts("[data-label=Result]")
+    assert ("protected" in refused, done) == (True, "done")
+    page.press("Escape")
+    page.sees("1 selected")
+    left = admin.get(f"/instances?namespace={namespace}").json()["items"]
+    assert {instance["name"] for instance in left} == {"guarded", "bystander", "newcomer"}
+
+
+def test_lists_name_instances_and_show_addresses_without_a_request_for_each_row(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    node = new_name("node")
+    name = new_name("web")
+    served.node(node)
+    request = {"name": name, "cpus": 1, "memory_mb": 64, "placement": {"node": node}}
+    fixed = {"networks": [node], "fixed_addresses": {node: {"addresses": ["192.0.2.77/24"]}}}
+    admin.post("/instances", {**request, **fixed}).raise_for_status()
+    assert admin.post("/instances", {**request, "name": f"{name}-huge", "cpus": 500}).is_error
+    page.sign_in("system", served.admin_key)
+    page.visit("images")  # not the view of an earlier test
+    page.watch_requests()
+
+    page.visit(f"instances?search={name}")
+    assert page.texts("[data-label=Addresses]") == ["192.0.2.77"]
+    for width in (1160, 900, 740, 390):
+        page.resize(width)
+        assert page.fits(), width
+    page.visit("decisions")
+    page.sees(f"create {name} on {node}")
+    page.sees(f"create {name}-huge")
+    page.visit("operations")
+    page.sees(name)
+    assert not page.requests("/instances/")
+    page.visit("nodes")
+    assert not page.requests("/nodes/")
+
+
+def test_placement_is_one_line_whose_stages_are_read_when_it_opens(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    served.node(new_name("node"))
+    namespace = sign_in_to_new_namespace(served, admin, page, new_name)
+    (uuid,) = reserve(admin, namespace, "web")
+    page.visit("images")  # not the view of an earlier test
+    page.watch_requests()
+    page.visit(f"instances/{uuid}")
+    page.sees("instance placed")
+    assert not [line for line in page.texts("summary") if "schedul" in line]
+    assert not [path for path in page.requests("/decisions/") if path.endswith("/events")]
+
+    page.run("$$('summary').find((line) => line.innerText.includes('instance placed')).click()")
+
+    page.sees("schedule final candidates")
+    assert page.fits()
+
+
+def test_load_average_is_no_percentage(page: Page) -> None:
+    page.sees("Sign in")
+    module = "import(new URL('ui/chart.js', $('script[type=module]').src))"
+    chart = "loadChart([{at: new Date().toISOString(), cpu: 10.48, memory: 0.5}], {large: true})"
+
+    legend = page.run(f"{module}.then(({{loadChart}}) => {chart}.querySelector('figcaption').textContent)")
+
+    assert "Load average per thread 10.5" in legend
+    assert "Memory 50 %" in legend

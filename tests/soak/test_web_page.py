@@ -84,6 +84,35 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
     assert (left["name"], left["node"], left["memory_mb"]) == ("web", "hv2", 2048)
 
 
+def test_instance_page_shows_the_decision_of_its_present_node(admin: As, page: Page) -> None:
+    decision = "[aria-label=Decision]"
+    page.visit(f"instances/{create(admin, 'web', placement={'node': 'hv1'})}")
+    assert "hv1" in page.texts(f"{decision} .notice")[0]
+
+    admin.post("/instances/web/migrate", {"node": "hv2"}).raise_for_status()
+
+    page.wait_for(f"$('{decision}').innerText.includes('migrate:')")
+    assert "hv2" in page.texts(f"{decision} .notice")[0]
+    assert admin.get("/instances/web").json()["node"] == "hv2"
+
+
+def test_several_instances_are_stopped_rebooted_started_and_deleted(admin: As, page: Page) -> None:
+    for number in range(10):
+        create(admin, f"web-{number}")
+    page.visit("instances")
+
+    page.toggle("web-3")
+    act(page, "Stop", "60 seconds", "1 done.")
+    page.toggle("Select all")
+    act(page, "Reboot", "Reboot 10 instances", "1 refused, 9 done.")
+    act(page, "Start", "web-3", "1 done.")  # The refused one has stayed selected.
+    assert {instance["state"] for instance in admin.get("/instances").json()["items"]} == {"running"}
+    page.toggle("Select all")
+    act(page, "Delete", "cannot undo", "10 done.")
+
+    page.sees("No instances found")
+
+
 def test_resume_hard_reboot_and_restart_policy(plane: LocalControlPlane, admin: As, page: Page) -> None:
     def toggle_and_confirm(verb: str, label: str, preview: str) -> None:
         page.activate(verb)

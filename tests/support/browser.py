@@ -16,7 +16,9 @@ WAIT_SECONDS = 120
 TAB_STOPS_MAX = 300
 KEYS = {"Tab": (9, ""), "Enter": (13, "\r"), "Escape": (27, ""), " ": (32, " "), "/": (191, "/")}
 TOP_LAYER = "($$('dialog[open]').at(-1) ?? document.body)"
-FOCUSED_NAME = "(document.activeElement.labels?.[0] ?? document.activeElement).innerText"
+FOCUSED_NAME = """(
+    (document.activeElement.labels?.[0] ?? document.activeElement).innerText || document.activeElement.ariaLabel || ""
+)"""
 
 
 class Page:
@@ -74,6 +76,15 @@ class Page:
 
     def texts(self, selector: str) -> list[str]:
         return list(self.run(f"$$({json.dumps(selector)}).map((element) => element.innerText)"))
+
+    def watch_requests(self) -> None:
+        self.run("performance.clearResourceTimings(); window.watchedSince = performance.now()")
+
+    def requests(self, prefix: str) -> list[str]:
+        """Return the paths with this prefix that were requested and answered since `watch_requests`."""
+        entries = "performance.getEntriesByType('resource').filter((entry) => entry.startTime >= watchedSince)"
+        paths = self.run(f"{entries}.map((entry) => new URL(entry.name).pathname)")
+        return [path for path in paths if path.startswith(prefix)]
 
     def resize(self, width: int, height: int = 844) -> None:
         self.send("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)

@@ -14,6 +14,7 @@ import { gpusView } from "./views/gpus.js";
 import { imageView, imagesView } from "./views/images.js";
 import { instanceView } from "./views/instance.js";
 import { instancesView } from "./views/instances.js";
+import { namespaceView, namespacesView } from "./views/namespaces.js";
 import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
@@ -30,6 +31,14 @@ const SECTIONS = [
   { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
   { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
   { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
+  {
+    path: "namespaces",
+    title: "Namespaces",
+    tenantTitle: "Namespace",
+    needs: "GET /auth/namespaces",
+    view: namespacesView,
+    item: namespaceView,
+  },
   { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
   { path: "rules", title: "Rules", needs: "GET /rules/check", view: rulesView },
   { path: "tasks", title: "Tasks", needs: "GET /tasks", view: tasksView, item: taskView },
@@ -44,17 +53,21 @@ const at = (id) => document.getElementById(id);
 const main = document.querySelector("main");
 const closeDialogs = () => document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
 const notFound = () => [pageHeader("Not found"), empty("This page does not exist, or your namespace may not see it.")];
+// Two keys of one namespace can have different rights, and so different views.
+const identity = () => session && [session.namespace, ...session.routes].join();
 let viewOwner = null;
 
 function showView() {
   closeDialogs();
-  viewOwner = session?.namespace;
+  viewOwner = identity();
   if (!session) return main.replaceChildren();
   const [, name, id] = route().path.match(PATH) ?? [];
   const allowed = SECTIONS.filter(({ needs }) => may(needs));
   const current = allowed.find(({ path }) => path === name);
-  const tab = ({ path, title }) =>
-    el("a", { href: href(path), "aria-current": path === (current?.under ?? name) && "page" }, title);
+  const tab = ({ path, title, tenantTitle = title }) => {
+    const isCurrent = path === (current?.under ?? name);
+    return el("a", { href: href(path), "aria-current": isCurrent && "page" }, session.admin ? title : tenantTitle);
+  };
   patch(at("sections"), allowed.filter(({ under }) => !under).map(tab));
   patch(at("outage"));
   const view = (id ? current?.item : current?.view) ?? notFound;
@@ -77,7 +90,8 @@ function showSession(reason) {
   patch(at("login-problem"), reason);
   if (!session) return at("key").focus();
   at("user").textContent = at("namespace").value = session.namespace;
-  if (viewOwner !== session.namespace) return showView();
+  at("read-only").hidden = !session.read_only;
+  if (viewOwner !== identity()) return showView();
   main.focus();
   main.querySelector(".preview")?.dispatchEvent(new Event("input", { bubbles: true }));
   refresh();

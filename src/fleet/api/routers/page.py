@@ -31,6 +31,7 @@ HEADERS: Final = {
 
 class PermissionsAnswer(ResponseModel):
     namespace: str
+    key: str = Field(description="The name of the key behind the token")
     admin: bool = Field(description="Only the admin sees other namespaces and sets fields marked admin only")
     read_only: bool = Field(description="If so, `routes` leaves out those of which it may only ask for a dry run")
     routes: list[str] = Field(description="such as `POST /instances/{uuid}/stop`")
@@ -47,7 +48,11 @@ async def permissions(request: Request, caller: CallerDep) -> PermissionsAnswer:
         for method in route.methods or ()
     ]
     return PermissionsAnswer(
-        namespace=caller.namespace, admin=caller.is_admin, read_only=caller.read_only, routes=sorted(routes)
+        namespace=caller.namespace,
+        key=caller.key,
+        admin=caller.is_admin,
+        read_only=caller.read_only,
+        routes=sorted(routes),
     )
 
 

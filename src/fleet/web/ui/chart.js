@@ -1,13 +1,30 @@
-// A node's CPU and memory load over the last day.
+// A node's load average and memory use over the last day.
 
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { percent } from "../lib/format.js";
-import { live } from "../lib/live.js";
 
 const DAY_SECONDS = 86400;
 const GAP_SECONDS = 900; // A longer time without a sample breaks the line.
-const SERIES = { cpu: "CPU", memory: "Memory" };
+const FRESH_MS = 60_000;
+
+const decimal = (value) => value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 2 : 1 });
+
+/** Return a function that adds `load` to each node of a page. It makes one request a minute. */
+export function loadReader() {
+  let byNode = new Map();
+  let readAt = 0;
+  return async (nodes) => {
+    const names = nodes.map((node) => node.name);
+    const isFresh = Date.now() - readAt < FRESH_MS && names.every((name) => byNode.has(name));
+    if (names.length && !isFresh) {
+      const { items } = await get("/admin/load", { node: names, seconds: DAY_SECONDS });
+      byNode = new Map(items.map(({ node, points }) => [node, points]));
+      readAt = Date.now();
+    }
+    return nodes.map((node) => ({ ...node, load: byNode.get(node.name) ?? [] }));
+  };
+}
 
 function line(points, series, top) {
   let previous = -Infinity;
@@ -22,15 +39,21 @@ function line(points, series, top) {
   return el(`path.${series}`, { d: steps.join("") });
 }
 
-function chart(points, large) {
-  const top = Math.ceil(Math.max(1, ...points.map((point) => point.cpu))); // The load can exceed the CPUs.
-  const [lines, legend] = [[], []];
-  for (const [series, label] of Object.entries(SERIES)) {
+export function loadChart(points, { large = false } = {}) {
+  // A load average counts waiting tasks too. It is no share and has no upper end, so it has a scale of its own.
+  const loadTop = Math.ceil(Math.max(1, ...points.map((point) => point.cpu)));
+  const scales = {
+    cpu: { label: large ? "Load average per thread" : "Load/thread", show: decimal, top: loadTop },
+    memory: { label: "Memory", show: percent, top: 1 },
+  };
+  const lines = [];
+  const legend = [];
+  for (const [series, { label, show, top }] of Object.entries(scales)) {
     const known = points.filter((point) => point[series] !== null);
     if (!known.length) continue;
-    const peak = large && `, peak ${percent(Math.max(...known.map((point) => point[series])))}`;
+    const peak = large && `, peak ${show(Math.max(...known.map((point) => point[series])))}`;
     lines.push(line(known, series, top));
-    legend.push(el("small", el(`i.swatch.${series}`), `${label} ${percent(known.at(-1)[series])}`, peak));
+    legend.push(el("small", el(`i.swatch.${series}`), `${label} ${show(known.at(-1)[series])}`, peak));
   }
   const axis = (name, labels) =>
     large &&
@@ -38,17 +61,17 @@ function chart(points, large) {
       `div.${name}`,
       labels.map((label) => el("small", label)),
     );
+  const yAxis = (series) => {
+    const { show, top } = scales[series];
+    return axis(`y-axis.${series}`, [top, top / 2, 0].map(show));
+  };
   const frame = { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": "Load, last day" };
   return el(
     `figure.chart.${large ? "large" : ""}`,
-    axis("y-axis", [top, top / 2, 0].map(percent)),
+    yAxis("cpu"),
     el("svg", frame, el("path.gridlines", { d: large ? "M0 0H100M0 50H100M0 100H100" : "M0 100H100" }), lines),
+    yAxis("memory"),
     axis("x-axis", ["24 h ago", "18 h", "12 h", "6 h", "now"]),
     el("figcaption.row", legend.length ? legend : el("small", "No load recorded"), !large && el("small.end", "24 h")),
   );
-}
-
-export function loadChart(node, { large = false } = {}) {
-  const load = async () => chart((await get(`/nodes/${node}/load`, { seconds: DAY_SECONDS })).points, large);
-  return live(load, { seconds: 60 });
 }

@@ -4,9 +4,11 @@ import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, copyable, facts, link, nodeLink, notice, when } from "./widgets.js";
+import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when } from "./widgets.js";
 
 const NAMES_SHOWN = 8;
+const PLACEMENTS_SEARCHED = 50;
+const MOVES = ["migrate", "evacuate"];
 const CONSTRAINTS = [
   ...["gpu_kind", "gpu_profile", "region", "arch"],
   ...["placement", "affinity", "placement_rules", "sleep_after_idle_seconds"],
@@ -28,6 +30,8 @@ export function rankingFacts({ ranked, ranked_total: total, counts = {}, dropped
   return { Ranked: abridge(ranked, total), Dropped: drops, Strategy: strategy };
 }
 
+const wasCreated = ({ outcome, reason }) => outcome !== "refused" || !["create", "fork"].includes(reason);
+
 function details({ id, request, record, ...decision }) {
   const constraints = CONSTRAINTS.filter((name) => request[name]).map(
     (name) => `${name} ${JSON.stringify(request[name])}`,
@@ -38,8 +42,9 @@ function details({ id, request, record, ...decision }) {
     notice(decision.outcome === "refused" ? "bad" : "good", sentence(decision.summary)),
     facts({
       Request: [`${decision.reason}: ${size(request)}`, constraints.map((text) => el("p.soft", text))],
-      Instance:
-        decision.outcome !== "refused" && link(request.name ?? "instance", `instances/${decision.instance_uuid}`),
+      Instance: wasCreated(decision)
+        ? instanceLink(decision.instance_uuid, decision.instance_name)
+        : decision.instance_name,
       Node: nodeLink(decision.node),
       ...rankingFacts(record),
       "Would help": remedies.map(help),
@@ -55,10 +60,29 @@ export const decisionCard = (id) =>
     live(async () => el("div.stack", details(await get(`/decisions/${id}`))), { key: id, seconds: 60 }),
   );
 
+/** `decision_id` stays that of the create. The newest placement is no answer either: its move may have failed. */
+async function currentDecision({ uuid, node, decision_id: created }) {
+  if (!node) return created;
+  const { items } = await get("/decisions", { instance: uuid, outcome: "placed", limit: PLACEMENTS_SEARCHED });
+  return items.find((decision) => decision.node === node)?.id;
+}
+
+/** The decision that has put an instance on its node, or that keeps it waiting. */
+export function placementCard(instance) {
+  async function load() {
+    const id = await currentDecision(instance);
+    if (!id) return el("p.soft", "No stored decision has placed it here.");
+    return el("div.stack", details(await get(`/decisions/${id}`)));
+  }
+  const key = [instance.node, instance.decision_id, size(instance)].join(" ");
+  return el("div.card", live(load, { key, seconds: 60 }));
+}
+
 export function decisionList(decisions) {
-  const row = ({ id, outcome, code, reason, node, namespace, summary, created_at: at }) => {
+  const row = ({ id, outcome, code, reason, node, namespace, instance_name: name, summary, created_at: at }) => {
     const result = outcome === "refused" ? badge(code || outcome, "bad") : badge(outcome);
-    const title = link([reason, node && ` on ${node}`], `decisions/${id}`);
+    const where = node && (MOVES.includes(reason) ? ` to ${node}` : ` on ${node}`);
+    const title = link([reason, " ", el("b", name), where], `decisions/${id}`);
     const owner = namespace !== session?.namespace && el("small", namespace);
     return el("li", { key: id }, el("div.row", result, title, owner, el("small.end", when(at))), el("small", summary));
   };

@@ -9,9 +9,11 @@ import { button, warningsOf } from "./widgets.js";
 
 /**
  * Takes the options of `Form`, and returns the dialog. It shows what `run(body, {signal, report})` returns, or else
- * closes. Until then it shows what `run` passes to `report`. Closing it aborts `signal`.
+ * closes. Until then it shows what `run` passes to `report`. Closing it aborts `signal`. With `mustShowResult`, it
+ * opens again if it was closed before `run` returned.
  */
-export function openAction({ title, intro, run, ...options }) {
+export function openAction({ title, intro, run, mustShowResult, ...options }) {
+  const owner = session;
   const dialog = el("dialog", { "aria-label": title }, el("h2", title));
   const close = button("Close", () => dialog.close());
   const interim = el("div.stack.interim");
@@ -35,6 +37,7 @@ export function openAction({ title, intro, run, ...options }) {
       refresh();
       if (!(progress instanceof Node)) return dialog.close();
       form.element.replaceWith(el("div.stack", { "aria-live": "polite" }, progress), el("footer.row", close));
+      if (mustShowResult && !dialog.open && session === owner) show(dialog);
       close.focus();
     },
   });

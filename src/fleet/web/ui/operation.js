@@ -45,7 +45,11 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
   table(operations, (operation) => operation.uuid, {
     Operation: ({ kind }) => el("b", kind),
     Instance:
-      withInstance && ((operation) => [instanceLink(operation.instance_uuid), el("small", operation.namespace)]),
+      withInstance &&
+      ((operation) => [
+        instanceLink(operation.instance_uuid, operation.instance_name),
+        el("small", operation.namespace),
+      ]),
     State: (operation) => [workBadge(operation.state), status(operation)],
     Node: ({ node }) => nodeLink(node),
     Started: (operation) => when(operation.created_at),

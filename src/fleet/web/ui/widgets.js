@@ -1,9 +1,8 @@
 // Small parts that all views share.
 
-import { get, may } from "../lib/api.js";
+import { may } from "../lib/api.js";
 import { el, nodesOf } from "../lib/dom.js";
 import { amount, duration, pairTexts, sentence } from "../lib/format.js";
-import { live } from "../lib/live.js";
 import { href } from "../lib/route.js";
 
 const TONES = {
@@ -24,12 +23,8 @@ export const nodeLink = (name) => name && (may("GET /nodes/{name}") ? link(name,
 export const chips = (pairs, draw = String) => pairTexts(pairs).map((text) => el("span.chip", draw(text)));
 export const button = (text, onclick, kind = "") => el(`button.${kind}`, { type: "button", key: text, onclick }, text);
 
-/** Operations and GPUs know only an instance's uuid, so the link looks its name up. */
-export function instanceLink(uuid, name) {
-  if (name) return link(name, `instances/${uuid}`);
-  const load = async () => instanceLink(uuid, (await get(`/instances/${uuid}`).catch(() => ({}))).name ?? uuid);
-  return uuid && live(load, { key: uuid, seconds: 3600 });
-}
+export const instanceLink = (uuid, name) => uuid && link(name || uuid.slice(0, 8), `instances/${uuid}`);
+export const namespaceLink = (name) => link(name, `namespaces/${name}`);
 
 export function when(iso) {
   if (!iso) return null;
@@ -43,6 +38,9 @@ export const pageHeader = (title, badges, actions) =>
 
 export const section = (title, content, aside) =>
   el("section", { key: title, "aria-label": title }, el("header.row", el("h2", title), el("div.end", aside)), content);
+
+export const tile = (title, figure, note, bar) =>
+  el("div.card", { key: title }, el("small", title), el("p.figure", figure), el("small", note), bar);
 
 /** A description list. Entries without content are left out. */
 export function facts(entries) {
@@ -61,7 +59,7 @@ export function table(items, keyOf, columns) {
     "thead",
     el(
       "tr",
-      shown.map(([name]) => el("th", { scope: "col" }, name)),
+      shown.map(([name]) => el("th", { scope: "col", "data-column": name }, name)),
     ),
   );
   return el(

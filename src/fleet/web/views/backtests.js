@@ -1,6 +1,6 @@
 // Back-tests: the cluster's past requests under other settings or nodes.
 
-import { get, post } from "../lib/api.js";
+import { get, may, post } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, duration, sentence } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
@@ -39,7 +39,7 @@ function startButton() {
       go(`backtests/${id}`);
     },
   };
-  return button("New back-test", () => openAction(dialog), "primary");
+  return may("POST /admin/backtests") && button("New back-test", () => openAction(dialog), "primary");
 }
 
 function variantTable({ recorded, variants }) {
@@ -76,7 +76,13 @@ function reportOf(report) {
     el("div.card", facts(window)),
     section("Comparison", [variantTable(report), report.variants.map(homeless)]),
     section("Ignored by the model", report.ignored.length ? ignored : empty("These requests use no such feature.")),
-    section("Notes", el("div.card.stack", report.notes.map((note) => el("p", note)))),
+    section(
+      "Notes",
+      el(
+        "div.card.stack",
+        report.notes.map((note) => el("p", note)),
+      ),
+    ),
   ];
 }
 
@@ -84,7 +90,10 @@ export const backtestView = (id) =>
   live(async () => {
     const { state, progress_percent: percent, error, report } = await get(`${PATH}/${id}`);
     const isRunning = state === "running";
-    const cancel = isRunning && button("Cancel", () => post(`${PATH}/${id}/cancel`).then(refresh, refresh), "danger");
+    const cancel =
+      isRunning &&
+      may("POST /admin/backtests/{uuid}/cancel") &&
+      button("Cancel", () => post(`${PATH}/${id}/cancel`).then(refresh, refresh), "danger");
     return [
       pageHeader("Back-test", badge(state), cancel),
       isRunning && el("div.card", el("p", `${percent} % done`), meter(percent, 100)),

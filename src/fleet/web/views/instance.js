@@ -2,17 +2,28 @@
 
 import { instanceActions } from "../actions/instance.js";
 import { settingsOf } from "../lib/addresses.js";
-import { get } from "../lib/api.js";
+import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { duration, pairTexts, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { TIME } from "../lib/types.js";
-import { decisionCard } from "../ui/decision.js";
+import { placementCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
 import { operationTable } from "../ui/operation.js";
 import { serialConsole } from "../ui/serial.js";
 import { stateBadges, stateNotice } from "../ui/state.js";
-import { badge, copyable, empty, facts, link, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
+import {
+  badge,
+  copyable,
+  facts,
+  link,
+  namespaceLink,
+  nodeLink,
+  notice,
+  pageHeader,
+  section,
+  when,
+} from "../ui/widgets.js";
 import { tagLinks } from "./instances.js";
 import { instanceSnapshots } from "./snapshots.js";
 
@@ -30,7 +41,7 @@ const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>
 const details = (instance) =>
   facts({
     UUID: copyable(instance.uuid),
-    Namespace: instance.namespace,
+    Namespace: namespaceLink(instance.namespace),
     Node: nodeLink(instance.node),
     Size: size({ ...instance, ...instance.pending_resize?.current }),
     "After next start": instance.pending_resize && size(instance.pending_resize.target),
@@ -60,9 +71,10 @@ export const instanceView = (id) =>
       get(`/instances/${id}`),
       get("/operations", { instance: id, limit: 3 }),
     ]);
-    const { uuid, name, state, error, waiting, decision_id: decision } = instance;
+    const { uuid, name, state, error, waiting } = instance;
     id = uuid; // The address may hold a name, which another instance can take later.
     const all = (list) => link(`All ${list}`, list, { instance: uuid });
+    const hasConsole = !instance.external && state !== "deleted";
     const badges = [
       stateBadges(instance),
       instance.external && badge("external"),
@@ -83,15 +95,11 @@ export const instanceView = (id) =>
       el(
         "div.columns",
         section("Details", el("div.card", details(instance))),
-        section(
-          "Decision",
-          decision ? decisionCard(decision) : empty("No decision placed this instance."),
-          all("decisions"),
-        ),
+        section("Decision", placementCard(instance), all("decisions")),
       ),
       instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),
-      !instance.external && state !== "deleted" && section("Console", serialConsole(uuid)),
-      section("Events", eventList(`/instances/${uuid}`)),
+      hasConsole && may("GET /instances/{uuid}/console") && section("Console", serialConsole(uuid)),
+      section("Events", eventList(`/instances/${uuid}`, { stages: "false" })),
     ];
   });

@@ -10,7 +10,7 @@ import { fencingTable } from "../ui/fencing.js";
 import { pagedList } from "../ui/list.js";
 import { taskTable } from "../ui/task.js";
 import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
-import { gpuUnitTable } from "./gpus.js";
+import { gpuUnitTable, instanceNames } from "./gpus.js";
 import { instanceTable } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
 
@@ -28,11 +28,17 @@ const details = (node) =>
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
 
+function dayChart(name) {
+  const load = async () => loadChart((await get(`/nodes/${name}/load`)).points, { large: true });
+  return live(load, { seconds: 60 });
+}
+
 export const nodeView = (name) =>
   live(async () => {
     const latest = (path) => get(path, { node: name, limit: 3 });
     const [node, tasks, fencings] = await Promise.all([get(`/nodes/${name}`), latest("/tasks"), latest("/fencings")]);
     const units = [...node.gpus, ...node.mig_instances];
+    const holders = await instanceNames(units.map((unit) => unit.bound_to));
     const load = (cursor) => get("/instances", { node: name, limit: 10, cursor });
     return [
       pageHeader(node.name, nodeBadges(node), nodeActions(node)),
@@ -50,10 +56,10 @@ export const nodeView = (name) =>
         section("Capacity", el("div.card.stack", nodeUsage(node))),
         section("Details", el("div.card", details(node))),
       ),
-      section("Load over the last day", el("div.card", loadChart(name, { large: true }))),
+      section("Load over the last day", el("div.card", dayChart(name))),
       tasks.items.length > 0 && section("Tasks", taskTable(tasks.items), link("All tasks", "tasks", { node: name })),
       fencings.items.length > 0 && section("Fencings", fencingTable(fencings.items)),
-      units.length > 0 && section("GPUs", gpuUnitTable(units)),
+      units.length > 0 && section("GPUs", gpuUnitTable(units, holders)),
       section("Instances", pagedList({ load, draw: instanceTable, none: "No instances." })),
       section("Events", eventList(`/nodes/${name}`)),
     ];

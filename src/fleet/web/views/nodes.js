@@ -4,7 +4,7 @@ import { rebalanceButton } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, duration, pairTexts } from "../lib/format.js";
-import { loadChart } from "../ui/chart.js";
+import { loadChart, loadReader } from "../ui/chart.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { badge, nodeLink, pageHeader, usage } from "../ui/widgets.js";
 
@@ -59,9 +59,10 @@ export function nodeUsage(node) {
 
 function nodeCard(node) {
   const header = el("header.row", el("h3", nodeLink(node.name)), nodeBadges(node), el("small.end", sampleAge(node)));
-  return el("article.card.node", { key: node.name }, header, nodeUsage(node), loadChart(node.name));
+  return el("article.card.node", { key: node.name }, header, nodeUsage(node), loadChart(node.load));
 }
 
+/** The nodes come from a `loadReader`. */
 export const nodeGrid = (nodes) => el("div.grid", nodes.map(nodeCard));
 
 function matches(node, search) {
@@ -80,12 +81,19 @@ function matches(node, search) {
     .every((word) => text.includes(word));
 }
 
-export const nodesView = () => [
-  pageHeader("Nodes", null, rebalanceButton()),
-  filterBar({ name: "search", label: "Name, label, region or state" }),
-  pagedList({
-    load: (cursor, { search = "" }) => findNodes(cursor, (node) => matches(node, search)),
-    draw: nodeGrid,
-    none: ["No nodes found. To add one, run ", el("code", "fleet node register NAME"), "."],
-  }),
-];
+export function nodesView() {
+  const withLoad = loadReader();
+  async function load(cursor, { search = "" }) {
+    const page = await findNodes(cursor, (node) => matches(node, search));
+    return { ...page, items: await withLoad(page.items) };
+  }
+  return [
+    pageHeader("Nodes", null, rebalanceButton()),
+    filterBar({ name: "search", label: "Name, label, region or state" }),
+    pagedList({
+      load,
+      draw: nodeGrid,
+      none: ["No nodes found. To add one, run ", el("code", "fleet node register NAME"), "."],
+    }),
+  ];
+}

@@ -5,16 +5,15 @@ import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, percent } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { loadReader } from "../ui/chart.js";
 import { decisionList } from "../ui/decision.js";
 import { taskTable } from "../ui/task.js";
-import { empty, link, meter, pageHeader, section, when } from "../ui/widgets.js";
+import { empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
+import { useTiles } from "./namespaces.js";
 import { nodeGrid } from "./nodes.js";
 
 const ROWS = 8;
-
-const tile = (title, figure, note, bar) =>
-  el("div.card", { key: title }, el("small", title), el("p.figure", figure), el("small", note), bar);
 
 function* tiles({ cluster, ...sums }) {
   const notes = [
@@ -40,7 +39,7 @@ function* tiles({ cluster, ...sums }) {
   }
 }
 
-async function fleetSummary() {
+async function fleetSummary(withLoad) {
   const [overview, tasks] = await Promise.all([
     get("/admin/overview"),
     get("/tasks", { state: "running", limit: ROWS }),
@@ -50,23 +49,11 @@ async function fleetSummary() {
   return [
     el("div.tiles", [...tiles(overview)]),
     tasks.items.length > 0 && section("Running tasks", taskTable(tasks.items), link("All tasks", "tasks")),
-    section("Nodes", shown.length ? nodeGrid(shown) : none, link("All nodes", "nodes")),
+    section("Nodes", shown.length ? nodeGrid(await withLoad(shown)) : none, link("All nodes", "nodes")),
   ];
 }
 
-/** What a tenant uses, and the limits of its claim. */
-async function ownUse() {
-  const [namespace] = (await get("/auth/namespaces")).items;
-  const resources = Object.entries(RESOURCES).map(([name, label]) => {
-    const used = namespace[`used_${name}`];
-    const limit = namespace[`limit_${name}`];
-    const note = limit === null ? "no limit" : `of ${amount(limit, name)}`;
-    return tile(`${label} in use`, amount(used, name), note, limit > 0 && meter(used, limit));
-  });
-  const expiry = namespace.claim_expires_at ? ["expires ", when(namespace.claim_expires_at)] : "never expires";
-  const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, expiry);
-  return el("div.tiles", resources, claim);
-}
+const ownUse = async () => useTiles((await get("/auth/namespaces")).items[0]);
 
 function latest(name, draw) {
   const content = live(async () => {
@@ -76,8 +63,11 @@ function latest(name, draw) {
   return section(`Latest ${name}`, content, link(`All ${name}`, name));
 }
 
-export const overviewView = () => [
-  pageHeader("Overview", null, [rebalanceButton(), createButton()]),
-  live(may("GET /nodes") ? fleetSummary : ownUse, { seconds: 5 }),
-  el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
-];
+export function overviewView() {
+  const withLoad = loadReader();
+  return [
+    pageHeader("Overview", null, [rebalanceButton(), createButton()]),
+    live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
+    el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
+  ];
+}

@@ -3,22 +3,26 @@
 import { hasOwnDisk } from "../actions/schedule.js";
 import { snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
 import { get, session } from "../lib/api.js";
-import { el } from "../lib/dom.js";
+import { el, nodesOf } from "../lib/dom.js";
 import { fileSize, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { followOperation, operationStatus } from "../ui/operation.js";
 import { badge, copyable, facts, instanceLink, link, pageHeader, section, table, when } from "../ui/widgets.js";
 
+const SNAPSHOTS_FOLLOWED = 4; // The progress of each takes a request.
+
 const isReady = ({ state }) => state === "ready";
 const badges = ({ state, scheduled }) => [badge(state), scheduled && badge("scheduled")];
 
-const snapshotTable = (snapshots, { withInstance = false } = {}) =>
-  table(snapshots, (snapshot) => snapshot.uuid, {
+function snapshotTable(snapshots, { withInstance = false } = {}) {
+  const followed = snapshots.filter((snapshot) => !isReady(snapshot)).slice(-SNAPSHOTS_FOLLOWED);
+  const actions = (snapshot) => (isReady(snapshot) ? nodesOf(snapshotActions(snapshot, "plain")) : []);
+  return table(snapshots, (snapshot) => snapshot.uuid, {
     Name: ({ uuid, name }) => link(name, `snapshots/${uuid}`),
     State: (snapshot) => [
       el("div.row", badges(snapshot)),
-      !isReady(snapshot) && operationStatus(snapshot.operation_id),
+      followed.includes(snapshot) && operationStatus(snapshot.operation_id),
     ],
     Instance:
       withInstance &&
@@ -28,8 +32,9 @@ const snapshotTable = (snapshots, { withInstance = false } = {}) =>
       ]),
     Size: (snapshot) => isReady(snapshot) && fileSize(snapshot.size_bytes),
     Taken: (snapshot) => when(snapshot.taken_at),
-    Actions: (snapshot) => isReady(snapshot) && el("div.row", snapshotActions(snapshot, "plain")),
+    Actions: snapshots.some((one) => actions(one).length) && ((snapshot) => el("div.row", actions(snapshot))),
   });
+}
 
 export function instanceSnapshots(instance) {
   if (!hasOwnDisk(instance)) return null;

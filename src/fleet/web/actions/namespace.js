@@ -1,0 +1,116 @@
+// Creates and deletes namespaces and their keys.
+
+import { idempotentPost, may, request, session } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { go } from "../lib/route.js";
+import { FLAG, TIME } from "../lib/types.js";
+import { openAction } from "../ui/dialog.js";
+import { secretBox } from "../ui/secret.js";
+import { button, facts, link, notice, when } from "../ui/widgets.js";
+
+const ADMIN_NAMESPACE = "system";
+const FILE_KEY_PREFIX = "admin-file.";
+
+export const isAdminNamespace = (name) => name === ADMIN_NAMESPACE;
+export const isOwnKey = ({ namespace, name }) => namespace === session?.namespace && name === session.key;
+export const accessOf = (key) => (key.read_only ? "read-only" : "full");
+
+function createNamespace() {
+  const send = idempotentPost();
+  return {
+    title: "Create a namespace",
+    confirm: "Create",
+    fields: [{ name: "name", label: "Name", required: true, hint: "You cannot change it later." }],
+    preview: () => el("p", "A namespace owns instances and snapshots. Give it a key next, so that it can sign in."),
+    async run(body, { signal }) {
+      const { name } = await send("/auth/namespaces", body);
+      if (!signal.aborted) go(`namespaces/${name}`);
+    },
+  };
+}
+
+const deleteNamespace = (namespace) => ({
+  title: `Delete the namespace ${namespace}`,
+  confirm: "Delete",
+  danger: true,
+  preview: () => [
+    notice("warn", "Its keys stop working, and its name can never be used again. You cannot undo it."),
+    el("p", "It must have no instances and no snapshots."),
+  ],
+  refused: (problem) =>
+    ["instances", "snapshots"].map(
+      (list) => problem[list] > 0 && el("p", link(`Show its ${list}`, list, { namespace })),
+    ),
+  async run(_, { signal }) {
+    await request("DELETE", `/auth/namespaces/${namespace}`);
+    if (!signal.aborted) go("namespaces");
+  },
+});
+
+function rights(namespace, isReadOnly) {
+  const scope = isAdminNamespace(namespace) ? "the whole fleet" : `the namespace ${namespace}`;
+  if (isReadOnly) return el("p", `The key can look at ${scope}, but reads no user data, console or snapshot content.`);
+  if (isAdminNamespace(namespace)) return notice("warn", "This is an admin key. It can change the whole fleet.");
+  return el("p", `The key can do everything in ${scope}, also create and delete keys.`);
+}
+
+const newKey = (key) =>
+  el(
+    "div.stack",
+    notice("warn", "Copy the key now. fleet stores only its hash, and cannot show it again."),
+    secretBox(key.key),
+    facts({ Namespace: key.namespace, Access: accessOf(key), Expires: when(key.expires_at) ?? "never" }),
+  );
+
+function createKey(namespace) {
+  const send = idempotentPost();
+  return {
+    title: `Create a key for ${namespace}`,
+    confirm: "Create",
+    mustShowResult: true,
+    fields: [
+      { name: "name", label: "Name", required: true, hint: "The audit trail shows it." },
+      {
+        name: "expires_in_seconds",
+        label: "Expires in",
+        type: TIME,
+        placeholder: "never",
+        hint: "Such as 90d. It ends no later than your own key.",
+      },
+      { name: "read_only", label: "Read-only", type: FLAG, hint: "For inventories and dashboards." },
+    ],
+    preview: (body) => rights(namespace, body.read_only),
+    run: async (body) => newKey(await send(`/auth/namespaces/${namespace}/keys`, body)),
+  };
+}
+
+function deleteKey(key) {
+  const { namespace, name } = key;
+  const isInFile = isAdminNamespace(namespace) && name.startsWith(FILE_KEY_PREFIX);
+  return {
+    title: `Delete the key ${name}`,
+    confirm: "Delete",
+    danger: true,
+    preview: () => [
+      notice("warn", "The key and its sessions stop working at once. You cannot undo it."),
+      isOwnKey(key) && notice("bad", "You are signed in with this key. You will need another one to sign in again."),
+      isInFile &&
+        el("p", "It is in the ", el("code", "ADMIN_KEY_FILE"), " of a control host, and stays revoked there."),
+    ],
+    run: () => request("DELETE", `/auth/namespaces/${namespace}/keys/${name}`),
+  };
+}
+
+export const createNamespaceButton = () =>
+  may("POST /auth/namespaces") && button("Create namespace", () => openAction(createNamespace()), "primary");
+
+export const deleteNamespaceButton = (name) =>
+  may("DELETE /auth/namespaces/{namespace}") &&
+  !isAdminNamespace(name) &&
+  button("Delete namespace", () => openAction(deleteNamespace(name)), "danger");
+
+export const createKeyButton = (namespace) =>
+  may("POST /auth/namespaces/{namespace}/keys") && button("Create key", () => openAction(createKey(namespace)));
+
+export const mayDeleteKeys = () => may("DELETE /auth/namespaces/{namespace}/keys/{name}");
+export const deleteKeyButton = (key) => button("Delete", () => openAction(deleteKey(key)), "plain.danger");
