@@ -17,6 +17,7 @@ from fleet.hypervisor.image_cache import ImageCache
 from fleet.model.errors import ApiUnavailable, FencedOff
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.base.calls import ping
+from tests.support.scripted_api import scripted_api
 
 OK = (200, b"null")
 DROP = None
@@ -115,6 +116,26 @@ def test_calls_and_downloads_verify_the_certificate(serve, tmp_path: Path) -> No
     image = Image(id="1", name="i", format=ImageFormat.RAW, arch="amd64", min_disk_gb=1, file=file)
     with ImageCache(tmp_path / "cache", urls, lambda: "hush", 0, ca_file).holding(image) as files:
         assert files.disk.read_bytes() == disk
+
+
+def test_transfer_streams_both_ways_and_changes_the_host_after_a_failure(tmp_path: Path) -> None:
+    cut_short = (200, "disk", {"Content-Length": "100", "Connection": "close"})
+    answers = [cut_short, (200, "disk", {}), (200, None, {}), (409, {"code": "lease_lost", "detail": ""}, {})]
+    with scripted_api() as one, scripted_api() as two:
+        one.answers = two.answers = answers
+        client = NodeApiClient(settings_of(tmp_path, f"{one.url},{two.url}"))
+
+        with pytest.raises(ApiUnavailable, match="closed early"), client.transfer("GET", "file") as pieces:
+            list(pieces)
+        with client.transfer("GET", "file") as pieces:
+            assert b"".join(pieces) == b'"disk"'
+        with client.transfer("PUT", "file", iter([b"di", b"sk"]), 4):
+            pass
+        with pytest.raises(FencedOff), client.transfer("GET", "file"):
+            pass
+
+    failed, working = sorted([one.seen, two.seen], key=len)
+    assert (len(failed), working[1].path, working[1].body) == (1, "/nodes/n1/file", b"disk")
 
 
 def test_malformed_token_is_not_quoted(serve, tmp_path: Path) -> None:

@@ -76,3 +76,9 @@ def test_resize_without_wait_says_whether_it_is_done(fleet: Fleet, operation: An
     answer = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "migrates": False, "pending_resize": None, "applies": "live"}
 
     assert text in fleet("instance resize web --memory 64M", GUEST | answer, operation)
+
+
+def test_fence_waits_for_the_result(fleet: Fleet) -> None:
+    fencing = {"id": "f", "state": "requested"}
+
+    assert "n1 is off" in fleet("node fence n1", fencing, fencing | {"state": "running"}, fencing | DONE)

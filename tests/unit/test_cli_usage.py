@@ -187,7 +187,7 @@ def test_help_imports_no_command():
 
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
 
-    assert {"fleet.cli.commands", "pydantic", "numpy", "sqlalchemy"}.isdisjoint(ended.stderr.split())
+    assert {"fleet.cli.commands", "urllib3", "pydantic", "numpy", "sqlalchemy"}.isdisjoint(ended.stderr.split())
 
 
 def test_completion_offers_exactly_installed_strategies():

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import typer
 
-from fleet.client import Client, ClientError
+from fleet.client import ClientError
 
 TIMEOUT_SECONDS: Final = 2
 ITEMS_MAX: Final = 1000
@@ -46,11 +46,13 @@ def instance_option(description: str) -> Any:
 
 def _names(ctx: typer.Context, path: str) -> list[str]:
     """Return no names on failure: a message would garble the line that the user is typing."""
+    from fleet.client.session import Session
+
     options = ctx.find_root().params
     key_file = Path(options["key_file"]).expanduser() if options["key_file"] else None
     with (
         suppress(ClientError),
-        Client.from_env(
+        Session.from_env(
             url=options["url"],
             namespace=options["namespace"],
             key_file=key_file,
@@ -58,7 +60,7 @@ def _names(ctx: typer.Context, path: str) -> list[str]:
             cache_token=True,
             timeout=TIMEOUT_SECONDS,
             retries=False,
-        ) as client,
+        ) as session,
     ):
-        return sorted({item["name"] for item in client.iterate(path, limit=ITEMS_MAX)})
+        return sorted({item["name"] for item in session.iterate(path, limit=ITEMS_MAX)})
     return []

@@ -8,7 +8,6 @@ from fleet.cli.network_option import describe_fixed
 from fleet.cli.resize_text import describe_pending
 from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
-from fleet.client import Instance
 from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 
@@ -49,6 +48,8 @@ def _shortened_key(key: str) -> str:
 
 
 def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
+    from fleet.client import Instance
+
     if advice := state_advice(instance):
         cli.output.text(f"\n{advice}")
     if advice or instance["state"] != "running":

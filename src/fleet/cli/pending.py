@@ -8,12 +8,13 @@ from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import Output, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
-from fleet.client import Instance
-from fleet.client.waiting import create_operation, for_node
 
 
 def follow_pending(cli: CliContext, created: dict[str, Any], seconds: int | None) -> dict[str, Any]:
     """Update the answer to a create, after waiting at most `seconds` for a node. Raise `WaitError` without one."""
+    from fleet.client import Instance
+    from fleet.client.waiting import create_operation, for_node
+
     uuid = created["uuid"]
     hint = f"it keeps waiting for capacity; to cancel: fleet instance delete {uuid}"
     if seconds is None:

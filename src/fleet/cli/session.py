@@ -5,11 +5,13 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, note
-from fleet.client import Client
+
+if TYPE_CHECKING:
+    from fleet.client import Client
 
 SILENT_WAIT_SECONDS_MAX: Final = 5
 
@@ -22,13 +24,15 @@ class CliContext:
     key_file: Path | None
     environ: Mapping[str, str]
     ca_file: str | None = None
-    _api: Client | None = None
+    _api: "Client | None" = None
     _silent_seconds: float = 0.0
 
     @property
-    def api(self) -> Client:
+    def api(self) -> "Client":
         """Made on first use, because some commands need no key."""
         if self._api is None:
+            from fleet.client import Client
+
             if not (self.url and self.namespace):  # the client would take the default, which may be another cluster
                 raise Misused("--url and --as must not be empty", "is a shell variable unset?")
             self._api = Client.from_env(

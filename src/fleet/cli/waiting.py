@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Self
+from typing import TYPE_CHECKING, Annotated, Any, Final, Self
 
 from typer import Option
 
@@ -11,8 +11,12 @@ from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
-from fleet.client import Instance, Operation
-from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, for_address, for_operation
+
+if TYPE_CHECKING:  # completion loads this module, so the functions import the client's waits
+    from fleet.client import Instance, Operation
+
+WAIT_SECONDS: Final = 300
+DISK_WAIT_SECONDS: Final = 6 * 3600
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,8 +35,10 @@ class WaitOptions:
         return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 
-def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOptions) -> Instance:
+def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOptions) -> "Instance":
     """Return the instance once it has an address. Raise `WaitError` if it stops running, or the time is over."""
+    from fleet.client.waiting import for_address
+
     text = f"instance {instance['name']}: waiting for its address"
     with StatusLine(cli.output) as status:
         return for_address(cli.api, instance["uuid"], waiting.wait_seconds or WAIT_SECONDS, lambda _: status.show(text))
@@ -40,9 +46,11 @@ def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOpt
 
 def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
     """Return the instance once the accepted operation is done. Raise `WaitError` if it fails or times out."""
+    from fleet.client.waiting import for_operation
+
     uuid = accepted["operation_id"]
 
-    def show(operation: Operation) -> None:
+    def show(operation: "Operation") -> None:
         subject = f"{operation.kind} of instance {name}"
         subject += f" on {operation.node}" if operation.node else ""
         if operation.state != "pending":

@@ -1,6 +1,8 @@
 """The Python client of fleet's API. See docs/operator/python.md. It imports nothing of the server."""
 
-from fleet.client.client import Client
+from importlib import import_module
+from typing import TYPE_CHECKING
+
 from fleet.client.errors import (
     AddressTaken,
     AmbiguousName,
@@ -30,25 +32,38 @@ from fleet.client.errors import (
     WaitFailed,
     WaitTimeout,
 )
-from fleet.client.instances import Accepted, InstanceChanges, InstanceFields
-from fleet.client.records import (
-    Claim,
-    ConsoleText,
-    Event,
-    Explanation,
-    Image,
-    Instance,
-    Key,
-    Move,
-    Namespace,
-    NewKey,
-    Node,
-    Operation,
-    Snapshot,
-    Task,
-    UpdatedInstance,
-)
 from fleet.client.response import Response
+
+if TYPE_CHECKING:
+    from fleet.client.client import Client
+    from fleet.client.instances import Accepted, InstanceChanges, InstanceFields
+    from fleet.client.records import (
+        Claim,
+        ConsoleText,
+        Event,
+        Explanation,
+        Image,
+        Instance,
+        Key,
+        Move,
+        Namespace,
+        NewKey,
+        Node,
+        Operation,
+        Snapshot,
+        Task,
+        UpdatedInstance,
+    )
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import these on first use. Tab completion needs only the errors, and pays for each import."""
+        for module in ("records", "instances", "client") if name in __all__ else ():
+            names = vars(import_module(f"{__name__}.{module}"))
+            if name in names:
+                return names[name]
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
 
 __all__ = [
     "Accepted",

@@ -2,11 +2,10 @@
 
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from typing import Any, Required, TypedDict, Unpack
 
 from fleet.client import waiting
-from fleet.client.errors import AmbiguousName, ApiError, ClientError, UnexpectedResponse
+from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse
 from fleet.client.events import EventSearch, events_of
 from fleet.client.records import ConsoleText, Event, Explanation, Instance, Operation, UpdatedInstance
 from fleet.client.routes import segment, without_none
@@ -233,7 +232,7 @@ class Instances:
         try:
             return self._session.request("POST", path, body, idempotency_key=idempotency_key)
         except ApiError as refusal:
-            fetch_remedies(self._session, refusal)
+            self._session.fetch_remedies(refusal)
             raise
 
     def _explain_again(self, instance: InstanceReference, **fields: Any) -> Explanation:
@@ -270,16 +269,6 @@ class Operations:
         reference = None if instance is None else reference_of(instance)
         found = self._session.iterate("/operations", instance=reference, state=state, node=node, limit=limit)
         return [Operation.of(document) for document in found]
-
-
-def fetch_remedies(session: Session, refusal: ApiError) -> bool:
-    """Add the remedies that a busy API has left out of a refusal. Return whether it has added them."""
-    decision_id = refusal.problem.get("decision_id")
-    if not decision_id or "remedies" in refusal.problem:
-        return False
-    with suppress(ClientError, KeyError):
-        refusal.problem["remedies"] = session.get(f"/decisions/{decision_id}")["record"]["remedies"]
-    return "remedies" in refusal.problem
 
 
 def reference_of(instance: InstanceReference) -> str:

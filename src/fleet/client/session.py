@@ -16,6 +16,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -23,7 +24,15 @@ from typing import Any, Final, Self
 
 from fleet.client import credentials, routes
 from fleet.client.credentials import SYSTEM, TOKEN_SYNTAX, URL_DEFAULT, TokenFile
-from fleet.client.errors import InvalidArgument, UnexpectedResponse, Unreachable, UntrustedCertificate, reason
+from fleet.client.errors import (
+    ApiError,
+    ClientError,
+    InvalidArgument,
+    UnexpectedResponse,
+    Unreachable,
+    UntrustedCertificate,
+    reason,
+)
 from fleet.client.file_body import FileBody
 from fleet.client.response import Response, decoded
 from fleet.client.transport import Host, NoAnswer, chunks
@@ -219,6 +228,15 @@ class Session:
             timeout=timeout or self.timeout,
         )
         return self._patiently(request, self._with_token)
+
+    def fetch_remedies(self, refusal: ApiError) -> bool:
+        """Add the remedies that a busy API has left out of a refusal. Return whether it has added them."""
+        decision_id = refusal.problem.get("decision_id")
+        if not decision_id or "remedies" in refusal.problem:
+            return False
+        with suppress(ClientError, KeyError):
+            refusal.problem["remedies"] = self.get(f"/decisions/{decision_id}")["record"]["remedies"]
+        return "remedies" in refusal.problem
 
     def token(self, *, refused: str | None = None) -> str:
         """Return the bearer token. Log in if there is none, or if it is the `refused` one."""

@@ -24,11 +24,9 @@ from fleet.cli.session import CliContext
 from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, absolute
 from fleet.cli.state_text import describe_state
 from fleet.cli.update_options import UpdateOptions
-from fleet.cli.waiting import WaitOptions, await_address, wait_for
+from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError
-from fleet.client.instances import fetch_remedies
 from fleet.client.routes import segment
-from fleet.client.waiting import WAIT_SECONDS
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
 app = CommandGroup()
@@ -96,7 +94,7 @@ def create(
     try:
         created = cli.api.request("POST", "/instances", body)
     except ApiError as refusal:
-        if fetch_remedies(cli.api, refusal) and refusal.problem.get("transient"):
+        if cli.api.fetch_remedies(refusal) and refusal.problem.get("transient"):
             with contextlib.suppress(ClientError, KeyError):
                 refusal.problem["make_room"] = cli.api.request("POST", "/placements/explain", body)["make_room"]
         raise
@@ -298,7 +296,7 @@ def migrate(
     try:
         _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
     except ApiError as refusal:
-        fetch_remedies(cli.api, refusal)
+        cli.api.fetch_remedies(refusal)
         raise
 
 
@@ -345,7 +343,7 @@ def fork(
     try:
         created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
     except ApiError as refusal:
-        fetch_remedies(cli.api, refusal)
+        cli.api.fetch_remedies(refusal)
         raise
     copy = cli.api.get(f"/instances/{created['uuid']}")
     _add_namesakes(cli, created, copy["name"])

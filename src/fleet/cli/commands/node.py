@@ -21,7 +21,6 @@ from fleet.cli.session import CliContext
 from fleet.client import ClientError
 from fleet.client.credentials import SYSTEM
 from fleet.client.routes import segment, without_none
-from fleet.client.waiting import poll
 
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
@@ -322,6 +321,8 @@ def fence(
     check: Annotated[bool, Option("--check", help="Only read the power state; fail if a live node reads off")] = False,
 ) -> None:
     """Cut a node's power with its fence agent, and wait for the result. Its guests die at once."""
+    from fleet.client.waiting import poll
+
     requested = cli.api.request("POST", f"{_path(name)}/fence", {"check": check})
     try:
         for fencing in poll(cli.api, f"/fencings/{requested['id']}", FENCING_SECONDS_MAX):
