@@ -199,7 +199,8 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         web = client.instances.create("web", cpus=1, memory_mb=256, tags={"role": "web"}).wait()
         assert (web.state, web.tags) == ("running", {"role": "web"})
         assert client.instances.find("web").uuid == web.uuid
-        assert client.instances.stop(web).wait().state == "stopped"
+        if fleet.release is not FIRST:  # which has no power operations
+            assert client.instances.stop(web).wait().state == "stopped"
         assert list(client.instances.events(web, limit=1))
         assert client.nodes.cordon(web.node).scheduling == "cordoned"
         assert set(client.get_cluster_resources()["per_node"]) == {node.name for node in client.nodes.list()}
