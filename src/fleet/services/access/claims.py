@@ -21,7 +21,6 @@ from fleet.model.request import is_name
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.base.similar_names import similar_namespaces
 
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"
 HARD_CLAIM_EXPIRES: Final = (
@@ -131,7 +130,7 @@ def delete(db: Database, caller: Caller, namespace: str, ref: str) -> ClaimView:
 def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: bool = True) -> None:
     require_admin(caller)
     if namespace is not None and not (is_name(namespace) and namespaces.get(db, namespace, deleted=deleted)):
-        raise errors.NoSuch("namespace_or_claim", nearest=similar_namespaces(db, namespace) or None)
+        raise errors.NoSuch("namespace_or_claim")  # the same answer as for a missing claim
 
 
 def _uuid(ref: str) -> str:
