@@ -271,6 +271,7 @@ table(
     column("pause_reason", String(16), null=True, since=15),  # only in the state running: its guest is paused
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`
+    column("shakenfist_request", JSON, null=True, since=17),  # as it was sent, if it was created through `/sf`
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),

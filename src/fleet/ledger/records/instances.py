@@ -55,9 +55,10 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
-                           created_at, updated_at)
+                           shakenfist_request, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, {now}, {now})
+            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
+            {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -188,6 +189,7 @@ class NewInstance:
     protected: bool = False
     lost_user_data_sha256: str | None = None
     guest: Mapping[str, Any] | None = None  # what is known of a domain that exists already
+    shakenfist_request: Mapping[str, Any] | None = None  # see `shakenfist_requests.py`
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -274,6 +276,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin")}
     values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
     values["guest"] = to_json(new.guest) if new.guest else None
+    values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
     body = request.model_dump(mode="json", exclude_defaults=True)
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)

@@ -84,12 +84,18 @@ def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
 
 
 def create_instance(
-    ctx: Context, namespace: str, request: InstanceRequest, retry_key: RetryKey | None = None
+    ctx: Context,
+    namespace: str,
+    request: InstanceRequest,
+    retry_key: RetryKey | None = None,
+    *,
+    shakenfist_request: Mapping[str, Any] | None = None,
 ) -> Created | Refusal:
     """Place a new instance, or let it wait for capacity. A retry with the same key gets the first response."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        creation = Creation(ctx, namespace, *with_image(ctx, namespace, request), keyed)
+        completed, image = with_image(ctx, namespace, request)
+        creation = Creation(ctx, namespace, completed, image, keyed, shakenfist_request=shakenfist_request)
         result = creation.place()
         return creation.wait(result) if isinstance(result, Refusal) else result
 
@@ -130,6 +136,7 @@ class Creation:
         keyed: Keyed | None,
         *,
         pending: InstanceView | None = None,
+        shakenfist_request: Mapping[str, Any] | None = None,
         **further: Any,
     ) -> None:
         if not pending:
@@ -143,7 +150,7 @@ class Creation:
         self._revision = pending.revision if pending else None
         # Nodes never read the image of an external instance, so it may be removed.
         image_id = None if image is None or request.external else image.id
-        self._instance = NewInstance(self.uuid, namespace, request, image_id)
+        self._instance = NewInstance(self.uuid, namespace, request, image_id, shakenfist_request=shakenfist_request)
         self._operation_id = "" if request.external else ctx.new_uuid()
         placement = placement_request(namespace, request, image, **further)
         self.placer = Placer(ctx, placement, self.uuid, keeps_refusal=not pending)

@@ -1,7 +1,7 @@
 """Work with other tools. Earlier releases ignore the new tables, and leave the new columns at their defaults."""
 
 from alembic import op
-from sqlalchemy import BigInteger, Column, String
+from sqlalchemy import JSON, BigInteger, Column, String
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
@@ -11,9 +11,11 @@ down_revision = "r0016"
 
 def upgrade() -> None:
     _create_read_only_keys()
+    op.add_column("instances", Column("shakenfist_request", JSON, nullable=True))
 
 
 def downgrade() -> None:
+    op.drop_column("instances", "shakenfist_request")
     op.drop_table("read_only_keys")
 
 
