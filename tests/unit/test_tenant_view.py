@@ -9,6 +9,7 @@ from fastapi import FastAPI, Request
 
 from fleet.api.app import application
 from fleet.api.dependencies import refuses_tenants
+from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.api.tenant_view import VIEWS, TenantView, describes_placements
 from fleet.cli.commands import placement
 from fleet.cli.event_text import print_events
@@ -54,7 +55,7 @@ def test_the_facts_decide_what_a_summary_shows(facts, shown: str) -> None:
 
 
 def test_every_route_that_describes_placements_to_tenants_has_a_view() -> None:
-    routes = [route for route in application("test").routes if describes_placements(route.path)]
+    routes = [route for route in (*application("test").routes, *shakenfist.routes) if describes_placements(route.path)]
 
     assert {route.path for route in routes if not refuses_tenants(route.dependant)} == set(VIEWS)
 

@@ -44,6 +44,8 @@ from fleet.api.routers import (
     survival,
     tasks,
 )
+from fleet.api.shakenfist import entry as shakenfist
+from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.api.tenant_view import TenantView
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
@@ -99,6 +101,7 @@ def create_app(
     app.state.gauges = Gauges(context.database)
     app.state.certificate_expiry = certificate_expiry
     app.state.explain_quota = ExplainQuota()
+    app.state.whole_list_quota = ExplainQuota("whole lists")
     app.state.console_threads = ConsoleThreads()
     app.state.attached_consoles = AttachedConsoles()
     return app
@@ -123,8 +126,10 @@ def application(version: str) -> FastAPI:
     app.add_middleware(TenantView)
     app.add_middleware(OverloadGuard, is_behind=_is_behind)
     app.add_middleware(_Instrumentation)
+    app.add_middleware(ShakenFistErrors)
     # include_router() would build every route again, in each worker process.
     app.routes.extend(route for module in _ROUTERS for route in module.router.routes)
+    app.routes.extend(shakenfist.ROUTES)
     return app
 
 

@@ -167,13 +167,17 @@ InstanceReference = Annotated[
 ]
 
 
-def resolve_instance(db: Database, caller: Caller, reference: UUID | str) -> str:
-    """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted."""
+def resolve_instance(db: Database, caller: Caller, reference: UUID | str, namespace: str | None = None) -> str:
+    """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted.
+
+    `namespace` narrows the admin's search.
+    """
     if isinstance(reference, UUID):
         return str(reference)
-    same = instances.listing(db, caller.scope, SAME_NAME_SHOWN_MAX, name=reference)
+    scope = caller.scope or namespace
+    same = instances.listing(db, scope, SAME_NAME_SHOWN_MAX, name=reference)
     if not same:
-        names = instances.names(db, caller.scope, NAMES_COMPARED_MAX)
+        names = instances.names(db, scope, NAMES_COMPARED_MAX)
         raise NoSuch("instance", nearest=nearest(reference, names))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]

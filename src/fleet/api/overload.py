@@ -2,7 +2,7 @@
 
 | request | treatment |
 |---|---|
-| a node's call or transfer, a health check, `/metrics`, a WebSocket | passes |
+| a node's call or transfer, a health check, `/metrics`, the root page of `/sf`, a WebSocket | passes |
 | its namespace holds as many places as are still free | 503 `overloaded`, before its body is read |
 | it has no valid token, and its address has had its part of those places | likewise |
 | work queues, others wait, or it is one of many reads at once | takes a place, and waits for its namespace's turn |
@@ -47,7 +47,7 @@ LOG_EVERY_SECONDS: Final = 60
 TOKENS_CACHED_MAX: Final = 4096
 ANONYMOUS: Final = "(no token)"
 
-_UNGUARDED_PATHS: Final = frozenset({"/healthz", "/readyz", "/metrics"})
+_UNGUARDED_PATHS: Final = frozenset({"/healthz", "/readyz", "/metrics", "/sf"})
 _PATHS_OF_NODES: Final = ("/nodes/", "/images/", "/operations")
 _RELEASE: Final = "fleet.release_place"
 _REFUSAL: Final = "the API has too many requests and did nothing with this one; send fewer at once, and try again"

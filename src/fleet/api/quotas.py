@@ -25,7 +25,8 @@ CONSOLES_OF_NAMESPACE_MAX: Final = 16
 class ExplainQuota:
     """Runs one explanation, count or dry run at a time, and gives each namespace a token bucket of processor time."""
 
-    def __init__(self) -> None:
+    def __init__(self, requests: str = "explanations") -> None:
+        self._requests = requests  # what a refusal calls them
         self._thread = CapacityLimiter(1)
         self._refilled_at: dict[str, float] = {}  # by namespace: when its bucket will be full again
         self._turns = LimitPerKey(1)
@@ -38,7 +39,7 @@ class ExplainQuota:
             empty_until = refilled_at - EXPLAIN_BURST_SECONDS / EXPLAIN_CPU_SHARE
             wait = math.ceil(empty_until - now)
             if wait > 0:
-                detail = f"this namespace asked for too many explanations; try again in {wait} seconds"
+                detail = f"this namespace asked for too many {self._requests}; try again in {wait} seconds"
                 raise RateLimited(detail, retry_after_seconds=wait)
             try:
                 return work()

@@ -82,7 +82,7 @@ class BareRoute(StrictRoute):
 
 class StrictRequest(Request):
     async def stream(self) -> AsyncGenerator[bytes, None]:
-        limit = LOGIN_BYTES_MAX if self.scope["path"] == "/auth" else BODY_BYTES_MAX
+        limit = LOGIN_BYTES_MAX if self.scope["path"] in {"/auth", "/sf/auth"} else BODY_BYTES_MAX
         declared = self.headers.get("content-length", "0")
         if declared.isdecimal() and int(declared[:20]) > limit:
             raise BodyProblem(f"is larger than {limit} bytes", code="body_too_large")

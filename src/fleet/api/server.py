@@ -17,6 +17,7 @@ from fleet.api.open_files import OpenFilesWatch
 from fleet.api.problems import problem
 from fleet.api.protocol import BoundedProtocol
 from fleet.api.schemas import json_response
+from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.model.errors import FleetError
 
 BACKLOG: Final = 128
@@ -121,7 +122,7 @@ def startup_responder(host: str, port: int, tls: ssl.SSLContext | None) -> Itera
             waiting = problem("database_unavailable", "the service is waiting for its database; try again")
             await (alive if scope["path"] == "/healthz" else waiting)(scope, receive, send)
 
-    server = ApiServer(respond, lambda: True, tls)
+    server = ApiServer(ShakenFistErrors(respond), lambda: True, tls)
     thread = threading.Thread(target=server.run, args=(listen(host, port, 1),), name="startup-responder")
     thread.start()
     try:

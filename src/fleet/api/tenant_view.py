@@ -21,6 +21,7 @@ VIEWS: Final[dict[str, View]] = {
     "/instances/{uuid}/events": redaction.page_of(redaction.event),
     "/instances/{uuid}/why": redaction.why,
     "/auth/namespaces/{namespace}/events": redaction.page_of(redaction.event),
+    "/sf/instances/{uuid}/events": redaction.whole,  # the route redacts them before it translates them
 }
 NOTHING: Final = redaction.fields()
 """For a new route that describes placements, until it has its line above."""
@@ -67,7 +68,7 @@ async def _view_for(scope: Scope, status: int) -> View | None:
     if caller is None or caller.is_admin:
         return None
     path = scope["route"].path  # the template, because a key or an instance may be called `events`
-    may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith("/instances")
+    may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith(("/instances", "/sf/instances"))
     if not (describes_placements(path) or may_be_refusal) or scope.get(CODE_IN_SCOPE) == "database_unavailable":
         return None
     configuration = await run_sync(scope["app"].state.context.configuration)

@@ -87,7 +87,7 @@ def require_right_to_addresses(caller: Caller, body: InstanceRequest) -> None:
         raise Forbidden("only the admin can name addresses, because all namespaces share the networks")
 
 
-def _refused(
+def refusal_response(
     ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict, nearest: Sequence[str] = ()
 ) -> Response:
     def advice() -> dict[str, Any]:
@@ -109,7 +109,7 @@ def _refused(
 def _refused_create(ctx: Context, caller: Caller, namespace: str, body: InstanceRequest, refusal: Refusal) -> Response:
     room = partial(room_answer, ctx, namespace, body) if caller.is_admin and not body.make_room else dict
     nearest = misspellings.of_refusal(ctx, refusal.code, [body.placement.node], body.image, is_admin=caller.is_admin)
-    return _refused(ctx, refusal, room, nearest)
+    return refusal_response(ctx, refusal, room, nearest)
 
 
 def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str, Any]:
@@ -195,7 +195,7 @@ def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: Instanc
     """
     result = update_instance(ctx, uuid, caller.scope, body, by=caller.by)
     if isinstance(result, Refusal):
-        return _refused(ctx, result)
+        return refusal_response(ctx, result)
     answer = instance_answer(result.instance).model_dump()
     return json_response(answer | {"changed": result.changed, "warnings": result.warnings})
 
@@ -270,7 +270,7 @@ def fork_instance(
     request = fork_request(visible_instance(ctx, caller, uuid), body.name)
     created = fork(ctx, uuid, request, force=body.force, retry_key=key, by=caller.by)
     if isinstance(created, Refusal):
-        return _refused(ctx, created)
+        return refusal_response(ctx, created)
     content = CreatedAnswer.of(created).model_dump(exclude={"task_id", "warnings"})
     return json_response(_with_warnings(content, created.warnings), 201, {"Location": f"/instances/{created.uuid}"})
 
@@ -292,7 +292,7 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
         lambda: resize_instance(ctx, uuid, body.amounts(), deadline_seconds=body.deadline_seconds, by=caller.by)
     )
     if isinstance(result, Refusal):
-        return await run_sync(_refused, ctx, result)
+        return await run_sync(refusal_response, ctx, result)
     for _ in range(round(result.wait_seconds / POLL_SECONDS) if result.operation_id else 0):
         await sleep(POLL_SECONDS)
         if finished := await run_sync(finished_resize, ctx, result):
@@ -340,7 +340,7 @@ async def migrate(
 
     def refused(refusal: Refusal) -> Response:
         nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.is_admin)
-        return _refused(ctx, refusal, nearest=nearest)
+        return refusal_response(ctx, refusal, nearest=nearest)
 
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)

@@ -39,9 +39,7 @@ def delete_instance(
     db = ctx.database
     for _ in range(TRIES_MAX):
         instance = own_instance(db, uuid, namespace)
-        if instance.protected:
-            remedy = f"`fleet instance update {instance.name} --unprotect` allows the delete"
-            raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
+        require_unprotected(instance)
         step = ""
         if instance.origin is Origin.ADOPTED:
             step = DELETE_DISKS if delete_disks else KEEP_DISKS
@@ -69,6 +67,12 @@ def delete_instance(
         if submit(ctx, plan, "api_after_delete_commit_before_wake"):
             return AcceptedRequest(uuid, InstanceState.DELETING, operation.uuid)
     raise Conflict(CONTENDED)
+
+
+def require_unprotected(instance: InstanceView) -> None:
+    if instance.protected:
+        remedy = f"`fleet instance update {instance.name} --unprotect` allows the delete"
+        raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
 
 
 def _needs_worker(db: Database, instance: InstanceView) -> bool:

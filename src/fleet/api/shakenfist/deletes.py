@@ -1,0 +1,88 @@
+"""Deleting instances under `/sf`. `instance_view.py` says which may be deleted, and why."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+from anyio.to_thread import run_sync
+from starlette.responses import Response
+
+from fleet.api.dependencies import CallerDep, ContextDep
+from fleet.api.routers.instances import visible_instance
+from fleet.api.routing import make_router
+from fleet.api.schemas import json_response
+from fleet.api.shakenfist import PREFIX
+from fleet.api.shakenfist.instance_view import why_not_as_sent
+from fleet.api.shakenfist.instances import ANYWHERE, Reference, Within, find, instance_response, pages
+from fleet.ledger.records import shakenfist_requests
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.body_problems import StrictModel
+from fleet.model.errors import Conflict, NoSuch
+from fleet.model.input_errors import invalid
+from fleet.model.lifecycle import InstanceState
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+from fleet.services.operations.delete import delete_instance, require_unprotected
+
+router = make_router("shakenfist", PREFIX)
+AT_ONCE_MAX: Final = 1000
+
+
+class Everything(StrictModel):
+    confirm: Literal[True]
+    namespace: Name | None = None
+    clean_wait: bool = False  # an option for networks
+
+
+def _require_deletable(ctx: Context, views: Sequence[InstanceView]) -> None:
+    sent = shakenfist_requests.of_instances(ctx.database, [view.uuid for view in views])
+    for view in views:
+        require_unprotected(view)
+        if reason := why_not_as_sent(view, sent.get(view.uuid)):
+            remedy = f"if you mean to delete it, run `fleet instance delete {view.uuid}`"
+            raise Conflict(f"instance {view.name} {reason}, so /sf deletes nothing; {remedy}")
+
+
+@router.delete("/instances/{uuid}")
+def delete(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
+    view = find(ctx, caller, uuid, within)
+    if view.state is InstanceState.DELETED:
+        raise NoSuch("instance")
+    _require_deletable(ctx, [view])
+    delete_instance(ctx, view.uuid, caller.scope, by=caller.by)
+    return instance_response(ctx, caller, visible_instance(ctx, caller, view.uuid))
+
+
+def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[str]:
+    if caller.is_admin and namespace is None:
+        raise invalid("namespace", "the admin must name the namespace whose instances are deleted")
+    uuids: list[str] = []
+    for views in pages(ctx, namespaces.target(ctx.database, caller, namespace)):
+        _require_deletable(ctx, views)
+        uuids += [view.uuid for view in views]
+        if len(uuids) > AT_ONCE_MAX:
+            raise Conflict(f"the namespace has more than {AT_ONCE_MAX} instances; delete them one by one")
+    return uuids
+
+
+@router.delete("/instances")
+async def delete_all(ctx: ContextDep, caller: CallerDep, body: Everything) -> Response:
+    """Delete a namespace's instances, or none if one of them may not be deleted."""
+
+    def delete_one(uuid: str) -> None:
+        with suppress(NoSuch):  # another request has deleted it
+            delete_instance(ctx, uuid, caller.scope, by=caller.by)
+
+    uuids = await run_sync(_all_deletable, ctx, caller, body.namespace)
+    for uuid in uuids:  # other requests get the thread in between
+        await run_sync(delete_one, uuid)
+    return json_response(uuids)
+
+
+@router.delete("/networks")
+@router.delete("/artifacts")
+async def delete_nothing(caller: CallerDep, body: Everything) -> Response:
+    """`namespace clean` sends these after it has deleted the instances."""
+    return json_response([])

@@ -1,0 +1,131 @@
+"""An instance as Shaken Fist shows it.
+
+The client's Ansible module deletes and recreates an instance that reads differently from its play. So:
+
+| the instance                                        | reads                            | `/sf` deletes it |
+|-----------------------------------------------------|----------------------------------|------------------|
+| was created through `/sf`                           | as it was sent, also after moves | yes              |
+| was created there, then renamed or resized by fleet | with its present name and size   | no               |
+| any other: also a fork, or one of `rebuild-ledger`  | as it is, without its user data  | no               |
+"""
+
+from collections.abc import Mapping
+from ipaddress import ip_address
+from typing import Any, Final
+from uuid import UUID, uuid5
+
+from fleet.api.instance_schemas import instance_answer
+from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, tags_of
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.features import Feature
+from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.update import affinity_of
+
+Sent = Mapping[str, Any]
+"""The result of `CreateBody.record`."""
+
+# The state and the power state, by the state that fleet shows.
+STATES: Final[Mapping[str, tuple[str, str]]] = {
+    InstanceState.PENDING: ("initial", "initial"),
+    InstanceState.CREATING: ("creating", "initial"),
+    InstanceState.RUNNING: ("created", "on"),
+    PAUSED: ("created", "paused"),
+    InstanceState.STOPPED: ("created", "off"),
+    SLEEPING: ("created", "off"),
+    InstanceState.DELETING: ("delete-wait", "unknown"),
+    InstanceState.DELETED: ("deleted", "off"),
+    InstanceState.ERROR: ("error", "unknown"),
+    InstanceState.LOST: ("error", "unknown"),
+}
+LOST: Final = "its node is dead; it recovers when the node returns or is evacuated"
+
+
+def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
+    """Return the end of a sentence about the instance, or None if it reads as it was sent."""
+    if sent is None:
+        return "was not created through /sf"
+    if view.name != sent["name"]:
+        return "was renamed since its creation through /sf"
+    size = view.sizes.target
+    has_same_disk = sent["disk"][0]["size"] in {None, size.disk_gb}
+    if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
+        return "was resized since its creation through /sf"
+    return None
+
+
+def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> dict[str, Any]:
+    request = sent or _as_if_sent(view)
+    size = view.sizes.target
+    (disk,) = request["disk"]
+    state, power_state = STATES[view.shown_state]
+    return {
+        "uuid": view.uuid,
+        "name": view.name,
+        "namespace": view.namespace,
+        "node": view.node,
+        "state": state,
+        "power_state": "crashed" if view.panicked else power_state,
+        "error_message": LOST if view.state is InstanceState.LOST else view.error,
+        "cpus": size.cpus,
+        "memory": size.memory_mb,
+        "disk_spec": [disk if disk["size"] is None else {**disk, "size": size.disk_gb}],
+        "metadata": metadata_of(view, sent),
+        "user_data": request["user_data"] if with_user_data else None,
+        **{name: request[name] for name in ("ssh_key", "placed_on", "uefi", "secure_boot", "configdrive")},
+        "nvram_template": None,
+        # The command line crashes if one of these is null.
+        "video": DEFAULT_VIDEO,
+        "side_channels": [],
+        # The Ansible module compares these with the networks of its play, and the next two with its options.
+        "interfaces": [],
+        "placement": request["placed_on"],
+        "secureboot": request["secure_boot"],
+        "agent_state": None,
+    }
+
+
+def _as_if_sent(view: InstanceView) -> Sent:
+    return {
+        "disk": [Disk(size=view.disk_gb).model_dump() | {"base": view.image or None}],
+        "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
+        "user_data": None,  # fleet's own API never returns it
+        "placed_on": view.pin,
+        "uefi": Feature.UEFI in view.guest.get("features", ()),
+        "secure_boot": False,
+        "configdrive": DEFAULT_CONFIGDRIVE,
+    }
+
+
+def metadata_of(view: InstanceView, sent: Sent | None) -> dict[str, Any]:
+    """Return the metadata, with the tags and the affinity that placement reads now."""
+    metadata = dict(view.request.get("metadata") or {})
+    metadata.pop("tags", None)
+    if sent is not None and sent["tags"] is not None and tags_of(sent["tags"]) == view.tags:
+        metadata["tags"] = sent["tags"]
+    elif view.tags:
+        metadata["tags"] = [f"{key}={value}" if value else key for key, value in view.tags.items()]
+    if (affinity := affinity_of(view.request)) is not None:
+        metadata["affinity"] = affinity
+    return metadata
+
+
+def interfaces_of(view: InstanceView) -> list[dict[str, Any]]:
+    """Return the interfaces that the guest has on the networks of its node."""
+    if view.state is InstanceState.DELETED:
+        return []
+    answer = instance_answer(view)
+    interfaces: list[dict[str, Any]] = [
+        {
+            "uuid": str(uuid5(UUID(view.uuid), mac)),
+            "network_uuid": answer.networks[order] if order < len(answer.networks) else None,
+            "macaddr": mac,
+            "order": order,
+            "model": "virtio",
+        }
+        for order, mac in enumerate(answer.mac_addresses)
+    ]
+    ipv4 = [address for address in answer.addresses if ip_address(address).version == 4]
+    # A node does not report which interface has an address. With forwarded ports, it reports one of its own.
+    if ipv4 and len(interfaces) == 1 and not answer.ports:
+        interfaces[0]["ipv4"] = ipv4[0]
+    return interfaces

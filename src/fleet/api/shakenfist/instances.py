@@ -1,0 +1,132 @@
+"""`/sf/instances`. The client sends its options as a JSON body, also with GET and DELETE."""
+
+from collections.abc import Iterator, Sequence
+from typing import Annotated, Any, Final
+from uuid import UUID
+
+from fastapi import Path, Request
+from starlette.responses import Response
+
+from fleet.api.dependencies import (
+    CallerDep,
+    ContextDep,
+    InstancePath,
+    InstanceReference,
+    RetryKeyDep,
+    resolve_instance,
+)
+from fleet.api.read_only import reads_only
+from fleet.api.routers.instances import refusal_response, visible_instance
+from fleet.api.routing import make_router
+from fleet.api.schemas import NO_STORE, json_response
+from fleet.api.shakenfist import PREFIX, instance_view
+from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
+from fleet.api.shakenfist.instance_request import CreateBody
+from fleet.api.shakenfist.lists import PAGE, whole_list
+from fleet.ledger.records import instances, shakenfist_requests
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.body_problems import StrictModel
+from fleet.model.errors import NoSuch
+from fleet.model.guest_warnings import guest_warnings
+from fleet.model.lifecycle import InstanceState
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+from fleet.services.explaining.timeline import refused_create
+from fleet.services.operations.create import create_instance, image_of
+from fleet.services.scheduling import misspellings
+from fleet.services.scheduling.place import Refusal
+
+router = make_router("shakenfist", PREFIX)
+Reference = Annotated[InstanceReference, Path()]
+
+
+class ListOptions(StrictModel):
+    all: bool = False  # also the deleted ones
+
+
+class Within(StrictModel):
+    """Where to look for a name. With a uuid it is a guard: an instance of another namespace is not found."""
+
+    namespace: Name | None = None
+
+
+LIVE: Final = ListOptions()
+ANYWHERE: Final = Within()
+
+
+def find(ctx: Context, caller: Caller, reference: UUID | str, within: Within) -> InstanceView:
+    if within.namespace is not None:
+        namespaces.get(ctx.database, caller, within.namespace, deleted=caller.is_admin)
+    view = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, reference, within.namespace))
+    if within.namespace not in {None, view.namespace}:
+        raise NoSuch("instance")
+    return view
+
+
+def _documents(ctx: Context, caller: Caller, views: Sequence[InstanceView]) -> list[dict[str, Any]]:
+    sent = shakenfist_requests.of_instances(ctx.database, [view.uuid for view in views])
+    return [instance_view.document(view, sent.get(view.uuid), with_user_data=not caller.read_only) for view in views]
+
+
+def instance_response(ctx: Context, caller: Caller, view: InstanceView, **further: Any) -> Response:
+    (document,) = _documents(ctx, caller, [view])
+    return json_response(document | further, headers=NO_STORE)
+
+
+def pages(ctx: Context, namespace: str | None, state: str | None = None) -> Iterator[list[InstanceView]]:
+    """The consumer limits their number."""
+    views, cursor = instances.page(ctx.database, namespace, PAGE, state=state)
+    yield views
+    while cursor is not None:
+        views, cursor = instances.page(ctx.database, namespace, PAGE, cursor, state=state)
+        yield views
+
+
+@router.post("/instances")
+def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: RetryKeyDep) -> Response:
+    namespace = namespaces.target(ctx.database, caller, body.namespace)
+    request = body.request(image_of(ctx, body.disk[0].base or ""))
+    created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record())
+    if isinstance(created, Refusal):
+        nearest = misspellings.of_refusal(ctx, created.code, [body.placed_on], request.image, is_admin=caller.is_admin)
+        return refusal_response(ctx, created, nearest=nearest)
+    warnings = [*created.warnings, *guest_warnings(request)]
+    return instance_response(ctx, caller, visible_instance(ctx, caller, created.uuid), warnings=warnings)
+
+
+@router.get("/instances")
+@reads_only
+async def list_instances(request: Request, ctx: ContextDep, caller: CallerDep, options: ListOptions = LIVE) -> Response:
+    def read() -> Iterator[dict[str, Any]]:
+        listed: set[str] = set()  # one that is deleted meanwhile is in both lists
+        for state in (None, InstanceState.DELETED) if options.all else (None,):
+            for views in pages(ctx, caller.scope, state):
+                yield from _documents(ctx, caller, [view for view in views if view.uuid not in listed])
+                listed.update(view.uuid for view in views)
+
+    return await whole_list(request, caller, read, "fleet instance list")
+
+
+@router.get("/instances/{uuid}")
+@reads_only
+def show(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
+    return instance_response(ctx, caller, find(ctx, caller, uuid, within))
+
+
+@router.get("/instances/{uuid}/interfaces")
+@reads_only
+def list_interfaces(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
+    return json_response(instance_view.interfaces_of(visible_instance(ctx, caller, uuid)))
+
+
+@router.get("/instances/{uuid}/events")
+@reads_only
+def list_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, options: EventOptions = NEWEST) -> Response:
+    if refused_create(ctx.database, uuid, caller.scope) is None:
+        visible_instance(ctx, caller, uuid)
+    hide_nodes = not (caller.is_admin or ctx.configuration().show_nodes_to_tenants)
+    return events_response(
+        lambda search: search.instance_timeline(ctx, uuid, stages=True), options, hide_nodes=hide_nodes
+    )

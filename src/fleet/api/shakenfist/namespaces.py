@@ -1,0 +1,92 @@
+"""`/sf/auth`: login, namespaces and the names of their keys."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from fastapi import Request
+from starlette.responses import Response
+
+from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep
+from fleet.api.read_only import reads_only
+from fleet.api.routers import namespaces as own
+from fleet.api.routers.namespaces import KeyRingDep, LoginBody
+from fleet.api.routing import make_router
+from fleet.api.schemas import NO_STORE, json_response
+from fleet.api.shakenfist import PREFIX
+from fleet.api.shakenfist.lists import ITEMS_MAX, PAGE, in_pages, too_long, whole_list
+from fleet.ledger.records.namespaces import NamespaceView
+from fleet.model.body_problems import StrictModel
+from fleet.model.request import Name
+from fleet.services.access import namespaces
+from fleet.services.access.authentication import SYSTEM
+from fleet.services.access.namespaces import KeyRing
+
+router = make_router("shakenfist", f"{PREFIX}/auth")
+
+
+class NamespaceBody(StrictModel):
+    namespace: Name
+
+
+def _document(namespace: NamespaceView) -> dict[str, Any]:
+    state = "created" if namespace.deleted_at_us is None else "deleted"
+    return {"name": namespace.name, "state": state, "trust": {"full": [SYSTEM]}, "metadata": {}}
+
+
+def _key_names(keys: KeyRing) -> list[str]:
+    found = keys.listing(ITEMS_MAX + 1, "")
+    if len(found) > ITEMS_MAX:
+        raise too_long("fleet key list")
+    return [key.name for key in found]
+
+
+@router.post("")
+@reads_only
+async def login(request: Request, auth: AuthenticatorDep, body: LoginBody) -> Response:
+    answer = await own.login(request, auth, body, Response())
+    content = {"access_token": answer.token, "token_type": "Bearer", "expires_in": answer.expires_in}
+    return json_response(content, headers=NO_STORE)
+
+
+@router.get("/namespaces")
+@reads_only
+async def list_namespaces(request: Request, ctx: ContextDep, caller: CallerDep) -> Response:
+    def read_after(last: NamespaceView | None) -> list[NamespaceView]:
+        return namespaces.listing(ctx.database, caller, PAGE, last.name if last else "")
+
+    def read() -> Iterator[dict[str, Any]]:
+        return map(_document, in_pages(read_after))
+
+    return await whole_list(request, caller, read, "fleet namespace list")
+
+
+@router.post("/namespaces")
+def create_namespace(ctx: ContextDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep) -> Response:
+    created = namespaces.create(ctx.database, caller, body.namespace, retry_key)
+    return json_response(_document(created) | {"keys": []})
+
+
+@router.get("/namespaces/{namespace}")
+@reads_only
+def show_namespace(ctx: ContextDep, caller: CallerDep, keys: KeyRingDep, namespace: Name) -> Response:
+    """The admin also reads a deleted one: the client's Ansible module waits for that state."""
+    found = namespaces.get(ctx.database, caller, namespace, deleted=caller.is_admin)
+    return json_response(_document(found) | {"keys": _key_names(keys) if found.deleted_at_us is None else []})
+
+
+@router.delete("/namespaces/{namespace}")
+async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> Response:
+    await own.delete_namespace(ctx, auth, caller, namespace)
+    return json_response(None)
+
+
+@router.get("/namespaces/{namespace}/keys")
+@reads_only
+def list_keys(keys: KeyRingDep) -> Response:
+    return json_response(_key_names(keys))
+
+
+@router.delete("/namespaces/{namespace}/keys/{name}")
+async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> Response:
+    await own.delete_key(auth, keys, name)
+    return json_response(None)

@@ -1,0 +1,221 @@
+"""The unchanged `shakenfist-client` from PyPI against a cluster of simulated nodes."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from fleet.trial.control_plane import LocalControlPlane
+from tests.e2e.served import As, Ended
+from tests.servers import free_port, wait_until
+from tests.support import outside_tools
+
+pytestmark = pytest.mark.system
+
+NODES = ("sim-1", "sim-2", "sim-3")
+KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl me\n"
+SECONDS_MAX = 240
+LIBRARY = """
+import json
+from shakenfist_client import apiclient
+
+client = apiclient.Client()
+
+def create(name, cpus=1, **options):
+    return client.create_instance(name, cpus, 128, [], [{"size": 1}], None, None, namespace="lib", **options)
+
+client.create_namespace("lib")
+create("db", force_placement="sim-3")
+client.set_instance_metadata_item("db", "tags", ["lib-db"])
+near = create("near", metadata={"affinity": {"require_with_tag": ["lib-db"]}})
+try:
+    create("huge", cpus=999)
+except apiclient.InsufficientResourcesException as error:
+    refusal = json.loads(error.text)
+resources = client.get_cluster_resources()
+client.delete_all_instances("lib")
+client.delete_namespace("lib")
+print(json.dumps([near, refusal, resources, client.get_namespace("lib")]))
+"""
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory):
+    nodes = [{"name": name, "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500} for name in NODES]
+    with LocalControlPlane(state=tmp_path_factory.mktemp("sf"), simulated=nodes) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def admin_key(plane):
+    return (plane.state / "admin.key").read_text().strip()
+
+
+@pytest.fixture(scope="module")
+def admin(plane, admin_key):
+    with As.login(plane.url, "system", admin_key) as caller:
+        yield caller
+
+
+@pytest.fixture(scope="module")
+def run(plane, admin_key, tmp_path_factory):
+    """Run a program of the client's environment. No output has a stack trace or the key."""
+    home = tmp_path_factory.mktemp("home")
+
+    def command(*words, tool="shakenfist-client", **more):
+        environment = {
+            "PATH": f"{outside_tools.bin_folder(tool)}{os.pathsep}{os.defpath}",
+            "HOME": str(home),
+            "LC_ALL": "C.UTF-8",
+            "SHAKENFIST_API_URL": f"{plane.url}/sf",
+            "SHAKENFIST_NAMESPACE": "system",
+            "SHAKENFIST_KEY": admin_key,
+        }
+        done = subprocess.run(
+            words,
+            env=environment | more,
+            cwd=home,
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=SECONDS_MAX,
+            check=False,
+        )
+        assert "Traceback" not in done.stdout + done.stderr
+        assert admin_key not in done.stdout + done.stderr
+        return Ended(done.returncode, done.stdout, done.stderr)
+
+    return command
+
+
+@pytest.fixture(scope="module")
+def sf(run):
+    def command(line, *words, **environment):
+        ended = run("sf-client", "--async", "block", *line.split(), *words, **environment)
+        assert ended.code == 0, ended
+        return ended
+
+    return command
+
+
+def migrate(admin, uuid, node):
+    operation = admin.post(f"/instances/{uuid}/migrate", {"node": node}).raise_for_status().json()["operation_id"]
+
+    def is_done():
+        return admin.get(f"/operations/{operation}").json()["state"] == "done"
+
+    wait_until(is_done, seconds=SECONDS_MAX, what="the migration")
+
+
+def test_nodes(sf):
+    assert "sim-3" in sf("node list").out
+    assert {"name:sim-1", "state:created", "hypervisor:True"} <= set(sf("--simple node show sim-1").out.splitlines())
+    assert len(sf("--json node events sim-1 --limit 1 --type audit").json) == 1
+
+
+def test_life_of_a_tenants_instance(sf, admin, tmp_path):
+    sf("namespace create shop")
+    key = admin.post("/auth/namespaces/shop/keys", {"name": "ci"}).json()["key"]
+    tenant = {"SHAKENFIST_NAMESPACE": "shop", "SHAKENFIST_KEY": key}
+    (tmp_path / "key.pub").write_text(KEY)
+    (tmp_path / "user-data").write_text("#cloud-config\n")
+    files = f"-i {tmp_path}/key.pub -u {tmp_path}/user-data"
+
+    assert "keyname,ci" in sf("--simple namespace show shop", **tenant).out
+    web = sf(f'--json instance create web 2 256 -d 8@debian:12 -p sim-2 {files} -m tags=["web"]', **tenant).json
+    assert (web["state"], web["power_state"], web["node"]) == ("created", "on", "sim-2")
+    assert (web["ssh_key"], web["user_data"]) == (KEY, "I2Nsb3VkLWNvbmZpZwo=")
+    near = sf('--simple instance create near 1 128 -D size=1 -m affinity={"require_with_tag":["web"]}', **tenant).out
+    assert {"node:sim-2", "metadata,affinity,{'require_with_tag': ['web']}"} <= set(near.splitlines())
+
+    sf("instance poweroff web", **tenant)
+    assert f"{web['uuid']},web,shop,2,256,sim-2,off,created," in sf("--simple instance list", **tenant).out
+    sf("instance poweron web", **tenant)
+    assert admin.get(f"/instances/{web['uuid']}").json()["state"] == "running"
+    sf("instance reboot web", **tenant)
+    sf("instance set-metadata web owner ada", **tenant)
+    assert "owner   : ada" in sf("instance show web", **tenant).out
+    assert "schedule inputs" in sf("instance events web", **tenant).out
+
+    assert sf("--json instance delete near --namespace shop").json["state"] == "deleted"
+    sf("namespace clean --confirm", **tenant)
+    sf("namespace delete shop")
+    assert "shop" not in sf("namespace list").out
+
+
+def test_library(run):
+    ended = run("python", "-c", LIBRARY)
+    near, refusal, resources, namespace = ended.json
+
+    assert (near["state"], near["node"]) == ("created", "sim-3")
+    assert refusal["code"] == "out_of_capacity"
+    assert resources["per_node"]["sim-3"]["cpu_committed"] >= 2
+    assert resources["total"]["ram_available"] > 0
+    assert namespace["state"] == "deleted"
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("instance create big 99 1024 -d 1", "Insufficient Resources: "),
+        (
+            "instance create vm 1 128 -d 1 -d 2 -n lan",
+            "exactly one disk, not 2; network: fleet has no virtual networks",
+        ),
+        ("instance show absent", "Resource not found: no such instance"),
+        ("instance execute vm ls", "fleet runs no commands in guests"),
+        ("network list", "fleet has no virtual networks"),
+        ("namespace add-key system ci hunter2", "use `fleet key create`"),
+        ("--key wrong instance list", "the namespace or its key is wrong"),
+        ("--apiurl {url} instance list", "add /sf to SHAKENFIST_API_URL"),
+        ("--apiurl {url}/sf/ instance list", "must end in /sf, without a slash"),
+        ("--apiurl http://127.0.0.1:{closed}/sf instance list", "Unable to connect to server"),
+    ],
+)
+def test_refusal_is_printed_without_a_stack_trace(run, plane, line, message):
+    ended = run("sf-client", *line.format(url=plane.url, closed=free_port()).split())
+
+    assert ended.code == 1
+    assert message in ended.out + ended.err
+
+
+def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
+    tool = "shakenfist-client-ansible"
+    [modules] = outside_tools.bin_folder(tool).parent.glob("lib/*/site-packages/shakenfist_client/ansible")
+    admin.post("/auth/namespaces", {"name": "play"}).raise_for_status()
+    native = {"name": "native", "namespace": "play", "cpus": 1, "memory_mb": 128, "disk_gb": 1, "image": "debian"}
+    native_uuid = admin.post("/instances", native).json()["uuid"]
+    same = {"name": "native", "namespace": "play", "cpu": 1, "ram": 128, "disks": ["1@debian"]}
+    app = same | {"name": "app", "ssh_key": KEY, "user_data": "I2Nsb3VkLWNvbmZpZwo=", "metadata": {"tags": ["app"]}}
+
+    def play(*instances):
+        """Return the result of each task."""
+        tasks = [{"sf_instance": one, "register": f"r{at}", "ignore_errors": True} for at, one in enumerate(instances)]
+        results = f"{{{{ [{', '.join(task['register'] for task in tasks)}] | to_json }}}}"
+        tasks.append({"copy": {"content": results, "dest": str(tmp_path / "results")}})
+        variables = {"ansible_python_interpreter": sys.executable}
+        book = [{"hosts": "localhost", "gather_facts": False, "vars": variables, "tasks": tasks}]
+        (tmp_path / "play.yml").write_text(yaml.safe_dump(book))
+        program = Path(sys.executable).with_name("ansible-playbook")
+        settings = {"ANSIBLE_LIBRARY": str(modules), "ANSIBLE_REMOTE_TEMP": str(tmp_path)}
+        ended = run(program, tmp_path / "play.yml", tool=tool, **settings)
+        assert ended.code == 0, ended
+        return json.loads((tmp_path / "results").read_text())
+
+    first, second, matching, differing = play(app, app, same, same | {"cpu": 2})
+    uuid = first["meta"]["uuid"]
+    migrate(admin, uuid, next(node for node in NODES if node != first["meta"]["node"]))
+    admin.call("PATCH", f"/instances/{uuid}", {"tags": {"tier": "a"}}).raise_for_status()
+    moved, absent = play(app, app | {"state": "absent"})
+
+    unchanged = [(one["changed"], one["meta"]["uuid"]) for one in (second, moved, matching)]
+    assert unchanged == [(False, uuid), (False, uuid), (False, native_uuid)]
+    assert differing["failed"]
+    assert "was not created through /sf" in json.dumps(differing)
+    assert admin.get(f"/instances/{native_uuid}").json()["state"] in {"creating", "running"}
+    assert (first["changed"], absent["changed"]) == (True, True)
+    assert admin.get(f"/instances/{uuid}").json()["state"] == "deleted"
