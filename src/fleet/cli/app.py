@@ -15,6 +15,7 @@ from typer import Option
 from typer.core import TyperCommand
 
 import fleet
+from fleet.cli import alias
 from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
@@ -159,6 +160,8 @@ def global_options(
 
 def main() -> None:
     gc.freeze()  # Imported modules are never garbage; scanning them would slow every command down.
+    if Path(sys.argv[0]).name == alias.NAME:
+        alias.explain(sys.argv[1:], os.environ)
     sys.exit(run(sys.argv[1:]))
 
 
