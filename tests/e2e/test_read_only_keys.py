@@ -2,6 +2,7 @@
 
 import re
 import sqlite3
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
@@ -21,6 +22,8 @@ from tests.support.api_client import admin_on_sqlite
 from tests.support.fleet_setup import execute
 
 SECRET = "only-for-ordinary-keys"
+USER_DATA = f"password: {SECRET}\n"  # without `#cloud-config` it causes a warning, which must not quote it either
+ENCODED = b64encode(USER_DATA.encode()).decode()
 ABSENT = "00000000-0000-4000-8000-000000000000"
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 # These two patterns say what is expected without looking at the marks of the routes.
@@ -93,14 +96,16 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     made("/auth/namespaces", {"name": "ci"})
     with serving({"disk": raw(9000)}) as web:
         made("/images", {"name": "signed", "url": f"{web.url}/disk?signature={SECRET}"})
-    # Without `#cloud-config` it causes a warning, which must not quote it either.
-    request = {**SMALL, "namespace": "ci", "image": "signed", "user_data": f"password: {SECRET}\n"}
+    request = {**SMALL, "namespace": "ci", "image": "signed", "user_data": USER_DATA}
     web = made("/instances", request | {"name": "web"})
     execute(db, "UPDATE instances SET state = 'running'")
     execute(db, "UPDATE operations SET state = 'done'")
     fork = made("/instances/web/fork", {})
     waiting = made("/instances", request | {"name": "waiting", "memory_mb": 65_000, "wait_for_capacity_seconds": 900})
     assert admin.post("/instances", request | {"cpus": 999}).status_code == 507
+    foreign = {"name": "sf", "namespace": "ci", "cpus": 1, "memory": 64, "disk": [{"size": 1, "base": "signed"}]}
+    through_sf = made("/sf/instances", foreign | {"user_data": ENCODED})
+    assert through_sf["user_data"] == ENCODED
     add_node("dead")
     made("/instances", request | {"name": "stranded", "placement": {"node": "dead"}})
     execute(db, "UPDATE nodes SET state = 'missing' WHERE name = 'dead'")
@@ -111,7 +116,7 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     moved = made(f"/instances/{fork['uuid']}/migrate", {"node": "n2"})
     limits = {"limit_cpus": 8, "limit_memory_mb": 1024, "limit_disk_gb": 10}
     return {
-        "instances": [web["uuid"], fork["uuid"], waiting["uuid"]],
+        "instances": [web["uuid"], fork["uuid"], waiting["uuid"], through_sf["uuid"]],
         "operations": [web["operation_id"], fork["operation_id"], moved["operation_id"]],
         "decisions": [decision["id"] for decision in admin.get("/decisions").json()["items"]],
         "claims": [made("/auth/namespaces/ci/claims", limits | {"expires_in_seconds": None})["uuid"]],
@@ -135,6 +140,7 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: Site, names
             answer = reader.call(method, path)
             is_read = method in {"GET", "HEAD"} and not WITHHELD.search(route.path)
             assert SECRET not in answer.text, name
+            assert ENCODED not in answer.text, name
             assert answer.status_code < 500, name
             if "/calls/" in path:
                 assert answer.status_code == 401, name
