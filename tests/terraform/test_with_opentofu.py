@@ -212,6 +212,10 @@ def test_import_plans_no_change(cluster: Cluster, client: Client, tofu: Workspac
     assert tofu.changes("plan") == {"fleet_instance.db": "replace", "fleet_claim.lab": "replace"}
     client.claims.delete("lab", tofu.uuid("lab"))
 
+    tenant_key = client.keys.create("lab", "tofu").key
+    tofu.write(f'{DETAILED}provider "fleet" {{\nnamespace = "lab"\nkey = "{tenant_key}"\n}}')
+    assert "instance db belongs to the namespace system" in tofu.fail("plan").words
+
 
 def test_moves_failures_and_restores_plan_no_change(cluster: Cluster, client: Client, tofu: Workspace) -> None:
     tofu.write(DETAILED.replace("n1", "n2"))

@@ -69,8 +69,9 @@ class InstanceResource(FleetResource):
     def is_changed(self, argument: Argument, prior: State, config: State) -> bool:
         if argument.name in prior["unrecorded"]:
             return False
-        if argument.name == "user_data" and config["user_data"] is None and DIGEST.fullmatch(prior["user_data"]):
-            return False  # who imports an instance may not have its user data any more
+        if argument.name == "user_data" and config["user_data"] is None:
+            # It was removed, unless the instance was imported: its owner may not have the user data any more.
+            return bool(prior["user_data"]) and not DIGEST.fullmatch(prior["user_data"])
         return super().is_changed(argument, prior, config)
 
     @reporting

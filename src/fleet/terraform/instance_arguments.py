@@ -108,7 +108,8 @@ ARGUMENTS: Final = (
     Argument("networks", TEXTS, Change.REPLACES, "Default: the node's first network", [], without_nulls),
     Argument("fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses),
     Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys", [], _keys),
-    Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", "", _digest, sensitive=True),
+    # With the default "", Terraform would show a warning about a sensitive value at each create.
+    Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
     Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
     Argument("max_cpus", NUMBER, Change.REFUSED, "The limit of live growth", 0),
     Argument("max_memory_mb", NUMBER, Change.REFUSED, "The limit of live growth", 0),
