@@ -2,7 +2,8 @@
 
 | request                         | after a lost answer                                       |
 |---------------------------------|-----------------------------------------------------------|
-| GET, PUT, PATCH, DELETE         | sent again: it names the state that it wants              |
+| DELETE of an instance by name   | not sent again: a new instance may have the name by then  |
+| GET, PUT, PATCH, other DELETEs  | sent again: it names the state that it wants              |
 | a POST in `HARMLESS`            | likewise                                                  |
 | a POST in `KEYED`, with its key | sent again: the API repeats its first answer              |
 | any other POST                  | not sent again: a second reboot or migration would happen |
@@ -24,6 +25,7 @@ KEYED: Final = re.compile(
 HARMLESS: Final = re.compile(
     r"/auth|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
 )
+INSTANCE_BY_NAME: Final = re.compile(r"/instances/(?![0-9a-f-]{36}$)[^/]+")
 
 
 def honours_key(method: str, path: str) -> bool:
@@ -31,7 +33,10 @@ def honours_key(method: str, path: str) -> bool:
 
 
 def is_repeatable(method: str, path: str, *, has_key: bool) -> bool:
-    if method != "POST" or HARMLESS.fullmatch(path.partition("?")[0]):
+    route = path.partition("?")[0]
+    if method == "DELETE":
+        return not INSTANCE_BY_NAME.fullmatch(route)
+    if method != "POST" or HARMLESS.fullmatch(route):
         return True
     return has_key and honours_key(method, path)
 

@@ -357,14 +357,15 @@ def _may_retry(request: _Request, response: Response) -> bool:
 
 
 def _hosts(url: str | Sequence[str], ca_file: str | None) -> list[Host]:
-    urls = [one.strip() for one in (url.split(",") if isinstance(url, str) else url) if one.strip()] or [""]
+    listed = url.split(",") if isinstance(url, str) else url
+    urls = [address.strip() for address in listed if address.strip()] or [""]
     new_host = partial(Host, connect_seconds=FAILOVER_CONNECT_SECONDS if len(urls) > 1 else ANSWER_SECONDS)
     hosts = []
-    for one in urls:
+    for address in urls:
         try:
-            hosts.append(new_host(one, ca_file))
+            hosts.append(new_host(address, ca_file))
         except ValueError:
-            shown = one.rpartition("@")[2]  # without a password
+            shown = address.rpartition("@")[2]  # without a password
             raise InvalidArgument(
                 f"{shown!r} is not a http:// or https:// address", f"for example {URL_DEFAULT}"
             ) from None

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from fleet.client import InvalidArgument
-from fleet.client.routes import honours_key
+from fleet.client.routes import honours_key, is_repeatable
 from tests.support.api_client import admin_on_sqlite
 
 
@@ -22,6 +22,11 @@ def test_keys_go_to_exactly_the_routes_that_honour_them(tmp_path):
 
     assert "/instances" in declared
     assert {path for path in posts if honours_key("POST", path)} == declared
+
+
+def test_delete_of_an_instance_is_repeated_only_by_uuid():
+    assert is_repeatable("DELETE", "/instances/0b9c6f0e-6c53-4c5e-9a53-7d1f1f4e2a10?delete_disks=true", has_key=False)
+    assert not is_repeatable("DELETE", "/instances/web?delete_disks=true", has_key=False)
 
 
 def test_name_cannot_address_another_route(client, api):
