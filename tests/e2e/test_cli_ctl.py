@@ -1,4 +1,4 @@
-"""The commands of a control node: the cluster's configuration, the ledger itself, and this machine's own file."""
+"""The commands of a control host: the cluster's configuration, the ledger itself, and this machine's own file."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_key_resets_over_http_and_misplaced_key_gets_hint(admin: As) -> None:
 
 REFUSED_CONFIG: tuple[tuple[str, str, str], ...] = (
     ("NODE_LABELS", "a=b", "/etc/sf/config"),
-    ("SPAWN_COMMAND", "/bin/true", "control node"),
+    ("SPAWN_COMMAND", "/bin/true", "control host"),
     ("CPU_OVERCOMIT_RATIO", "2", "did you mean CPU_OVERCOMMIT_RATIO"),
     ("CPU_OVERCOMMIT_RATIO", "0", "above 0"),
     ("CPU_OVERCOMMIT_RATIO", "-1", "above 0"),

@@ -99,7 +99,7 @@ def test_invalid_value_error_lists_accepted_values(key: str, text: str, accepted
 
 def test_node_local_key_is_refused_saying_where_it_belongs() -> None:
     assert "that node's /etc/sf/config" in refusal("NODE_RAM_RESERVATION_GB", "4")
-    assert "control node's /etc/sf/config only" in refusal("SPAWN_COMMAND", "/bin/true")
+    assert "control host's /etc/sf/config only" in refusal("SPAWN_COMMAND", "/bin/true")
     assert "belongs to a process" in refusal("DATABASE_URL", "sqlite:///x")
 
 

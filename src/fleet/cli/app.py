@@ -46,7 +46,7 @@ COMMANDS: Final = {
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
     "ansible": ("cli.commands.ansible:app", "Install the Ansible collection."),
     "config": ("cli.commands.config:app", "Show and check this machine's configuration."),
-    "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control node."),
+    "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control host."),
     "terraform": ("cli.commands.terraform:app", "Install the provider for Terraform and OpenTofu."),
     "decide": ("cli.commands.decision:decide", "Make a placement decision from files, without a service."),
     "replay": ("loadtest.commands:replay", "Replay a recorded trace through the API."),

@@ -140,7 +140,7 @@ def cluster_key(name: str) -> ConfigKey:
         raise ConfigError([_unknown(name, CLUSTER_KEYS)])
     reason = {
         Scope.NODE: "is node-local: set it in that node's /etc/sf/config",
-        Scope.CONTROL_FILE: "is read from the control node's /etc/sf/config only, never over the API",
+        Scope.CONTROL_FILE: "is read from the control host's /etc/sf/config only, never over the API",
     }.get(MACHINE_KEYS[name].scope, "belongs to a process: set it in /etc/sf/config of the machine the process runs on")
     raise ConfigError([ConfigProblem(name, reason)])
 

@@ -51,6 +51,6 @@ def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     """Return the Prometheus metrics. They name namespaces, so `METRICS_TOKEN` can protect them."""
     token = ctx.settings.metrics_token
     if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
-        raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control node")
+        raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control host")
     state = request.app.state
     return response_in_parts(exposition(state.gauges, state.certificate_expiry), CONTENT_TYPE_PLAIN_0_0_4)

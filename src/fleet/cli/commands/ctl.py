@@ -1,4 +1,4 @@
-"""`fleet ctl`: commands that run on a control node and use `DATABASE_URL` instead of the API."""
+"""`fleet ctl`: commands that run on a control host and use `DATABASE_URL` instead of the API."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The admin's first key, in `ADMIN_KEY_FILE` on each control node."""
+"""The admin's first key, in `ADMIN_KEY_FILE` on each control host."""
 
 import os
 import stat
