@@ -52,7 +52,7 @@ EXAMPLES = r"""
     namespace: shop
     name: inventory
     read_only: true
-    dest: ~/.config/fleet/shop-inventory.key
+    dest: ~/shop-inventory.key
 
 - name: Keep a key that expires after 30 days, and renew it when it has expired
   fleet.cloud.key:
