@@ -17,7 +17,7 @@ from fleet.agent.drivers import (
 )
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings
-from fleet.hypervisor.migration import certificate_paths
+from fleet.hypervisor.pki import certificate_paths
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.measure.certificates import HOST_CERTIFICATE

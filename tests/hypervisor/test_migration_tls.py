@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor import migration
+from fleet.hypervisor import pki
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
 from fleet.model.domain import DomainState
@@ -142,10 +142,10 @@ def test_node_names_its_missing_certificates_until_it_has_all(
     host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     load_binding(host_packages)
-    monkeypatch.setattr(migration, "PKI", tmp_path)
+    monkeypatch.setattr(pki, "PKI", tmp_path)
     driver = open_driver(TEST_DRIVER, tmp_path, migration_uri="qemu+tls://node.invalid/system")
 
-    for name in migration.CERTIFICATES:
+    for name in pki.CERTIFICATES:
         abilities = driver.abilities()
         assert abilities is not None
         assert abilities.landing is None

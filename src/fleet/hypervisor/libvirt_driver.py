@@ -63,7 +63,8 @@ from fleet.hypervisor.guest_files import (
 from fleet.hypervisor.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
-from fleet.hypervisor.migration import OutgoingMigration, missing_certificates
+from fleet.hypervisor.migration import OutgoingMigration
+from fleet.hypervisor.pki import missing_certificates
 from fleet.hypervisor.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
 from fleet.hypervisor.probe import PROBE_PREFIX, starts_plain_guest
 from fleet.hypervisor.seed_reader import SeedContent, read_seed

@@ -22,6 +22,7 @@ from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, ref
 from fleet.hypervisor.cpu import with_plain_cpu
 from fleet.hypervisor.guest_files import DiskMarks
 from fleet.hypervisor.host import newer_flag
+from fleet.hypervisor.pki import TLS
 from fleet.hypervisor.travelling_variables import require_sent
 from fleet.model.progress import ProgressReport
 
@@ -37,12 +38,6 @@ ABORT_SECONDS: Final = 60.0
 # reads; GnuTLS renews its key after 16 million records, is not thread-safe then, and QEMU crashes with its guest.
 MEMORY_CONNECTIONS: Final = 2
 MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt them
-TLS: Final = "qemu+tls"
-PKI: Final = Path("/etc/pki")
-CERTIFICATES: Final = (  # the default paths of libvirt and QEMU
-    *("CA/cacert.pem", "libvirt/servercert.pem", "libvirt/clientcert.pem"),
-    *("qemu/ca-cert.pem", "qemu/server-cert.pem", "qemu/client-cert.pem"),
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,23 +208,3 @@ class OutgoingMigration:
         elif (state, reason) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_MIGRATION):
             domain.resume()
         return True
-
-
-def certificate_paths(uri: str) -> list[Path]:
-    """Return the certificates that a node with this migration URI needs."""
-    address = urlsplit(uri)
-    if address.scheme != TLS:
-        return []
-    if folders := parse_qs(address.query).get("pkipath"):
-        # The other paths are then in libvirt's configuration, which the worker cannot read.
-        return [Path(folders[0], name) for name in ("cacert.pem", "clientcert.pem")]
-    return [PKI / name for name in CERTIFICATES]
-
-
-def missing_certificates(uri: str) -> list[str]:
-    missing = []
-    for path in certificate_paths(uri):
-        with suppress(PermissionError):  # a folder that is closed to the worker may still be open to libvirt
-            if not path.exists():
-                missing.append(str(path))
-    return missing
