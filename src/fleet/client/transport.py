@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPResponse, HTTPSConnectionPool
-from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.connection import HTTPConnection, HTTPSConnection, port_by_scheme
 from urllib3.exceptions import ClosedPoolError, HTTPError, IncompleteRead
 
 from fleet import __version__
@@ -47,10 +47,12 @@ class Host:
         self.connect_seconds = connect_seconds
         self._prefix = parts.path.rstrip("/")
         self.url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{self._prefix}"  # messages show no password
+        # Without a port, http.client would take the end of an IPv6 address for one.
+        port = port_by_scheme[parts.scheme] if parts.port is None else parts.port
         self._new_pool: Callable[[], HTTPConnectionPool] = partial(
             _TlsPool if parts.scheme == "https" else _Pool,
             parts.hostname,
-            parts.port,
+            port,
             maxsize=IDLE_CONNECTIONS_MAX,
             connect_seconds=lambda: self.connect_seconds,
             ca_file=ca_file or None,
@@ -148,9 +150,8 @@ class _Connection(HTTPConnection):
         super().connect()
 
     def request(self, *args: Any, **options: Any) -> None:
-        with suppress(
-            ssl.SSLEOFError
-        ):  # as urllib3 does for a broken pipe: the answer says why the host stopped reading
+        # As urllib3 does for a broken pipe: the answer says why the host stopped reading.
+        with suppress(ssl.SSLEOFError):
             super().request(*args, **options)
 
     def getresponse(self) -> HTTPResponse:  # type: ignore[override]

@@ -1,12 +1,12 @@
 """Connections: their reuse, their end, and their time limits."""
 
-import select
 import socket
 from contextlib import closing
 
 import pytest
 
 from fleet.client.transport import Host, NoAnswer
+from tests.servers import wait_until
 from tests.support.scripted_api import DROPPED
 
 SECONDS = 60
@@ -38,7 +38,8 @@ def test_connection_that_the_host_closed_while_idle_is_replaced_for_any_request(
     monkeypatch.setattr(api, "verify_request", lambda connection, _address: accepted.append(connection) or True)
     post(host)
     accepted[0].shutdown(socket.SHUT_RDWR)
-    assert select.select([host._pool.pool.queue[-1].sock], [], [], SECONDS)[0]
+    idle = host._pool.pool.queue[-1]
+    wait_until(lambda: not idle.is_connected, seconds=SECONDS, what="the end of the connection arrives")
 
     assert post(host).status == 200
 
@@ -53,6 +54,24 @@ def test_connection_that_ends_during_a_request_is_replaced_only_for_a_repeatable
         post(host)
     assert raised.value.was_sent
     assert len(api.seen) == 4
+
+
+@pytest.mark.parametrize(
+    ("url", "port"), [("http://[::1]", 80), ("https://[::1]", 443), ("https://[::1]:13000", 13000)]
+)
+def test_ipv6_address_needs_no_port(url, port, monkeypatch):
+    dialled = []
+
+    def refuse(address, *_arguments, **_options):
+        dialled.append(address)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr("urllib3.util.connection.create_connection", refuse)
+
+    with pytest.raises(NoAnswer):
+        post(Host(url, None, connect_seconds=SECONDS))
+
+    assert dialled == [("::1", port)]
 
 
 def test_upload_has_the_time_limit_of_the_answer(host, monkeypatch):
