@@ -10,8 +10,8 @@ from fleet.client import Client
 from fleet.ledger.db.database import Database
 from tests.ansible.controller import Controller
 from tests.e2e.served import METRICS
-from tests.servers import free_port
 from tests.support.fleet_setup import execute
+from tests.support.scripted_api import dead_host
 from tests.support.tls_api import ServedWithTls
 
 pytestmark = pytest.mark.system
@@ -185,15 +185,14 @@ def test_text_of_a_tenant_is_no_template_also_from_the_cache(controller, source,
     ("options", "message"),
     [
         ({"api_key": "admin.not-the-secret"}, "login failed"),
-        ({"api_url": "http://127.0.0.1:{port}"}, "127.0.0.1:{port}"),
+        ({"api_url": "{dead}"}, "{dead} does not answer"),
     ],
     ids=["wrong key", "unreachable"],
 )
 def test_errors_show_the_message_of_fleet(controller, source, options, message):
-    port = free_port()
-    path = source(**{name: value.format(port=port) for name, value in options.items()})
+    with dead_host() as dead:
+        path = source(**{name: value.format(dead=dead) for name, value in options.items()})
+        done = controller.run("ansible-inventory", "-i", path, "--list", "-vvvv", code=1)
 
-    done = controller.run("ansible-inventory", "-i", path, "--list", "-vvvv", code=1)
-
-    assert message.format(port=port) in " ".join(done.stderr.split())
+    assert message.format(dead=dead) in " ".join(done.stderr.split())
     assert "not-the-secret" not in done.stdout + done.stderr

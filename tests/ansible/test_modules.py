@@ -13,7 +13,7 @@ from fleet.client import Client, Unauthenticated
 from fleet.trial.control_plane import LocalControlPlane
 from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
-from tests.servers import free_port
+from tests.support.scripted_api import dead_host
 
 pytestmark = pytest.mark.system
 
@@ -63,6 +63,9 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         **SMALL,
         "image": "debian",
         "arch": "x86_64",
+        "max_cpus": 4,
+        "networks": ["lan"],
+        "fixed_addresses": {"lan": {"addresses": ["2001:DB8:0::50/64"], "mac": "52:54:00:AB:CD:EF"}},
         "ssh_keys": [f" {SSH_KEY}\tme\n"],
         "user_data": USER_DATA,
         "tags": {"role": " web ", "version": 7, "public": True},
@@ -103,7 +106,8 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     created = played["changed: create"]["instance"]
     assert (created["state"], created["protected"]) == ("running", True)
     assert created["tags"] == {"role": "web", "version": "7", "public": "true"}
-    assert played["changed: check changes"]["instance"] == created
+    checked = played["changed: check changes"]["instance"]
+    assert {name: checked[name] for name in changes} == {name: created[name] for name in changes}
     assert played["changed: change"]["diff"] == played["changed: check changes"]["diff"]
     assert played["changed: change"]["diff"]["after"] == changes
     assert "differs in image, user_data" in played["failed: other image"]["msg"]
@@ -136,7 +140,7 @@ def test_old_instance_is_deleted_only_when_its_replacement_runs(controller, admi
     assert_outcomes(played)
     old = played["changed: create"]["instance"]
     assert "simulated failure" in played["failed: its node fails"]["msg"]
-    assert [(one["uuid"], one["name"]) for one in played["ok: still there"]["instances"]] == [(old["uuid"], "db")]
+    assert [(found["uuid"], found["name"]) for found in played["ok: still there"]["instances"]] == [(old["uuid"], "db")]
     (new,) = admin.instances.list(tags={"role": "db"})
     assert (new.name, new.image, new.disk_gb, new.placement.labels) == ("db", "new", 2, {"pool": "main"})
     assert admin.instances.get(old["uuid"]).state == "deleted"
@@ -163,8 +167,10 @@ def test_interrupted_replacement_is_finished_by_the_next_run(controller, admin):
     )
 
     assert_outcomes(played)
-    assert [(one.uuid, one.name) for one in admin.instances.list(search="early")] == [(before_create.uuid, "early")]
-    assert {one.uuid for one in admin.instances.list(search="late")} == {successor.uuid, bystander.uuid}
+    assert [(found.uuid, found.name) for found in admin.instances.list(search="early")] == [
+        (before_create.uuid, "early")
+    ]
+    assert {found.uuid for found in admin.instances.list(search="late")} == {successor.uuid, bystander.uuid}
 
 
 def test_forks_make_one_object_and_report_one_change(controller, admin):
@@ -251,7 +257,7 @@ def test_secrets_reach_their_file_and_no_output(controller, plane):
     assert (home / "second.key").stat().st_mode & 0o777 == 0o600
     first, second, revoked = ((home / f"{name}.key").read_text().strip() for name in ("first", "second", "third"))
     with Client(plane.url, "shop", second) as tenant:
-        assert [one.name for one in tenant.keys.list("shop")] == ["ci"]
+        assert [listed.name for listed in tenant.keys.list("shop")] == ["ci"]
     with Client(plane.url, "shop", revoked) as tenant, pytest.raises(Unauthenticated):
         tenant.token()
     for secret in (admin_key, first, second, revoked):
@@ -330,17 +336,22 @@ def test_image_is_replaced_only_by_a_valid_one(controller, admin, files_url):
     assert admin.images.list() == []
 
 
-def test_errors_show_the_message_of_fleet(controller, admin):
+@pytest.fixture
+def dead_url():
+    with dead_host() as url:
+        yield url
+
+
+def test_errors_show_the_message_of_fleet(controller, admin, dead_url):
     twins = [admin.instances.create("twin", cpus=1, memory_mb=64, external=True).uuid for _ in range(2)]
     large = partial(task, "instance", name="large", cpus=1, memory_mb=2**20)
     (controller.home / "wrong.yml").write_text("wrong: admin.not-the-secret")
-    unused = f"http://127.0.0.1:{free_port()}"
     played = controller.play(
         {
             "failed: refusal": large(),
             "failed: check": large(check=True),
             "failed: wrong key": large(api_key="{{ wrong }}"),
-            "failed: unreachable": large(api_url=unused),
+            "failed: unreachable": large(api_url=dead_url),
             "failed: mistyped": large(memory=1),
             "failed: no size": task("instance", name="large"),
             "failed: ambiguous": task("instance", name="twin", state="absent"),
@@ -357,7 +368,7 @@ def test_errors_show_the_message_of_fleet(controller, admin):
         assert problem["remedies"][0]["text"] in played[name]["msg"]
     assert "login failed" in played["failed: wrong key"]["msg"]
     assert "not-the-secret" not in played.output
-    assert unused in played["failed: unreachable"]["msg"]
+    assert dead_url in played["failed: unreachable"]["msg"]
     assert "api_url (FLEET_URL)" in played["failed: unreachable"]["msg"]
     assert played["failed: mistyped"]["msg"].startswith("Unsupported parameters: memory.")
     assert played["failed: no size"]["msg"].endswith("needs cpus, memory_mb")

@@ -26,7 +26,6 @@ DEAF = [
 PARENT = """
 import os, sys, time
 from pathlib import Path
-from fleet.trial import processes as module
 from fleet.trial.processes import Processes
 processes = Processes(Path(sys.argv[1]), dict(os.environ))
 processes.start("child", [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(60)"])

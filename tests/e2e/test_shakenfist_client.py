@@ -11,8 +11,9 @@ import yaml
 
 from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.served import As, Ended
-from tests.servers import free_port, wait_until
+from tests.servers import wait_until
 from tests.support import outside_tools
+from tests.support.scripted_api import dead_host
 
 pytestmark = pytest.mark.system
 
@@ -173,11 +174,12 @@ def test_library(run):
         ("--key wrong instance list", "the namespace or its key is wrong"),
         ("--apiurl {url} instance list", "add /sf to SHAKENFIST_API_URL"),
         ("--apiurl {url}/sf/ instance list", "must end in /sf, without a slash"),
-        ("--apiurl http://127.0.0.1:{closed}/sf instance list", "Unable to connect to server"),
+        ("--apiurl {dead}/sf instance list", "Unable to connect to server"),
     ],
 )
 def test_refusal_is_printed_without_a_stack_trace(run, plane, line, message):
-    ended = run("sf-client", *line.format(url=plane.url, closed=free_port()).split())
+    with dead_host() as dead:
+        ended = run("sf-client", *line.format(url=plane.url, dead=dead).split())
 
     assert ended.code == 1
     assert message in ended.out + ended.err
@@ -194,7 +196,10 @@ def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
 
     def play(*instances):
         """Return the result of each task."""
-        tasks = [{"sf_instance": one, "register": f"r{at}", "ignore_errors": True} for at, one in enumerate(instances)]
+        tasks = [
+            {"sf_instance": instance, "register": f"r{position}", "ignore_errors": True}
+            for position, instance in enumerate(instances)
+        ]
         results = f"{{{{ [{', '.join(task['register'] for task in tasks)}] | to_json }}}}"
         tasks.append({"copy": {"content": results, "dest": str(tmp_path / "results")}})
         variables = {"ansible_python_interpreter": sys.executable}
@@ -212,7 +217,7 @@ def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
     admin.call("PATCH", f"/instances/{uuid}", {"tags": {"tier": "a"}}).raise_for_status()
     moved, absent = play(app, app | {"state": "absent"})
 
-    unchanged = [(one["changed"], one["meta"]["uuid"]) for one in (second, moved, matching)]
+    unchanged = [(result["changed"], result["meta"]["uuid"]) for result in (second, moved, matching)]
     assert unchanged == [(False, uuid), (False, uuid), (False, native_uuid)]
     assert differing["failed"]
     assert "was not created through /sf" in json.dumps(differing)

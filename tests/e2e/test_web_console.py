@@ -239,6 +239,7 @@ def test_admin_creates_a_namespace_and_a_key_and_deletes_both(
     assert stored["expires_at"]
 
     with As.login(served.url, namespace, key) as wall:
+        page.wait_for("$('[aria-label=Keys] td button')")
         page.run("$('[aria-label=Keys] td button').focus()")
         page.press("Enter")
         page.sees("stop working at once")

@@ -4,7 +4,6 @@ import os
 import re
 import shutil
 import signal
-import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -21,6 +20,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.provision import OPENTOFU, required
 from tests.servers import HOST, wait_until
 from tests.support.fleet_setup import execute, rows
+from tests.support.scripted_api import dead_host
 from tests.terraform.workspace import Workspace, ended, has_ended, standing_provider
 
 pytestmark = pytest.mark.system
@@ -334,9 +334,7 @@ def test_problems_are_shown_in_fleets_words_and_without_the_key(cluster: Cluster
 
     refused = launching.fail("apply", "-auto-approve", TF_VAR_key=key, **tracing)
     denied = launching.fail("plan", TF_VAR_key=wrong_key, **tracing)
-    with socket.socket() as reserved:
-        reserved.bind((HOST, 0))
-        url = f"http://{HOST}:{reserved.getsockname()[1]}"
+    with dead_host() as url:
         unreachable = launching.fail("plan", TF_VAR_key=key, FLEET_URL=url, **tracing)
 
     assert "Ask for 3 vCPUs instead of 4" in refused.words
