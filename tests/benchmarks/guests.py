@@ -135,8 +135,8 @@ def _through_fleet(node: LibvirtNode, count: int) -> float:
     # Poll rarely: responses cost CPU time that the guests need.
     while node.caller.request("GET", "/instances?state=creating&limit=1")["items"]:
         time.sleep(POLL_SECONDS)
-    seconds = max(_ended_at(node.finish(one)) for one in made) - started
-    for deleted in [node.caller.request("DELETE", f"/instances/{one['uuid']}") for one in made]:
+    seconds = max(_ended_at(node.finish(instance)) for instance in made) - started
+    for deleted in [node.caller.request("DELETE", f"/instances/{instance['uuid']}") for instance in made]:
         node.finish(deleted)
     return seconds
 

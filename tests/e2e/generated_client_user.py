@@ -56,7 +56,7 @@ def read_everything(client):
         module = importlib.import_module(found.name)
         if not found.ispkg and '"method": "get"' in inspect.getsource(module):
             parameters = inspect.signature(module.sync_detailed).parameters.values()
-            if [one.name for one in parameters if one.default is one.empty] == ["client"]:
+            if [parameter.name for parameter in parameters if parameter.default is parameter.empty] == ["client"]:
                 assert module.sync_detailed(client=client).status_code == 200, found.name
                 print(found.name.rpartition(".")[2])
 

@@ -101,9 +101,9 @@ def test_life_of_an_instance(client):
     fork = instances.fork(created).wait()
     assert fork.name == "life-fork"
 
-    assert {"create", "resize", "migrate"} <= {one.kind for one in client.operations.list(instance=created)}
+    assert {"create", "resize", "migrate"} <= {operation.kind for operation in client.operations.list(instance=created)}
     assert "instance stopped" in [event.message for event in instances.events(created)]
-    assert [instances.delete(one).wait().state for one in (fork, created)] == ["deleted", "deleted"]
+    assert [instances.delete(instance).wait().state for instance in (fork, created)] == ["deleted", "deleted"]
 
 
 def test_refusals(client):

@@ -307,5 +307,5 @@ def test_list_by_uuid_has_only_those_that_the_caller_sees_and_the_other_filters_
     foreign = created(admin)["uuid"]
     query = f"/instances?uuid={first}&uuid={second}&uuid={foreign}"
 
-    assert [one["uuid"] for one in tenant.get(query).json()["items"]] == [second, first]
-    assert [one["uuid"] for one in tenant.get(f"{query}&name=picked").json()["items"]] == [first]
+    assert [instance["uuid"] for instance in tenant.get(query).json()["items"]] == [second, first]
+    assert [instance["uuid"] for instance in tenant.get(f"{query}&name=picked").json()["items"]] == [first]

@@ -218,7 +218,7 @@ def test_metadata_changes_what_placement_reads(api):
     assert "does not hold" in api.refused(409, "PUT", "/sf/instances/web/metadata/affinity", {"value": apart})
     for path in ("web/metadata/affinity", "db/metadata/tags", "db/metadata/a/b"):
         api.ok("DELETE", f"/sf/instances/{path}")
-    assert [one["metadata"] for one in api.ok("GET", "/sf/instances")] == [{}, {}]
+    assert [instance["metadata"] for instance in api.ok("GET", "/sf/instances")] == [{}, {}]
 
 
 def test_every_route_keeps_the_access_rules(api):
@@ -340,7 +340,7 @@ def test_claims_have_the_shapes_of_shaken_fist(api):
 
     assert created.status_code == 200
     assert claim["expires_at"] - claim["created_at"] == pytest.approx(3600, abs=1)
-    assert [(one["state"], one["coverage_state"], one["used_cpus"]) for one in api.ok("GET", path)] == [
+    assert [(listed["state"], listed["coverage_state"], listed["used_cpus"]) for listed in api.ok("GET", path)] == [
         ("created", "active", 1)
     ]
     api.refused(409, "POST", path, limits | {"expires_in_seconds": 1})

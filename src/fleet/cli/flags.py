@@ -147,7 +147,12 @@ def _option_names(ctx: Any) -> list[str]:
     """Return the long options of a command, and the global ones."""
     root = ctx.find_root()
     parameters = (*ctx.command.get_params(ctx), *root.command.get_params(root))
-    return [name for one in parameters for name in (*one.opts, *one.secondary_opts) if name.startswith("--")]
+    return [
+        name
+        for parameter in parameters
+        for name in (*parameter.opts, *parameter.secondary_opts)
+        if name.startswith("--")
+    ]
 
 
 def _name(parameter: Any) -> str:

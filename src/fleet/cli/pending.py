@@ -39,7 +39,10 @@ def follow_room(cli: CliContext, task_id: str, *, wait: bool, must_succeed: bool
     """Show the task that makes room for a pending instance."""
     if cli.output.is_human:
         note(f"other instances move first: fleet task show {task_id}")
-    if wait and (task := follow(cli, cli.api.get(f"/tasks/{task_id}")))["state"] != "done" and must_succeed:
+    if not wait:
+        return
+    task = follow(cli, cli.api.get(f"/tasks/{task_id}"))
+    if must_succeed and task["state"] != "done":
         raise CliRefusal({"code": "failed", "detail": f"no room was made: {task['reason']}"})
 
 

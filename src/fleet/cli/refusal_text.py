@@ -96,7 +96,7 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
 
 def remedy_lines(document: Mapping[str, Any]) -> list[str]:
     remedies = [one for one in document.get("remedies") or [] if isinstance(one, Mapping) and "text" in one]
-    lines = [str(Remedy.of(one)) for one in remedies]
+    lines = [str(Remedy.of(remedy)) for remedy in remedies]
     if room := document.get("make_room"):
         doubt = "" if room.get("minimal", True) else " (the search reached its limit, so fewer may be enough)"
         lines.append(f"Add --make-room to move these instances first{doubt}:")

@@ -31,8 +31,11 @@ class Record:
 @cache
 def _readers(record: type[Record]) -> list[tuple[str, str, Reader]]:
     """Return each field's name, its key in the JSON, and the function that reads its value."""
-    declared = (one for one in fields(record) if one.name != "raw")
-    return [(one.name, one.metadata.get("key", one.name), _reader(one.type)) for one in declared]
+    declared = (attribute for attribute in fields(record) if attribute.name != "raw")
+    return [
+        (attribute.name, attribute.metadata.get("key", attribute.name), _reader(attribute.type))
+        for attribute in declared
+    ]
 
 
 def _reader(kind: Any) -> Reader:

@@ -40,7 +40,7 @@ class Images:
         for prefix, location, expected in (("", source, sha256 and sha256.lower()), ("initrd_", initrd, None)):
             if location is None:
                 continue
-            if "://" in os.fspath(location):
+            if is_url(location):
                 fields[f"{prefix}url"] = location
                 fields[f"{prefix}sha256"] = expected or ""
                 continue
@@ -79,6 +79,11 @@ class Images:
 
     def list(self) -> list[Image]:
         return [Image.of(document) for document in self._session.iterate("/images")]
+
+
+def is_url(location: StrPath) -> bool:
+    """Anything else names a local file."""
+    return "://" in os.fspath(location)
 
 
 def file_sha256(path: Path) -> str:

@@ -95,6 +95,10 @@ class Claims:
     def get(self, namespace: str, uuid: str) -> Claim:
         return Claim.of(self._session.get(_claim_path(namespace, uuid)))
 
+    def active(self, namespace: str) -> Claim | None:
+        """Return the claim that has not expired. A namespace has at most one."""
+        return next((claim for claim in self.list(namespace) if not claim.expired), None)
+
     def update(self, namespace: str, uuid: str, **changes: Unpack[ClaimChanges]) -> Claim:
         return Claim.of(self._session.request("PUT", _claim_path(namespace, uuid), changes))
 

@@ -18,7 +18,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -263,9 +262,8 @@ class Session:
             source = f" with the key from {self._key_source}" if self._key_source else ""
             raise response.error("/auth", f"login failed at {self.url} for the namespace {self.namespace}{source}")
         token = response.body.get("token") if isinstance(response.body, Mapping) else None
-        if not (
-            isinstance(token, str) and TOKEN_SYNTAX.fullmatch(token)
-        ):  # the body may echo the key, so it is not shown
+        if not (isinstance(token, str) and TOKEN_SYNTAX.fullmatch(token)):
+            # The body may echo the key, so it is not shown.
             message = f"no token from {self.url}/auth: it answered {response.status}, and does not answer as fleet does"
             raise UnexpectedResponse(message, status=response.status)
         return token
@@ -357,18 +355,17 @@ def _may_retry(request: _Request, response: Response) -> bool:
 
 
 def _hosts(url: str | Sequence[str], ca_file: str | None) -> list[Host]:
-    listed = url.split(",") if isinstance(url, str) else url
-    urls = [address.strip() for address in listed if address.strip()] or [""]
-    new_host = partial(Host, connect_seconds=FAILOVER_CONNECT_SECONDS if len(urls) > 1 else ANSWER_SECONDS)
+    given = url.split(",") if isinstance(url, str) else url
+    addresses = [address.strip() for address in given if address.strip()]
+    connect_seconds = FAILOVER_CONNECT_SECONDS if len(addresses) > 1 else ANSWER_SECONDS
     hosts = []
-    for address in urls:
+    for address in addresses or [""]:
         try:
-            hosts.append(new_host(address, ca_file))
+            hosts.append(Host(address, ca_file, connect_seconds=connect_seconds))
         except ValueError:
             shown = address.rpartition("@")[2]  # without a password
-            raise InvalidArgument(
-                f"{shown!r} is not a http:// or https:// address", f"for example {URL_DEFAULT}"
-            ) from None
+            message = f"{shown!r} is not a http:// or https:// address"
+            raise InvalidArgument(message, f"for example {URL_DEFAULT}") from None
     if ca_file and any(host.url.startswith("https:") for host in hosts):
         try:
             ssl.create_default_context(cafile=ca_file)

@@ -76,11 +76,11 @@ class Argument:
     def wanted(self, config: Mapping[str, Any]) -> Any:
         return self.default if config[self.name] is None else config[self.name]
 
-    def is_same(self, one: Any, other: Any) -> bool:
-        if one is None or other is None or not is_known([one, other]):
+    def is_same(self, stored: Any, other: Any) -> bool:
+        if stored is None or other is None or not is_known([stored, other]):
             return False
         try:
-            return bool(one == other or self.meaning(one) == self.meaning(other))
+            return bool(stored == other or self.meaning(stored) == self.meaning(other))
         except (ValueError, InvalidRequest):  # the resource's check, or the API, says what is wrong with it
             return False
 

@@ -86,7 +86,7 @@ class ClaimResource(FleetResource):
         namespace, _, uuid = id.partition("/")
         if uuid:
             return _state_of(claims.get(namespace, uuid))
-        active = next((claim for claim in claims.list(namespace) if not claim.expired), None)
+        active = claims.active(namespace)
         if active is None:
             raise Problem(f"the namespace {namespace} has no active claim")
         return _state_of(active)

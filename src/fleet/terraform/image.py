@@ -7,7 +7,7 @@ from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, U
 from tf.types import Unknown
 
 from fleet.client import Conflict, Image, NotFound
-from fleet.client.images import file_sha256
+from fleet.client.images import file_sha256, is_url
 from fleet.model.arch import arch_within, parse_arch
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
@@ -65,7 +65,7 @@ class ImageResource(FleetResource):
         if argument.name == "source" and config["sha256"] is not None:
             return False  # the digest decides
         location = argument.wanted(config)
-        if not is_known(location) or not location or _is_url(location):
+        if not is_known(location) or not location or is_url(location):
             return True
         return bool(file_sha256(Path(location).expanduser()) != prior[DIGEST_OF[argument.name]])
 
@@ -73,7 +73,7 @@ class ImageResource(FleetResource):
     def create(self, ctx: CreateContext, planned: State) -> State:
         options = {name: planned[name] for name in ("sha256", "arch", "firmware", "min_disk_gb", "initrd")}
         options = {name: value for name, value in options.items() if is_known(value) and value}
-        if not _is_url(planned["source"]):  # the API does not see the name of an uploaded file
+        if not is_url(planned["source"]):  # the API does not see the name of an uploaded file
             options.setdefault("arch", arch_within(Path(planned["source"]).name))
         images = self.connection.client.images
         try:
@@ -115,10 +115,6 @@ class ImageResource(FleetResource):
             return self.connection.client.images.get(name)
         except NotFound:
             return None
-
-
-def _is_url(location: str) -> bool:
-    return "://" in location
 
 
 def _state_of(image: Image) -> State:

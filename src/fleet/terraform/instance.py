@@ -139,10 +139,12 @@ class InstanceResource(FleetResource):
             accepted = instances.migrate(instance, node=planned["pin"])
             warn(ctx.diagnostics, accepted.warnings)
             instance = self._wait(accepted)
-        if changes := update_body(current, planned):  # before the resize, whose migration obeys the new rules
+        changes = update_body(current, planned)
+        if changes:  # before the resize, whose migration obeys the new rules
             instance = instances.update(instance, **changes)
             warn(ctx.diagnostics, instance.warnings)
-        if amounts := {name: planned[name] for name in Size._fields if planned[name] != current[name]}:
+        amounts = {name: planned[name] for name in Size._fields if planned[name] != current[name]}
+        if amounts:
             accepted = instances.resize(instance, **amounts)
             warn(ctx.diagnostics, accepted.warnings)
             instance = self._wait(accepted)
@@ -153,7 +155,8 @@ class InstanceResource(FleetResource):
 
     @reporting
     def delete(self, ctx: DeleteContext, current: State) -> None:
-        if instance := self._find(current):
+        instance = self._find(current)
+        if instance is not None:
             self._wait(self.connection.client.instances.delete(instance))
 
     @reporting

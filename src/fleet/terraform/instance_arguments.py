@@ -64,8 +64,8 @@ def _digest(user_data: str) -> str:
 
 
 def _fixed_addresses(by_network: dict[str, Any]) -> dict[str, FixedAddresses]:
-    parsed = {network: FixedAddresses.model_validate(one) for network, one in without_nulls(by_network).items()}
-    return {network: one for network, one in parsed.items() if one != FixedAddresses()}
+    parsed = {network: FixedAddresses.model_validate(fixed) for network, fixed in without_nulls(by_network).items()}
+    return {network: fixed for network, fixed in parsed.items() if fixed != FixedAddresses()}
 
 
 def _tags(tags: dict[str, str | None]) -> dict[str, str]:

@@ -57,7 +57,9 @@ def test_name_that_an_earlier_release_has_reused_is_revoked_whole(db: Database) 
     make(db, "k", read_only=True)
     namespaces.replace_key(db, "tenant", "k", "ordinary")
 
-    assert [(one.key_hash, one.read_only) for one in namespaces.credentials(db, "tenant", "k")] == [("ordinary", False)]
+    assert [
+        (credential.key_hash, credential.read_only) for credential in namespaces.credentials(db, "tenant", "k")
+    ] == [("ordinary", False)]
     assert namespaces.delete_key(db, "tenant", "k")
     assert namespaces.credentials(db, "tenant", "k") == []
 

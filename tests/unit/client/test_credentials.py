@@ -54,8 +54,10 @@ def test_failed_login_names_the_source_of_the_key(api):
 
 def test_token_is_cached_on_request_and_for_its_owner_only(api, tmp_path):
     def token(**options):
-        with Client.from_env(environ={"FLEET_URL": api.url, "FLEET_KEY": "k", "HOME": str(tmp_path)}, **options) as one:
-            return one.token()
+        with Client.from_env(
+            environ={"FLEET_URL": api.url, "FLEET_KEY": "k", "HOME": str(tmp_path)}, **options
+        ) as client:
+            return client.token()
 
     assert [token(), token(cache_token=True), token(cache_token=True)] == ["token-1", "token-2", "token-2"]
     (file,) = (tmp_path / ".cache/fleet/tokens").iterdir()

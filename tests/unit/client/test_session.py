@@ -174,11 +174,11 @@ def test_lost_answer_says_that_the_request_may_have_taken_effect(client, api):
 
 
 def test_error_names_every_host(slept):
-    with dead_host() as one, dead_host() as two, pytest.raises(Unreachable) as raised:
-        Client([one, two], key="key", sleep=slept.append).get("/nodes")
+    with dead_host() as first, dead_host() as second, pytest.raises(Unreachable) as raised:
+        Client([first, second], key="key", sleep=slept.append).get("/nodes")
 
     assert str(raised.value) == "; ".join(
-        f"{url} does not answer (POST /auth): Connection refused" for url in (one, two)
+        f"{url} does not answer (POST /auth): Connection refused" for url in (first, second)
     )
     assert not raised.value.was_sent
 

@@ -86,7 +86,7 @@ def _text_of(document: Mapping[str, Any]) -> str:
     """The client prints one field, so that field has the remedies too."""
     lines = [document["detail"]]
     if document["code"] == "ambiguous_name":
-        lines += [f"{one['uuid']} in namespace {one['namespace']}" for one in document["instances"]]
+        lines += [f"{instance['uuid']} in namespace {instance['namespace']}" for instance in document["instances"]]
     for remedy in document.get("remedies") or ():
         lines.append(remedy["text"] + (" (needs an operator)" if remedy["by"] == "operator" else ""))
     if document["code"] == "constraints_broken":

@@ -71,7 +71,10 @@ def follow(cli: CliContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
     def show(running: Mapping[str, Any]) -> None:
         status.show(_summary(running))
         for position, move in enumerate(running["moves"] if cli.output.is_human else ()):
-            if move["state"] != "planned" and shown.get(position) != (line := _move_line(move)):
+            if move["state"] == "planned":
+                continue
+            line = _move_line(move)
+            if shown.get(position) != line:
                 shown[position] = line
                 echo(status.console, line)
 

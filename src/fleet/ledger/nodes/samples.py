@@ -297,9 +297,11 @@ def remove_node(db: Database, name: str, *, by: str = "") -> None:
 def _remove(conn: Connection, name: str, by: str) -> Record:
     node, row = _locked(conn, _existing(conn, name))
     if held := HELD.all(conn, node_id=node["id"], limit=HELD_NAMED_MAX + 1):
-        names = [f"{one['namespace']}/{one['name']}" if one["name"] else one["instance_uuid"] for one in held]
+        names = [
+            f"{charge['namespace']}/{charge['name']}" if charge["name"] else charge["instance_uuid"] for charge in held
+        ]
         listed = ", ".join(names[:HELD_NAMED_MAX]) + (" and more" if len(held) > HELD_NAMED_MAX else "")
-        uuids = [one["instance_uuid"] for one in held]
+        uuids = [charge["instance_uuid"] for charge in held]
         raise Conflict(f"node {name!r} still holds {listed}; delete them or drain the node first", instances=uuids)
     assert NodeState.DELETED in LEGAL_STATES[NodeState(node["state"])]
     for statement in DELETES:

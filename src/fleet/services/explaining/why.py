@@ -68,7 +68,8 @@ def why(ctx: Context, view: InstanceView, expected: str | None = None, *, hide_n
         sentences = [_Sentence(text, for_tenants=True) for text in texts]
     if expected and not (answer.facts and answer.facts["expected"]):
         sentences.append(_Sentence(f"The result for {expected} is not known any more.", for_tenants=True))
-    if expected and not hide_nodes and (similar := similar_nodes(ctx.database, expected)):
+    similar = similar_nodes(ctx.database, expected) if expected and not hide_nodes else []
+    if similar:
         sentences.append(_Sentence(f"No node is called {expected}{did_you_mean(similar)}", for_tenants=False))
     changes = [*_newest(ctx, view, placed_event.MOVE_BEGUN), *_newest(ctx, view, placed_event.RESIZED)]
     if later := max(changes, key=lambda event: event.event_id, default=None):

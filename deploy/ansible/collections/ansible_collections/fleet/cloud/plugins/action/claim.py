@@ -27,10 +27,9 @@ class ActionModule(FleetAction):
 
 def _active_claim(run: ModuleRun) -> Claim | None:
     try:
-        claims = run.client.claims.list(run.namespace)
+        return run.client.claims.active(run.namespace)
     except NotFound:  # the namespace; a create reports that
         return None
-    return next((claim for claim in claims if not claim.expired), None)
 
 
 def _delete(run: ModuleRun, claim: Claim) -> Claim | None:

@@ -9,7 +9,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAct
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ClientError, Image, NotFound
-from fleet.client.images import file_sha256
+from fleet.client.images import file_sha256, is_url
 from fleet.model.arch import arch_within
 from fleet.model.image import without_queries
 
@@ -66,7 +66,7 @@ class ActionModule(FleetAction):
             identity["sha256"] = run.options["sha256"].lower()
             del sources[""]
         for prefix, source in sources.items():
-            if source and _is_url(source):
+            if source and is_url(source):
                 identity[f"{prefix}url"] = without_queries(source)  # a signed URL has another query each time
             elif source:
                 identity[f"{prefix}sha256"] = file_sha256(Path(self._located(source)))
@@ -77,21 +77,17 @@ class ActionModule(FleetAction):
         fields["source"] = self._located(run.options["src"])
         if run.options["initrd"]:
             fields["initrd"] = self._located(run.options["initrd"])
-        elif not _is_url(fields["source"]):  # the API never sees the name of an upload
+        elif not is_url(fields["source"]):  # the API never sees the name of an upload
             fields.setdefault("arch", arch_within(Path(fields["source"]).name) or None)
         return fields
 
     def _located(self, source: str) -> str:
-        if _is_url(source):
+        if is_url(source):
             return source
         try:
             return str(self._find_needle("files", source))
         except AnsibleFileNotFound:
             raise CannotApply(f"{source} is not a file on the controller") from None
-
-
-def _is_url(source: str) -> bool:
-    return "://" in source
 
 
 def _remove(run: ModuleRun, image: Image) -> Image | None:

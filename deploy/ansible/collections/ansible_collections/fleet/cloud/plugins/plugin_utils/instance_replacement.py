@@ -54,8 +54,10 @@ def unfinished(run: ModuleRun) -> Instance | None:
     """Return the old instance of an interrupted replacement."""
     name = run.options["name"]
     candidates = run.client.instances.list(namespace=run.namespace, search=_stem(name))
-    retired = (one for one in candidates if one.name == _retired_name(name, one.uuid) and one.state != "deleting")
-    return next(retired, None)
+    for candidate in candidates:
+        if candidate.name == _retired_name(name, candidate.uuid) and candidate.state != "deleting":
+            return candidate
+    return None
 
 
 def finish(run: ModuleRun, old: Instance, successor: Instance | None) -> Instance:
