@@ -369,7 +369,7 @@ def test_errors_show_the_message_of_fleet(controller, admin, dead_url):
     assert "login failed" in played["failed: wrong key"]["msg"]
     assert "not-the-secret" not in played.output
     assert dead_url in played["failed: unreachable"]["msg"]
-    assert "api_url (FLEET_URL)" in played["failed: unreachable"]["msg"]
+    assert "is its URL (FLEET_URL) right?" in played["failed: unreachable"]["msg"]
     assert played["failed: mistyped"]["msg"].startswith("Unsupported parameters: memory.")
     assert played["failed: no size"]["msg"].endswith("needs cpus, memory_mb")
     assert all(uuid in played["failed: ambiguous"]["msg"] for uuid in twins)

@@ -224,7 +224,7 @@ def report_error(error: Exception, *, as_json: bool) -> int:
         status = UNREACHABLE
         code = "unreachable"
         message = error.message
-        hint = "\n".join([*error.hints, "is the service running, and is --url (FLEET_URL) right?"])
+        hint = "\n".join(error.hints)
         if isinstance(error, UntrustedCertificate):
             hint = "name its CA with --ca-file or FLEET_CA_FILE"
     elif isinstance(error, DatabaseUnavailable):

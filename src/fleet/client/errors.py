@@ -68,9 +68,15 @@ class Unreachable(ClientError):
         super().__init__(message, *hints)
         self.was_sent = was_sent
 
+    @property
+    def hints(self) -> Sequence[str]:
+        return [*self._hints, "is the service running, and is its URL (FLEET_URL) right?"]
+
 
 class UntrustedCertificate(Unreachable):
-    pass
+    @property
+    def hints(self) -> Sequence[str]:
+        return self._hints
 
 
 class UnexpectedResponse(ClientError):

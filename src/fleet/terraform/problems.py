@@ -2,17 +2,16 @@
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import psutil
 from tf.utils import Diagnostics
 
-from fleet.client import ApiError, ClientError, Unreachable, UntrustedCertificate
+from fleet.client import ApiError, ClientError
 from fleet.model.errors import InvalidRequest
 
 P = ParamSpec("P")
 R = TypeVar("R")
-CHECK_URL: Final = "is the service running, and is the provider's url (FLEET_URL) right?"
 
 
 class Problem(ClientError):
@@ -29,8 +28,6 @@ def report(diagnostics: Diagnostics, error: Exception, *hints: str) -> None:
         diagnostics.add_error(f"internal error: {type(error).__name__}: {error}", detail)
         return
     lines = [*error.hints, *hints]
-    if isinstance(error, Unreachable) and not isinstance(error, UntrustedCertificate):
-        lines.append(CHECK_URL)
     if isinstance(error, ApiError) and error.problem.get("decision_id"):
         lines.append(f"{error.code}; fleet decision show {error.problem['decision_id']}")
     diagnostics.add_error(error.message, "\n".join(lines))

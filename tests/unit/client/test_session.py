@@ -177,9 +177,10 @@ def test_error_names_every_host(slept):
     with dead_host() as first, dead_host() as second, pytest.raises(Unreachable) as raised:
         Client([first, second], key="key", sleep=slept.append).get("/nodes")
 
-    assert str(raised.value) == "; ".join(
+    assert raised.value.message == "; ".join(
         f"{url} does not answer (POST /auth): Connection refused" for url in (first, second)
     )
+    assert raised.value.hints == ["is the service running, and is its URL (FLEET_URL) right?"]
     assert not raised.value.was_sent
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from ansible.errors import AnsibleError, AnsibleParserError
 from ansible.plugins.inventory import BaseInventoryPlugin, Cacheable, Constructable
 from ansible_collections.fleet.cloud.plugins.plugin_utils import inventory_hosts
-from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import CONNECTION_OPTIONS, connect, message_of
+from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import CONNECTION_OPTIONS, connect
 
 from fleet.client import Client, ClientError, Instance
 
@@ -118,7 +118,7 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):  # type: i
                 documents = self._documents(client, path, may_read_cache=cache)
                 instances = [Instance.of(document) for document in documents]
         except ClientError as error:
-            raise AnsibleParserError(message_of(error)) from None
+            raise AnsibleParserError(str(error)) from None
         instances = [instance for instance in instances if self._is_selected(instance)]
         names = self._names(instances, client.namespace)
         # Ansible would take a host for a group of the same name, so all variables are set before a group is added.

@@ -12,7 +12,7 @@ from ansible.module_utils.common.arg_spec import ArgumentSpecValidator
 from ansible.module_utils.errors import UnsupportedError
 from ansible.plugins.action import ActionBase
 from ansible_collections.fleet.cloud.plugins.doc_fragments.api import ModuleDocFragment
-from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import connect, message_of
+from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import connect
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ApiError, ClientError
@@ -69,7 +69,7 @@ class FleetAction(ActionBase):  # type: ignore[misc]  # Ansible ships no types
 
 
 def _failure(error: ClientError) -> dict[str, Any]:
-    failure: dict[str, Any] = {"failed": True, "msg": message_of(error)}
+    failure: dict[str, Any] = {"failed": True, "msg": str(error)}
     if isinstance(error, ApiError):
         failure["problem"] = error.problem
     return failure

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.client import Client, ClientError, Unreachable, UntrustedCertificate
+from fleet.client import Client
 
 CONNECTION_OPTIONS: Final = ("api_url", "api_namespace", "api_key", "api_key_file", "ca_file")
 
@@ -18,10 +18,3 @@ def connect(options: Mapping[str, Any], environ: Mapping[str, str]) -> Client:
         environ=environ,
         cache_token=True,  # each task is a new process, and a login is slow on purpose
     )
-
-
-def message_of(error: ClientError) -> str:
-    """Add the option that may help, which the client does not know."""
-    if isinstance(error, Unreachable) and not isinstance(error, UntrustedCertificate):
-        return f"{error}\n  is the service running, and is api_url (FLEET_URL) right?"
-    return str(error)
