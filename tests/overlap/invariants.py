@@ -3,7 +3,7 @@
 from fleet.ledger.checks.verify import OverLimit, verify
 from fleet.model.domain import DomainState
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
-from fleet.services.recovery.lost_node import OLDER_DISK
+from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import promises
 from tests.overlap.hosts import History, Host
 from tests.overlap.ledger import Row

@@ -91,8 +91,10 @@ def test_an_unfinished_fork_keeps_its_room_on_a_fenced_node():
     assert settled == {"a": "running on n1", "b": "stopped on n1", "c": "error on None"}
 
 
-@pytest.mark.parametrize(("phases", "home"), [(0, "n1"), (2, "n2")])
-@pytest.mark.parametrize("meanwhile", ["wait 3", "power_on n2 \n run n2 a.clean"])
+@pytest.mark.parametrize(("phases", "home"), [(0, "n1"), (1, "n2"), (2, "n2")])
+@pytest.mark.parametrize(
+    "meanwhile", ["wait 3", "power_on n2 \n run n2 a.clean", "power_on n1 \n wait 130 \n reconcile returned"]
+)
 def test_a_guest_between_two_fenced_nodes_is_found_if_they_return_before_its_rebuild(phases, home, meanwhile):
     transfers = "transfer n1 a\n" * phases
     settled = play(f"""{COPYING} {transfers} power_off n1
@@ -103,6 +105,21 @@ def test_a_guest_between_two_fenced_nodes_is_found_if_they_return_before_its_reb
         {meanwhile}
     """)
     assert settled == {"a": f"running on {home}"}
+
+
+@pytest.mark.parametrize("removal", ["remove n2", "remove_lost n2"])
+def test_a_guest_between_two_fenced_nodes_returns_on_its_source_once_the_destination_is_removed(removal):
+    """The checks accept the older disk only with a warning."""
+    settled = play(f"""{COPYING} transfer n1 a
+        power_off n1
+        power_off n2
+        evacuate n2 rebuild
+        evacuate n1 rebuild
+        lead
+        power_on n1
+        {removal}
+    """)
+    assert settled == {"a": "running on n1"}
 
 
 def test_a_complete_copy_on_a_dead_destination_outlives_its_lost_source():

@@ -159,7 +159,10 @@ def _end_move(
             if not (rebuild and _is_fenced(ctx, reservation.destination)):
                 return None
             clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
-            return replace(abort_move(reservation, MOVE_FENCED, Leftovers.UNTOUCHED, ending), operation=clean_up)
+            why = MOVE_FENCED
+            if not reservation.shared:
+                why = f"{why}; removing its destination has a risk: {moves_in_doubt.OLDER_DISK}"
+            return replace(abort_move(reservation, why, Leftovers.UNTOUCHED, ending), operation=clean_up)
         if copy is Copy.PAUSED:
             leftovers = Leftovers.DISK_KEPT
     return abort_move(reservation, MOVE_FENCED, leftovers, *stale_memory(instance, move), ending)

@@ -26,10 +26,10 @@ from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery import fencing
+from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from fleet.services.recovery.removed_node import leaving, remove
 
 ROUNDS_MAX: Final = 6
-OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
 
 
 def give_up(ctx: Context, name: str, caller: Caller) -> None:

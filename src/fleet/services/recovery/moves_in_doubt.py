@@ -7,9 +7,13 @@ node is asked when it is active again, before the instance is restored there.
 |---------------------------------|--------------|----------------------------------------------------|
 | evacuated both, with a rebuild  | source       | The instance and its charge go to the destination. |
 | gave the source up as lost      | destination  | The instance is lost with the source, uncharged.   |
+
+A source keeps its domain for a moment after the switch. So if it returns with one, a destination with a disk of its
+own is asked too, and its complete copy wins. The instance stays lost until the destination answers or is removed.
 """
 
 from dataclasses import replace
+from typing import Final
 
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges
@@ -26,6 +30,8 @@ from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.recovery.domain_comparison import FOUND
 
+OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
+
 
 def confirm_node(ctx: Context, instance: InstanceView) -> bool:
     """Return whether a lost instance may be restored on its node. If its guest is on the other one, record that."""
@@ -34,10 +40,21 @@ def confirm_node(ctx: Context, instance: InstanceView) -> bool:
     doubts = [operation for operation in unfinished if operation.params.get(clean.ASSUMED) == instance.node_id]
     if not doubts:
         return True
+    clean_up = doubts[-1]
     copy = copy_on(ctx, instance.node_id, instance.uuid)
     if copy in {Copy.ABSENT, Copy.PAUSED}:
-        _record_on_other_node(ctx, instance, doubts[-1])
-    return copy is Copy.COMPLETE
+        _record_on_other_node(ctx, instance, clean_up)
+    if copy is not Copy.COMPLETE:
+        return False
+
+    destination = clean_up.node_id
+    assert destination is not None
+    if destination == instance.node_id or migration.sees_disk(ctx.database, instance.uuid, destination):
+        return True
+    newer_copy = copy_on(ctx, destination, instance.uuid)
+    if newer_copy is Copy.COMPLETE:
+        _record_on_other_node(ctx, instance, clean_up)
+    return newer_copy in {Copy.ABSENT, Copy.PAUSED}
 
 
 def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: OperationView) -> None:
