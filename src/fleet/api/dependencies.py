@@ -174,7 +174,7 @@ def resolve_instance(db: Database, caller: Caller, reference: UUID | str, namesp
     """
     if isinstance(reference, UUID):
         return str(reference)
-    scope = caller.scope or namespace
+    scope = namespace if caller.is_admin else caller.namespace
     same = instances.listing(db, scope, SAME_NAME_SHOWN_MAX, name=reference)
     if not same:
         names = instances.names(db, scope, NAMES_COMPARED_MAX)
