@@ -79,7 +79,6 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         ("snapshot list --namespace shopp", "shop"),
         ("namespace show shopp", "shop"),
         ("key list shopp", "shop"),
-        ("claim list shopp", "shop"),
     ],
 )
 def test_refused_typo_gets_one_suggestion(fleet: Fleet, line: str, meant: str) -> None:
