@@ -132,6 +132,7 @@ def test_servers_exit_with_parent_process(how: signal.Signals, tmp_path: Path, s
         "import signal, time\n"
         "from tests.servers import MariaDBServer, RedisServer\n"
         "signal.signal(signal.SIGTERM, signal.default_int_handler)\n"
+        "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # a shell's background job ignores it
         "with MariaDBServer() as one, RedisServer() as two:\n"
         f"    open({str(tmp_path / 'pids')!r}, 'w').write(f'{{one.pid}} {{two.pid}}\\n')\n"
         "    time.sleep(60)\n"
