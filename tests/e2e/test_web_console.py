@@ -354,10 +354,11 @@ def test_lists_name_instances_and_show_addresses_without_a_request_for_each_row(
 ) -> None:
     node = new_name("node")
     name = new_name("web")
-    served.node(node)
+    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["addresses"]})
     request = {"name": name, "cpus": 1, "memory_mb": 64, "placement": {"node": node}}
-    fixed = {"networks": [node], "fixed_addresses": {node: {"addresses": ["192.0.2.77/24"]}}}
-    admin.post("/instances", {**request, **fixed}).raise_for_status()
+    fixed = {"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": ["192.0.2.77/24"]}}}
+    created = admin.post("/instances", {**request, **fixed})
+    assert created.status_code == 201, created.text
     assert admin.post("/instances", {**request, "name": f"{name}-huge", "cpus": 500}).is_error
     page.sign_in("system", served.admin_key)
     page.visit("images")  # not the view of an earlier test
