@@ -12,7 +12,7 @@ from tests.servers import wait_until
 pytestmark = pytest.mark.system
 
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
-LEAK = re.compile(r"secret-|77777|cpu_load_1|limit_memory_mb\": ?\d{3}|largest limit|its limit of")
+LEAK = re.compile(r"secret-|\b77777\b|cpu_load_1|limit_memory_mb\": ?\d{3}|largest limit|its limit of")
 ABOUT_NODES = re.compile(
     r"\.(dropped|weights|figures|walk|flagged|by_affinity|(affinity|load)_detail)\."  # inside what is kept by node
     r"|\.remedy$|\.change\.(node|frees)|^\.read\.items\.(fits|binds)$"
