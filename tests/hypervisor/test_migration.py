@@ -15,6 +15,7 @@ from fleet.hypervisor.connection import import_libvirt, in_thread
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
 from fleet.hypervisor.domain_xml import domain_xml
 from fleet.model.domain import DomainState
+from fleet.model.progress import ProgressReport
 from fleet.model.sizes import Size
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import TinyImage
@@ -101,25 +102,31 @@ def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[No
 
 
 def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted: DomainSpec) -> None:
+    """A stopped destination holds the job. A speed limit could not be lifted: a disk's copy keeps its first speed."""
     a, b = nodes
-    limit_speed(a, 1)
-    began, ended = threading.Event(), threading.Event()
+    spec = MigrationSpec(UUID, b.landing)
+    destination = b.host.pids()["libvirtd"]
+    began = threading.Event()
+    ended = threading.Event()
 
-    def hang(_text: str) -> None:
+    def hang(_report: ProgressReport) -> None:
         began.set()
-        ended.wait(SECONDS_MAX)
+        ended.wait()
 
-    first = threading.Thread(target=a.driver.migrate, args=(MigrationSpec(UUID, b.landing, progress=hang),))
-    first.start()
-    assert began.wait(SECONDS_MAX)
+    def continue_destination(_report: ProgressReport) -> None:
+        os.kill(destination, signal.SIGCONT)
 
-    again = open_driver(a.host.uri, a.folder, migration_uri=a.host.uri)
-    limit_speed(a, 1000)
-    again.migrate(MigrationSpec(UUID, b.landing))
-    ended.set()
-    first.join(SECONDS_MAX)
-
-    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+    os.kill(destination, signal.SIGSTOP)
+    try:
+        first = in_thread("first", lambda: a.driver.migrate(replace(spec, progress=hang)))
+        assert began.wait(SECONDS_MAX)
+        again = open_driver(a.host.uri, a.folder, migration_uri=a.host.uri)
+        again.migrate(replace(spec, progress=continue_destination))
+        assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+    finally:
+        os.kill(destination, signal.SIGCONT)
+        ended.set()
+    first.result(SECONDS_MAX)
 
 
 def test_next_worker_waits_for_a_migration_that_has_only_to_remove_its_domain(nodes: list[Node]) -> None:
