@@ -65,6 +65,10 @@ def servers(accounts_sql):
             "START SLAVE",
         )
         sql(primary, "SET GLOBAL rpl_semi_sync_master_enabled = ON", "INSERT INTO fleet.writes VALUES ()")
+        # The commit proves only that the replica has received all this. Killed in a CREATE, it would not apply more.
+        [[position]] = sql(primary, "SELECT @@gtid_binlog_pos")
+        [[waited]] = sql(replica, f"SELECT MASTER_GTID_WAIT('{position}', {WAIT_SECONDS})")
+        assert waited == 0
         yield primary, replica
 
 
