@@ -38,7 +38,7 @@ from fleet.model.resources import Amounts
 from tests.property.clock import Clock
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, ask
-from tests.support.sizes import sized
+from tests.support.sizes import SOAK, sized
 
 Three = tuple[int, int, int]
 NAMES = ("a", "b", "c")
@@ -490,7 +490,8 @@ def test_ledger_matches_model(tmp_path: Path) -> None:
     migrate(database)
     database.close()
     LedgerMachine.template = template
-    # Randomised, unlike the other property tests. Failures are printed and saved to run first next time.
-    afresh = settings(settings.get_profile("default"), deadline=None, suppress_health_check=list(HealthCheck))
-    many = settings(afresh, max_examples=sized(50, soak=150), stateful_step_count=30, print_blob=True)
+    # Only a soak draws new examples each time. Its failures are printed and saved to run first next time.
+    profile = settings.get_profile("default" if SOAK else "fleet")
+    patient = settings(profile, deadline=None, suppress_health_check=list(HealthCheck))
+    many = settings(patient, max_examples=sized(50, soak=150), stateful_step_count=30, print_blob=True)
     run_state_machine_as_test(LedgerMachine, settings=many)
