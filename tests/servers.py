@@ -70,7 +70,7 @@ def free_port() -> int:
     It is outside the ephemeral range. Otherwise an outgoing connection could take a stopped server's port, and a
     retrying client could connect to itself.
     """
-    ports = range(PORTS_FROM, _first_ephemeral_port())
+    ports = _own_ports()
     start = secrets.randbelow(len(ports)) if ports else 0
     for port in itertools.chain(ports[start:], ports[:start]):
         if port not in _given and _is_free(port):
@@ -79,6 +79,13 @@ def free_port() -> int:
     with socket.socket() as probe:
         probe.bind((HOST, 0))
         return int(probe.getsockname()[1])
+
+
+def _own_ports() -> range:
+    """Each pytest process has its own share, because a port looks free while its server starts or restarts."""
+    count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    return range(PORTS_FROM + number % count, _first_ephemeral_port(), count)
 
 
 def _first_ephemeral_port() -> int:

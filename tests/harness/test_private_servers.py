@@ -14,7 +14,7 @@ import redis
 import sqlalchemy as sa
 
 from tests.provision import MARIADB, REDIS, required
-from tests.servers import MariaDBServer, RedisServer, wait_until
+from tests.servers import MariaDBServer, RedisServer, free_port, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -25,6 +25,18 @@ def value_of(server: MariaDBServer, statement: str) -> object:
         row = cursor.fetchone()
     assert row is not None
     return row[0]
+
+
+def test_processes_of_one_run_never_get_the_same_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("secrets.randbelow", lambda _count: 0)
+    monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "4")
+    ports = set()
+    for number in range(4):
+        monkeypatch.setenv("PYTEST_XDIST_WORKER", f"gw{number}")
+        monkeypatch.setattr("tests.servers._given", set())
+        ports.add(free_port())
+
+    assert len(ports) == 4
 
 
 def test_committed_rows_outlive_crash_and_orderly_restart(own_mariadb: MariaDBServer) -> None:
