@@ -8,10 +8,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from fleet.trial import processes as module
+from fleet.trial.control_plane import LocalControlPlane
 from fleet.trial.processes import Processes, StartFailed
 from tests.servers import wait_until
 
@@ -116,6 +118,22 @@ def test_stalled_start_names_what_is_late_and_shows_only_its_log(processes: Proc
 
     assert "idle.log" in str(failure.value)
     assert "other.log" not in str(failure.value)
+
+
+def test_start_waits_for_the_worker_of_an_active_real_host(tmp_path: Path, processes: Processes) -> None:
+    processes.start("host-a", SLEEP)
+    plane = LocalControlPlane(state=tmp_path)
+    plane.processes = processes
+    plane._host_commands["host-a"] = SLEEP
+    simulated = {"name": "sim-01", "state": "active", "worker": None}
+    sampled = {"name": "host-a", "state": "active", "worker": None}
+    reported = sampled | {"worker": {"version": "libvirt 9.0"}}
+    listings = [[simulated, host] for host in (sampled, sampled, reported)]
+    caller = Mock(get_all=lambda _path: listings.pop(0))
+
+    plane._await_nodes(caller, {"host-a", "sim-01"})
+
+    assert listings == []
 
 
 def test_wait_times_out(tmp_path: Path, processes: Processes) -> None:

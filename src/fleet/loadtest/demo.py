@@ -87,10 +87,9 @@ def _show_guest(client: AdminClient, console: Console) -> None:
     """Boot a guest, migrate it while reading its web page, and delete it."""
     started = time.monotonic()
     request = {"name": "hello", "namespace": "demo", "image": IMAGE, "cpus": 1, "memory_mb": 128, "disk_gb": 1}
-    created = client.request("POST", "/instances", request)
+    # An API process prefers real nodes only once it has seen their workers' reports, up to three seconds late.
+    created = client.request("POST", "/instances", request | {"placement": {"labels": {"kind": "real"}}})
     source = created["node"]
-    if source not in NAMES:
-        raise Unexpected(f"the guest was placed on the simulated node {source}, because no real one has room")
     (destination,) = set(NAMES) - {source}
     path = f"/instances/{created['uuid']}"
 

@@ -292,12 +292,20 @@ class LocalControlPlane:
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
+        self._await_nodes(caller, names)
 
+    def _await_nodes(self, caller: Client, names: set[str]) -> None:
         def without_sample() -> dict[str, str]:
             active = {node["name"] for node in caller.get_all("/nodes") if node["state"] == "active"}
             return {name: name if name in self._host_commands else "sf-resources-simulated" for name in names - active}
 
+        def without_worker() -> dict[str, str]:
+            served = {node["name"] for node in caller.get_all("/nodes") if node["worker"]}
+            return {name: name for name in self._host_commands if name not in served}
+
         self.processes.await_start("send a first sample", without_sample, self.progress)
+        # A create passes over a real host until its worker has reported, which can be after its first sample.
+        self.processes.await_start("send a worker's first report", without_worker, self.progress)
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
 
 
