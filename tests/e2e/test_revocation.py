@@ -10,7 +10,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import datetime, timedelta
+from http.client import HTTPConnection
 from typing import Any
 
 import httpx
@@ -20,7 +22,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.services.access.authentication import CACHE_SECONDS, REVOCATION_SECONDS, Authenticator, hashed
 from tests.e2e.served import ANSWER_SECONDS_MAX, METRICS, As, Names, Served, calling_from, served_on, somewhere
-from tests.servers import wait_until
+from tests.servers import HOST, wait_until
 from tests.support.authenticator_setup import HERE, SECRET, Clock, Counted
 
 pytestmark = pytest.mark.system
@@ -29,7 +31,6 @@ WORKERS = 4
 HAMMERS = 6
 AFTER_SECONDS = 1.5
 BEFORE_REQUESTS = 60
-GIVE_UP_SECONDS = 0.3
 GRACES = (4, 16, 64, 256)
 """Grace periods in seconds. The next is tried if one ends before the old secret is used."""
 
@@ -159,12 +160,15 @@ def test_retried_revocation_returns_only_after_it_takes_effect(crowd: Served, ne
     with crowd.namespace(name) as owner, crowd.admin() as admin:
         hammering = Hammering(crowd, owner.token, "GET", "/instances")
 
+        def is_deleted() -> bool:
+            return not namespaces.credentials(ledger, name, "first")
+
         def twice() -> httpx.Response:
-            patience = httpx.Timeout(ANSWER_SECONDS_MAX, read=GIVE_UP_SECONDS)
-            with httpx.Client(base_url=crowd.url, timeout=patience) as deaf, pytest.raises(httpx.ReadTimeout):
-                deaf.delete(f"/auth/namespaces/{name}/keys/first", headers=admin.headers)
-            wait_until(lambda: not namespaces.credentials(ledger, name, "first"), seconds=60, what="the key is deleted")
-            return admin.delete(f"/auth/namespaces/{name}/keys/first")
+            path = f"/auth/namespaces/{name}/keys/first"
+            with closing(HTTPConnection(HOST, crowd.port, timeout=ANSWER_SECONDS_MAX)) as deaf:
+                deaf.request("DELETE", path, headers=admin.headers)  # its answer is never read
+                wait_until(is_deleted, seconds=60, what="the key is deleted")
+            return admin.delete(path)
 
         assert_gone(hammering, twice, 404)
     ledger.close()
