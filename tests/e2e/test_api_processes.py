@@ -29,6 +29,8 @@ pytestmark = pytest.mark.system
 def own(tmp_path: Path, redis_url: str) -> Iterator[Served]:
     """An API of this test's own, on SQLite."""
     with Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url) as running:
+        # The first worker can answer before the second one exists.
+        wait_until(lambda: "api.ready" in running.log.read_text(), seconds=60, what="all workers serve")
         yield running
 
 
@@ -72,6 +74,8 @@ def test_killed_worker_is_replaced_and_tokens_and_metrics_survive(own: Served) -
 
         wait_until(own.answers, seconds=60, what="new workers serve")
 
+        # A killed worker stays a child until it is reaped, which can be after the other one was replaced.
+        wait_until(lambda: not any(victim.is_running() for victim in victims), seconds=60, what="both are reaped")
         wait_until(lambda: len(workers_of(own)) == 2, seconds=60, what="both workers are back")
         assert {worker.pid for worker in workers_of(own)}.isdisjoint({victim.pid for victim in victims})
         caller.client.close()
