@@ -29,6 +29,8 @@ LISTENING = """#!/bin/sh
 cat >> "$XDG_CONFIG_HOME/libvirt/qemu.conf" <<END
 migrate_tls_x509_cert_dir = "$XDG_CONFIG_HOME/pki"
 migrate_tls_x509_verify = 1
+migration_port_min = {first_port}
+migration_port_max = {last_port}
 END
 exec /usr/sbin/libvirtd --listen "$@"
 """
@@ -57,7 +59,9 @@ def make_certificates(folder: Path) -> Path:
 def nodes(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Node]]:
     load_binding(host_packages)
     pki = make_certificates(hosts_folder / "pki")
-    (hosts_folder / "libvirtd").write_text(LISTENING)
+    # libvirt's default ports are ephemeral ones. Any outgoing connection could take the chosen one while QEMU starts.
+    first_port = free_port()
+    (hosts_folder / "libvirtd").write_text(LISTENING.format(first_port=first_port, last_port=first_port + 63))
     (hosts_folder / "libvirtd").chmod(0o755)
     monkeypatch.setenv("PATH", str(hosts_folder), prepend=os.pathsep)
     made = []
