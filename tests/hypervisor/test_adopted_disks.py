@@ -323,7 +323,8 @@ def test_tpm_stays_exactly_if_the_disks_stay(site, monkeypatch, keep_disks, has_
         monkeypatch.setitem(host.NEWER_FLAGS, "VIR_DOMAIN_UNDEFINE_KEEP_TPM", site.connection.getLibVersion() + 1)
     domain = site.define(disk(site.base) + "<tpm model='tpm-tis'><backend type='emulator' version='2.0'/></tpm>")
     domain.create()
-    [state] = site.host.state.glob(f"**/{domain.UUIDString()}/tpm2/*.permall")
+    # The exact name: each write of the booting guest goes through a TMP2-00.permall beside it.
+    [state] = site.host.state.glob(f"**/{domain.UUIDString()}/tpm2/tpm2-00.permall")
     site.driver.adopt(domain.UUIDString(), "other", "")
 
     site.driver.delete(domain.UUIDString(), keep_disks=keep_disks)
