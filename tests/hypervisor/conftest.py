@@ -67,15 +67,7 @@ class LibvirtHost:
             time.sleep(0.05)
 
     def answers(self) -> bool:
-        try:
-            # Use the folder's descriptor, because a socket path is limited to 107 bytes.
-            folder = os.open(self.state / "run/libvirt", os.O_PATH)
-        except FileNotFoundError:
-            return False
-        with socket.socket(socket.AF_UNIX) as client:
-            answer = client.connect_ex(f"/proc/self/fd/{folder}/libvirt-sock")
-        os.close(folder)
-        return answer == 0
+        return libvirtd_listens(self.state)
 
     def pids(self) -> dict[str, int]:
         """Every process of the host by its name; `init` is the first one."""
@@ -127,6 +119,19 @@ class LibvirtHost:
         finally:
             self.process.kill()
             self.process.wait(STOP_SECONDS_MAX)
+
+
+def libvirtd_listens(state: Path) -> bool:
+    """The file of its socket exists earlier, and outlives it."""
+    try:
+        # Use the folder's descriptor, because a socket path is limited to 107 bytes.
+        folder = os.open(state / "run/libvirt", os.O_PATH)
+    except FileNotFoundError:
+        return False
+    with socket.socket(socket.AF_UNIX) as client:
+        answer = client.connect_ex(f"/proc/self/fd/{folder}/libvirt-sock")
+    os.close(folder)
+    return answer == 0
 
 
 def _children(pid: int) -> list[int]:

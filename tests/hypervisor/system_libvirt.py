@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 
-from tests.hypervisor.conftest import STOP_SECONDS_MAX
+from tests.hypervisor.conftest import STOP_SECONDS_MAX, libvirtd_listens
 from tests.provision import cannot_run
 from tests.servers import wait_until
 
@@ -65,7 +65,9 @@ def system_libvirt(packages: Path, folder: Path, cgroup: str = "") -> Iterator[t
         host = subprocess.Popen([*join, *namespaces, "sh", "-c", HOST, "sh", packages, folder], stdout=log, stderr=log)
     try:
         socket = folder / "run/libvirt/libvirt-sock"
-        wait_until(lambda: socket.exists() or host.poll() is not None, seconds=START_SECONDS_MAX, what="libvirtd")
+        wait_until(
+            lambda: libvirtd_listens(folder) or host.poll() is not None, seconds=START_SECONDS_MAX, what="libvirtd"
+        )
         assert host.poll() is None, (folder / "log").read_text()
         yield host, f"qemu+unix:///system?socket={socket}"
     finally:
