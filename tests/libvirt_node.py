@@ -33,6 +33,11 @@ class LibvirtNode:
     host: LibvirtHost
     caller: Client
 
+    def is_ready(self) -> bool:
+        """A sample from before libvirtd answered also makes the node active, but nothing can be placed on it."""
+        node = self.caller.request("GET", f"/nodes/{NODE}")
+        return node["state"] == "active" and "cpu_max_per_instance" in node["metrics"] and node["worker"] is not None
+
     def finish(self, accepted: Mapping[str, Any], seconds: float = WORK_SECONDS_MAX) -> dict[str, Any]:
         """Wait for an operation to finish and return it. Raise if it failed."""
         found: dict[str, Any] = {}
@@ -92,11 +97,7 @@ def libvirt_node(
             host = LibvirtHost(packages, state, services)
             node = LibvirtNode(plane, host, caller)
             try:
-                wait_until(
-                    lambda: caller.request("GET", f"/nodes/{NODE}")["state"] == "active",
-                    seconds=ACTIVE_SECONDS_MAX,
-                    what=f"the first sample of {NODE}",
-                )
+                wait_until(node.is_ready, seconds=ACTIVE_SECONDS_MAX, what=f"the reports of both daemons of {NODE}")
                 yield node
             except BaseException:
                 print(node.logs())
