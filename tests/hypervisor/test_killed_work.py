@@ -63,6 +63,7 @@ class Node:
         faults = f"FLEET_FAULTS={','.join(f'{point}:pause' for point in points)}"
         worker = [command_path("sf-worker"), "--config", str(folder / "config"), "--lease-seconds", "2"]
         self.log = folder / "worker.log"
+        self.log.touch()  # libvirtd may answer before the host has started the worker
         services = {self.log: ["env", f"FLEET_FAULT_DIR={self.markers}", faults, *worker]}
         self.start_host = partial(LibvirtHost, packages, folder / "host-k", services)
         self.host = self.start_host()
