@@ -265,6 +265,8 @@ class LiveRun:
         deadline = math.inf
         while True:
             unfinished = get_all("/operations?state=pending") + get_all("/operations?state=running")
+            if not unfinished:  # an operation can go back to pending between the two lists
+                unfinished = get_all("/operations?state=pending")
             remaining(len(unfinished))
             if len(unfinished) < fewest:
                 fewest = len(unfinished)
