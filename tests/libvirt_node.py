@@ -15,7 +15,7 @@ from fleet.client import Client
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
-from tests.servers import wait_until
+from tests.servers import free_port, wait_until
 from tests.support.terminal import Terminal
 
 NODE: Final = "host-a"
@@ -82,6 +82,7 @@ def libvirt_node(
     # The path of libvirt's socket has at most 107 bytes.
     folder = Path(tempfile.mkdtemp(prefix="fleet-node-"))
     plane = LocalControlPlane(
+        port=free_port(),
         state=folder / "control",
         database_url=database_url,
         workers=False,

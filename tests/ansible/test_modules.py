@@ -13,6 +13,7 @@ from fleet.client import Client, Unauthenticated
 from fleet.trial.control_plane import LocalControlPlane
 from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
+from tests.servers import free_port
 from tests.support.scripted_api import dead_host
 
 pytestmark = pytest.mark.system
@@ -32,7 +33,7 @@ USER_DATA = "#cloud-config\npassword: sesame-in-user-data\n"
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory, redis_server):
     state = tmp_path_factory.mktemp("cluster") / "var"
-    with LocalControlPlane(state=state, simulated=NODES, redis_url=redis_server.url()) as running:
+    with LocalControlPlane(port=free_port(), state=state, simulated=NODES, redis_url=redis_server.url()) as running:
         yield running
 
 

@@ -23,7 +23,7 @@ from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.broken_claims import QUICK, WITH_EXPIRY, WITH_INSTANCES, DeletesSoftly, NeverExpires
 from tests.e2e.faulty_proxy import Altered, Call, Fault
 from tests.e2e.served import Ended, clean_environment
-from tests.servers import wait_until
+from tests.servers import free_port, wait_until
 from tests.support.sizes import SOAK, sized
 
 pytestmark = pytest.mark.system
@@ -81,7 +81,7 @@ class Cluster:
 
 @pytest.fixture(scope="module")
 def embedded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    plane = LocalControlPlane(state=tmp_path_factory.mktemp("exercised") / "var", simulated=[NODE])
+    plane = LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("exercised") / "var", simulated=[NODE])
     with plane:
         cluster = Cluster(plane)
         yield cluster

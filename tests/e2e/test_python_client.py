@@ -21,6 +21,7 @@ from fleet.client import (
 )
 from fleet.trial.control_plane import LocalControlPlane
 from tests.hypervisor.image_files import qcow2, serving
+from tests.servers import free_port
 from tests.support.scripted_api import dead_host
 from tests.tidy.tree import ROOT
 
@@ -32,7 +33,7 @@ SMALL = {"cpus": 1, "memory_mb": 256, "disk_gb": 1}
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory):
-    with LocalControlPlane(state=tmp_path_factory.mktemp("client"), simulated=NODES) as plane:
+    with LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("client"), simulated=NODES) as plane:
         with plane.client() as admin:
             for key in ("SCHEDULER_TARGET_LOAD", "SCHEDULER_CACHE_TIMEOUT"):
                 admin.request("PUT", f"/admin/config/{key}", {"value": "0"})

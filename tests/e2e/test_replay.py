@@ -18,7 +18,7 @@ from sqlalchemy import text
 
 from fleet.ledger.db.database import Database
 from fleet.trial.control_plane import LocalControlPlane
-from tests.servers import MariaDBServer, fresh_database
+from tests.servers import MariaDBServer, free_port, fresh_database
 from tests.support.sizes import sized
 
 REPLAY = [sys.executable, "-m", "fleet.cli.app", "replay"]
@@ -184,6 +184,7 @@ def test_filling_by_gpus_binds_each_card_once(tmp_path: Path, database_url: str)
 def test_double_gpu_binding_is_detected(tmp_path: Path) -> None:
     nodes, tasks = a_gpu_trace(tmp_path, tasks=20)
     plane = LocalControlPlane(
+        port=free_port(),
         state=tmp_path / "var",
         api_command=(sys.executable, str(Path(__file__).with_name("double_binding_api.py"))),
     )

@@ -11,7 +11,7 @@ import yaml
 
 from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.served import As, Ended
-from tests.servers import wait_until
+from tests.servers import free_port, wait_until
 from tests.support import outside_tools
 from tests.support.scripted_api import dead_host
 
@@ -47,7 +47,7 @@ print(json.dumps([near, refusal, resources, client.get_namespace("lib")]))
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory):
     nodes = [{"name": name, "cpu_threads": 16, "memory_mb": 65_536, "disk_gb": 500} for name in NODES]
-    with LocalControlPlane(state=tmp_path_factory.mktemp("sf"), simulated=nodes) as running:
+    with LocalControlPlane(port=free_port(), state=tmp_path_factory.mktemp("sf"), simulated=nodes) as running:
         yield running
 
 
