@@ -249,13 +249,14 @@ class LibvirtConnection:
         uuid = domain.UUIDString()
         definition = self._definitions.get(uuid)
         if definition is None:
-            seen = self.events[uuid]
+            seen = (self.events[uuid], self.events[""])
             xml = domain.XMLDesc(0)
             definition = read_definition(xml)
             if not definition.domain.owned and domain.isActive():  # its memory may have been saved before its adoption
                 definition = read_definition(xml, domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
-            if self.events[uuid] == seen:
-                self._definitions[uuid] = definition
+            with self._event:
+                if (self.events[uuid], self.events[""]) == seen:
+                    self._definitions[uuid] = definition
         return definition
 
     def qemu_flags(self, flags: int) -> int:
@@ -264,12 +265,12 @@ class LibvirtConnection:
 
     def changed(self, uuid: str = "") -> None:
         """Record an event of a domain. No uuid: events of any domain may have been missed."""
-        if uuid:
-            self._definitions.pop(uuid, None)
-        else:
-            self._definitions.clear()
-            self._host = None
-        with self._event:
+        with self._event:  # a reader must not store its older definition between the removal and the count
+            if uuid:
+                self._definitions.pop(uuid, None)
+            else:
+                self._definitions.clear()
+                self._host = None
             self.events[uuid] += 1
             self._event.notify_all()
         for watcher in self.watchers:
