@@ -22,6 +22,17 @@ pytestmark = pytest.mark.system
 DAEMONS = ("worker", "reconciler", "resources")
 ALL = ("api", *DAEMONS)
 UNITS = Path(__file__).resolve().parents[3] / "systemd"
+INTERRUPTED_DAEMON = """
+import signal
+from fleet.services.base.daemon import BROKEN, DONE, Daemon
+
+def serve(_settings, daemon):
+    with daemon.stop._cond:  # each wait holds this lock for a moment
+        signal.raise_signal(signal.SIGTERM)
+    return DONE if daemon.stop.wait(60) else BROKEN
+
+raise SystemExit(Daemon(name="interrupted", summary="", needs=(), serve=serve).main())
+"""
 
 
 @pytest.fixture
@@ -112,6 +123,15 @@ def test_daemon_that_waits_can_be_stopped(
     process.send_signal(signal.SIGTERM)
 
     assert process.wait(stop_seconds_max(daemon)) == 0
+
+
+def test_signal_that_interrupts_the_start_of_a_wait_stops_the_daemon(tmp_path: Path) -> None:
+    (tmp_path / "interrupted.py").write_text(INTERRUPTED_DAEMON)
+    (tmp_path / "config").touch()
+
+    ended = run("interrupted", "--config", str(tmp_path / "config"), environment={"PYTHONPATH": str(tmp_path)})
+
+    assert ended.returncode == 0, ended.stderr
 
 
 def test_reconciler_resumes_after_database_outage(rig: Rig, own_mariadb: MariaDBServer) -> None:

@@ -88,6 +88,14 @@ class DaemonContext:
         return self.wait_for("the database", lambda: schema_ready(database))
 
 
+def _request_stop(stop: threading.Event) -> None:
+    """Handle a signal. A second one ends the process at once."""
+    if stop.is_set():
+        os._exit(BROKEN)
+    # The signal may have interrupted `stop.wait` while that holds the event's lock, which `set` needs too.
+    threading.Thread(target=stop.set, name="stop", daemon=True).start()
+
+
 def _check_redis_url(settings: Settings) -> None:
     """Only the client knows the valid options. Building it opens no connection."""
     from fleet.queue.connection import connect  # noqa: PLC0415 - sf-resources starts faster without redis
@@ -145,8 +153,8 @@ class Daemon:
             _log.warning("config.ignored", key=warning.key, where=warning.where, reason=warning.reason)
         stop = threading.Event()
         notifier = Notifier(environ.get("NOTIFY_SOCKET", ""))
-        for number in (signal.SIGTERM, signal.SIGINT):  # a second signal ends the process at once
-            signal.signal(number, lambda *_: os._exit(BROKEN) if stop.is_set() else stop.set())
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: _request_stop(stop))
         holder = f"{settings.node_name[:63]}:{os.getpid()}:{secrets.token_hex(4)}"
         _log.info("daemon.started", daemon=self.name, once=options.once)
         daemon = DaemonContext(
