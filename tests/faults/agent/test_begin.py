@@ -18,7 +18,9 @@ from fleet.model.errors import ApiUnavailable, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.operation import WorkResult
+from fleet.services.operations import create
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.held_operation import HeldOperation
 from fleet.services.operations.power import change_power
 from fleet.services.recovery.fencing import may_have_domain
 from tests.faults.operation_steps import running
@@ -140,6 +142,25 @@ def test_result_wakes_the_operation_that_began_to_wait_during_its_call(
     monkeypatch.setattr(operations, "held", read_lease_and_stall)
     assert calls_of(rig, created.operation_id) == ["operation.begin", "create.done"]
     assert woken == stops != []
+
+
+def test_delete_wakes_itself_if_the_create_ends_just_before_it_waits(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    created = rig.create()
+    leased = operations.lease(rig.db, created.operation_id, "a worker at work", 600)
+    deleting = delete_instance(rig.context, created.uuid, None).operation_id
+    woken = []
+    rig.context = replace(rig.context, wake=lambda wake_up: woken.append(wake_up.operation_uuid))
+
+    def end_create_and_wait(operation: HeldOperation) -> WorkResult:
+        rig.as_node(created.node).call(create.failed, leased, "cancelled", is_absent=True)
+        assert rig.carry_out(woken.pop()) is WorkResult.NOT_TAKEN
+        return wait(operation)
+
+    wait = HeldOperation.wait
+    monkeypatch.setattr(HeldOperation, "wait", end_create_and_wait)
+    assert rig.carry_out(deleting) is WorkResult.WAITS
+    assert woken == [deleting]
+    assert rig.carry_out(deleting) is WorkResult.DONE
 
 
 def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host) -> None:

@@ -12,6 +12,7 @@ from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
+from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
@@ -133,7 +134,7 @@ def begin(operation: HeldOperation) -> WorkResult | None:
             if not outlasts_delete(other.kind, other.step):
                 _end_for_delete(operation.ctx, other)
         if _others(operation):
-            return operation.wait()
+            return _wait_for_others(operation)
         charged_node = operations.charged_node(operation.db, operation.instance_uuid)
     if charged_node is not None and charged_node != operation.leased.node_id:
         return operation.hand_over(charged_node)
@@ -144,6 +145,15 @@ def begin(operation: HeldOperation) -> WorkResult | None:
 
 def _others(operation: HeldOperation) -> list[OperationView]:
     return [other for other in operation.unfinished() if other.kind is not OperationKind.DELETE]
+
+
+def _wait_for_others(operation: HeldOperation) -> WorkResult:
+    """If the last of them has just ended, its wake-up may have found the delete still leased."""
+    leased = operation.leased
+    result = operation.wait()
+    if not _others(operation):
+        operation.ctx.wake(WakeUp(leased.uuid, leased.node_id, leased.number))
+    return result
 
 
 def _end_for_delete(ctx: Context, other: OperationView) -> None:
