@@ -313,7 +313,12 @@ def test_commands_work_with_real_worker_and_api(
     code, found = fleet("ctl audit-domains")
     assert (code, list(found["unanswered"])) == (1, ["n1", "n2"])
 
-    rig.start_worker()
+    # The first comparison of n2 asks n1 whether the guest has left, and the next one comes minutes later.
+    rig.start("worker", "--nodes", "n1")
+    wait_until(
+        lambda: "n1" not in fleet("ctl audit-domains")[1]["unanswered"], seconds=WAIT_SECONDS_MAX, what="n1 answers"
+    )
+    rig.start("worker", "--nodes", "n2")
     wait_until(lambda: rig.instance(moved.uuid).node == "n2", seconds=WAIT_SECONDS_MAX, what="the first comparison")
     wait_until(lambda: not fleet("ctl audit-domains")[1]["unanswered"], seconds=WAIT_SECONDS_MAX, what="answers")
     code, found = fleet("ctl audit-domains")
