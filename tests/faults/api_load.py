@@ -114,6 +114,7 @@ class Api:
         rig.environment["FLEET_DATABASE_URL"] = database_url or own_url
         self.process = rig.start("api", faults=faults)
         rig.environment["FLEET_DATABASE_URL"] = own_url
+        self._workers = workers
         self._key_file = key_file
         self._token = ""
         self._clients: list[Client] = []
@@ -128,6 +129,8 @@ class Api:
             what="sf-api is ready",
         )
         assert self.process.poll() is None, self.rig.logs()
+        if self._workers > 1:  # the first one can answer before the next is forked
+            wait_for(self.rig, lambda: len(self.worker_pids()) == self._workers, what="sf-api has all its workers")
 
     def status(self, path: str) -> int:
         """Return the status of an unauthenticated GET, or `LOST`."""
