@@ -34,6 +34,7 @@ class Wire:
         self._listening.settimeout(0.2)
         self._armed: Cut | None = None
         self._for_good = False
+        self._cutter: threading.Thread | None = None
         self._guard = threading.Lock()
         self._open: list[socket.socket] = []
         self._ended = threading.Event()
@@ -60,6 +61,8 @@ class Wire:
     def __exit__(self, *exc: object) -> None:
         self._ended.set()
         self._threads[0].join(WAIT_SECONDS)
+        if self._cutter is not None:  # the client notices the cut before the COMMIT is forwarded
+            self._cutter.join(WAIT_SECONDS)
         for sock in self._open:
             _close(sock)
         for thread in self._threads[1:]:
@@ -116,6 +119,7 @@ class Wire:
             if data != COMMIT or self._armed is None:
                 return None
             where, self._armed = self._armed, None
+            self._cutter = threading.current_thread()
             self.cut.set()
             return where
 
