@@ -46,7 +46,8 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
     info = GuestInfo(machine="pc-q35-7.2", addresses=("10.0.0.5",), ports={"22": "127.0.0.1:40001"})
     monkeypatch.setattr(SimulatedHypervisor, "guest", lambda _self, _uuid: info)
 
-    assert rig.carry_out(created.operation_id) is WorkResult.DONE
+    # The worker's clock stands still, so that 44 % comes within the same second as 43 %.
+    assert rig.carry_out(created.operation_id, monotonic=lambda: 0.0) is WorkResult.DONE
     [spec] = seen
     assert spec.boot is not None
     assert (spec.boot.id, spec.boot.initrd) == (IMAGE.id, IMAGE.initrd)
