@@ -32,7 +32,8 @@ def await_agreement(cluster: Cluster) -> None:
             return False
         expected, seen = _expected(cluster), _seen(cluster)
         problems.update(missing=expected - seen, unexpected=seen - expected)
-        return seen == expected
+        # A node that has restarted requests the start of its guests, which may have come during the comparison.
+        return seen == expected and not rows(rig.db, UNFINISHED)
 
     try:
         cluster.wait(agree, "nodes and ledger agree")
