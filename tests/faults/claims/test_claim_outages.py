@@ -182,7 +182,11 @@ def test_database_outage_is_not_reported_as_missing_claim(
     one = f"{CLAIMS}/{made.body['uuid']}"
     before = everything(rig)
     rig.db.close()
-    (server.kill if how == "killed" else server.pause)()
+    if how == "killed":
+        server.kill()
+    else:
+        server.pause()
+        os.waitid(os.P_PID, server.pid, os.WSTOPPED | os.WNOWAIT)  # its threads answer until the signal reaches them
     answers = [
         client.call(*request)
         for request in (
