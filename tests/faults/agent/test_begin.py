@@ -144,23 +144,29 @@ def test_result_wakes_the_operation_that_began_to_wait_during_its_call(
     assert woken == stops != []
 
 
-def test_delete_wakes_itself_if_the_create_ends_just_before_it_waits(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("kind", [OperationKind.DELETE, OperationKind.STOP])
+def test_operation_wakes_itself_if_the_one_before_ends_just_before_it_waits(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, kind: OperationKind
+) -> None:
     created = rig.create()
     leased = operations.lease(rig.db, created.operation_id, "a worker at work", 600)
-    deleting = delete_instance(rig.context, created.uuid, None).operation_id
+    if kind is OperationKind.DELETE:
+        waiting = delete_instance(rig.context, created.uuid, None).operation_id
+    else:
+        waiting = change_power(rig.context, created.uuid, None, kind).operation_id
     woken = []
     rig.context = replace(rig.context, wake=lambda wake_up: woken.append(wake_up.operation_uuid))
 
-    def end_create_and_wait(operation: HeldOperation) -> WorkResult:
+    def end_create_and_wait(operation: HeldOperation, why: str) -> WorkResult:
         rig.as_node(created.node).call(create.failed, leased, "cancelled", is_absent=True)
-        assert rig.carry_out(woken.pop()) is WorkResult.NOT_TAKEN
-        return wait(operation)
+        assert rig.carry_out(waiting) is WorkResult.NOT_TAKEN
+        woken.clear()
+        return wait(operation, why)
 
     wait = HeldOperation.wait
     monkeypatch.setattr(HeldOperation, "wait", end_create_and_wait)
-    assert rig.carry_out(deleting) is WorkResult.WAITS
-    assert woken == [deleting]
-    assert rig.carry_out(deleting) is WorkResult.DONE
+    assert rig.carry_out(waiting) is WorkResult.WAITS
+    assert woken == [waiting]
 
 
 def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host) -> None:

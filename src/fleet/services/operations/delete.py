@@ -12,7 +12,6 @@ from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
-from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
@@ -139,7 +138,7 @@ def begin(operation: HeldOperation) -> WorkResult | None:
     if charged_node is not None and charged_node != operation.leased.node_id:
         return operation.hand_over(charged_node)
     if operation.awaits_fork():
-        return operation.wait("waits for a fork of it")
+        return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     return None
 
 
@@ -148,12 +147,7 @@ def _others(operation: HeldOperation) -> list[OperationView]:
 
 
 def _wait_for_others(operation: HeldOperation) -> WorkResult:
-    """If the last of them has just ended, its wake-up may have found the delete still leased."""
-    leased = operation.leased
-    result = operation.wait()
-    if not _others(operation):
-        operation.ctx.wake(WakeUp(leased.uuid, leased.node_id, leased.number))
-    return result
+    return operation.wait_while(lambda: bool(_others(operation)))
 
 
 def _end_for_delete(ctx: Context, other: OperationView) -> None:
@@ -172,7 +166,7 @@ def _end_for_delete(ctx: Context, other: OperationView) -> None:
 def done(operation: HeldOperation, kept_disks: Details) -> WorkResult:
     operation.require_charge()
     if operation.leased.others and _others(operation):  # the guest may be on its way to another node
-        return operation.wait()
+        return _wait_for_others(operation)
     uuid = operation.instance_uuid
     release = ReleaseCharges(uuid, {"operation": operation.leased.uuid})
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)

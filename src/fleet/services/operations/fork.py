@@ -1,6 +1,7 @@
 """Forking: a new instance on the source's node, which starts from a copy of the source's disk."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
@@ -134,8 +135,9 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
         return Definition(None, interruption.reason)
     if leased.attempts > leased.attempts_max:
         return Definition(None, f"{leased.attempts_max} attempts ended without an answer")
-    if forks.is_source_busy(operation.db, leased.params["source"], before=leased.uuid):
-        return operation.wait("waits for another operation on its source")
+    is_source_busy = partial(forks.is_source_busy, operation.db, leased.params["source"], before=leased.uuid)
+    if is_source_busy():
+        return operation.wait_while(is_source_busy, "waits for another operation on its source")
     if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
         return operation.wait("waits for other forks on its node")
     source = instances.get(operation.db, leased.params["source"])

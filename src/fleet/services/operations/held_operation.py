@@ -47,6 +47,7 @@ RETRY_SECONDS_MAX: Final = 60.0
 DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hypervisor is down for days
 DETAILS_CHARACTERS_MAX: Final = 16_384  # as JSON
 FACT_LENGTH_MAX: Final = 100  # of each text and list
+BLOCKED: Final = "waits for another operation on it"
 CANCELLED: Final = "cancelled by an operator"
 SCHEDULED_CANCELLED: Final = "cancelled; its schedule takes another snapshot later"
 OVERDUE: Final = "it was not done by its deadline"
@@ -150,10 +151,17 @@ class HeldOperation:
             self.ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
         return WorkResult.DONE
 
-    def wait(self, why: str = "waits for another operation on it", seconds: float = 0) -> WorkResult:
-        """Release the operation without counting the attempt. The blocking operation or the sweeper wakes it."""
+    def wait(self, why: str = BLOCKED, seconds: float = 0) -> WorkResult:
+        """Release the operation without counting the attempt. The sweeper wakes it."""
         self.commit(Plan(), OperationState.PENDING, error=why, retry_seconds=seconds, counted=False)
         return WorkResult.WAITS
+
+    def wait_while(self, is_blocked: Callable[[], bool], why: str = BLOCKED) -> WorkResult:
+        """Wait for another operation, whose end wakes this one. A wake-up before the release found it still leased."""
+        result = self.wait(why)
+        if not is_blocked():
+            self.ctx.wake(WakeUp(self.leased.uuid, self.leased.node_id, self.leased.number))
+        return result
 
     def hand_over(self, node_id: int, **change: Any) -> WorkResult:
         self.commit(Plan(), OperationState.PENDING, node_id=node_id, **change)

@@ -359,7 +359,9 @@ def _preparation(
     leased = operation.leased
     if operation.interruption():
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
-    if is_blocked or migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not job.shared):
+    if is_blocked:
+        return operation.wait_while(operation.is_blocked)
+    if migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not job.shared):
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
@@ -402,7 +404,7 @@ def variables(operation: HeldOperation) -> Variables | WorkResult:
 def prepared(operation: HeldOperation) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.PREPARE)
     if operation.is_blocked():
-        return operation.wait()
+        return operation.wait_while(operation.is_blocked)
     try:
         return operation.hand_over(reservation.source, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
     except FencedOff:

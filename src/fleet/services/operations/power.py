@@ -163,7 +163,7 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     if operation.leased.cancel_requested_at is not None:
         return operation.end(OperationState.CANCELLED, CANCELLED)
     if is_blocked:
-        return operation.wait()
+        return operation.wait_while(operation.is_blocked)
     if RESTART in operation.leased.params and instance.restart is RestartPolicy.NO:
         return operation.end(OperationState.CANCELLED, "its instance no longer has the restart policy on-failure")
     # An earlier attempt may have cut the power, and then the guest must come up however late it is.

@@ -288,7 +288,7 @@ def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
     if interruption := operation.interruption():
         problem = interruption.reason
     elif operation.is_blocked():
-        return operation.wait()
+        return operation.wait_while(operation.is_blocked)
     elif larger(instance.size, target) != instance.size:
         problem = "an earlier attempt failed and released the new size"
     return ResizeJob(instance.state is InstanceState.RUNNING, problem)

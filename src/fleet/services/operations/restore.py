@@ -133,7 +133,7 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     if leased.attempts > leased.attempts_max:
         return RestoreJob(Definition(None, f"{leased.attempts_max} attempts ended without an answer"))
     if is_blocked:
-        return operation.wait()
+        return operation.wait_while(operation.is_blocked)
     if instance.state is not InstanceState.STOPPED:
         return RestoreJob(Definition(None, f"its instance is in state {instance.state}"))
     size = instance.sizes.current._asdict()

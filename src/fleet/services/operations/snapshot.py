@@ -211,7 +211,7 @@ def begin(operation: HeldOperation) -> WorkResult | None:
     if leased.attempts > leased.attempts_max:
         return operation.end(OperationState.FAILED, f"{leased.attempts_max} attempts ended without an answer")
     if operation.is_blocked():
-        return operation.wait()
+        return operation.wait_while(operation.is_blocked)
     instance = operation.instance()
     if instance is None or instance.state not in {*POWERED, InstanceState.DELETING}:
         return operation.end(OperationState.FAILED, "its instance has no guest")
