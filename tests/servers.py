@@ -178,6 +178,8 @@ class Server:
         """Simulate a hang: connections stay open but get no response."""
         os.kill(self.pid, signal.SIGSTOP)
         self._paused = True
+        # Its other threads answer until one has taken the signal.
+        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """Resume a paused server."""

@@ -186,7 +186,6 @@ def test_database_outage_is_not_reported_as_missing_claim(
         server.kill()
     else:
         server.pause()
-        os.waitid(os.P_PID, server.pid, os.WSTOPPED | os.WNOWAIT)  # its threads answer until the signal reaches them
     answers = [
         client.call(*request)
         for request in (
