@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.client.errors import ApiError, InvalidArgument, reason
 from fleet.client.file_body import FileBody
 from fleet.client.records import Image
@@ -33,8 +34,10 @@ class Images:
     ) -> Image:
         """Upload a local file, or have the API download a URL. `sha256` checks either. A kernel needs its `initrd`.
 
-        An uploaded disk gets the architecture of the API's host unless `arch` names another.
+        Without `arch`, a disk gets the architecture in its file name or in `name`, or else that of the API's host.
         """
+        if not arch and initrd is None and not is_url(source):  # the API reads a kernel's from its header
+            arch = arch_of_file(Path(source)) or None
         fields = without_none(name=name, arch=arch, firmware=firmware, min_disk_gb=min_disk_gb)
         files = {}
         for prefix, location, expected in (("", source, sha256 and sha256.lower()), ("initrd_", initrd, None)):
@@ -84,6 +87,16 @@ class Images:
 def is_url(location: StrPath) -> bool:
     """Anything else names a local file."""
     return "://" in os.fspath(location)
+
+
+def arch_of_file(path: Path, *, option: str = "arch") -> str:
+    """Return the architecture in a disk's file name, or an empty string. The API never sees the name of an upload."""
+    arch = arch_within(path.name)
+    unsupported = unsupported_arch_within(path.name)
+    if unsupported and not arch:
+        message = f"{path} is for {unsupported}, but fleet runs amd64 and arm64"
+        raise InvalidArgument(message, f"if its name misleads, give {option}")
+    return arch
 
 
 def file_sha256(path: Path) -> str:

@@ -13,8 +13,9 @@ from typing import Annotated, Any, Final
 import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
 
+from fleet.arch_names import arch_within
 from fleet.model.affinity import AffinitySpec, parse_affinity
-from fleet.model.arch import arch_within, parse_arch
+from fleet.model.arch import parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX

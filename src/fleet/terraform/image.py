@@ -8,7 +8,7 @@ from tf.types import Unknown
 
 from fleet.client import Conflict, Image, NotFound
 from fleet.client.images import file_sha256, is_url
-from fleet.model.arch import arch_within, parse_arch
+from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid
 from fleet.terraform.attributes import NUMBER, TEXT, Argument, Change, State, is_known, output
@@ -73,8 +73,6 @@ class ImageResource(FleetResource):
     def create(self, ctx: CreateContext, planned: State) -> State:
         options = {name: planned[name] for name in ("sha256", "arch", "firmware", "min_disk_gb", "initrd")}
         options = {name: value for name, value in options.items() if is_known(value) and value}
-        if not is_url(planned["source"]):  # the API does not see the name of an uploaded file
-            options.setdefault("arch", arch_within(Path(planned["source"]).name))
         images = self.connection.client.images
         try:
             image = images.add(planned["name"], planned["source"], **options)

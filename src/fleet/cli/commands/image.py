@@ -18,10 +18,11 @@ from fleet.cli.sizes import disk_gb
 from fleet.cli.steps import Steps, steps
 from fleet.client.errors import reason
 from fleet.client.file_body import FileBody
+from fleet.client.images import arch_of_file
 from fleet.client.routes import segment
 from fleet.client.transport import CHUNK_BYTES
 from fleet.hypervisor.image_file import BadImage, check_initrd, read_new_facts
-from fleet.model.arch import arch_within, parse_arch, unsupported_arch_within
+from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
 
 app = CommandGroup()
@@ -134,9 +135,7 @@ def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: b
         raise Misused(f"--arch: {path} is a kernel for {facts.arch}, not for {body['arch']}")
     if 0 < body["min_disk_gb"] < facts.min_disk_gb:
         raise Misused(f"--min-disk: {path} needs a disk of {facts.min_disk_gb} GiB, not {body['min_disk_gb']}")
-    body["arch"] = body["arch"] or facts.arch or arch_within(path.name)
-    if not body["arch"] and (other := unsupported_arch_within(path.name)):
-        raise Misused(f"{path} is for {other}, but fleet runs amd64 and arm64", "if its name misleads, give --arch")
+    body["arch"] = body["arch"] or facts.arch or arch_of_file(path, option="--arch")
 
 
 def _verify(path: Path, expected: str, bars: Steps) -> str:

@@ -10,11 +10,12 @@ from pathlib import PurePosixPath
 from typing import Final
 from urllib.parse import urlsplit
 
+from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.hypervisor.boot_sector import Readable
 from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_new_facts
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
-from fleet.model.arch import ARM64, arch_within, effective_arch, unsupported_arch_within
+from fleet.model.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller, require_admin

@@ -10,7 +10,6 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import Cann
 
 from fleet.client import ClientError, Image, NotFound
 from fleet.client.images import file_sha256, is_url
-from fleet.model.arch import arch_within
 from fleet.model.image import without_queries
 
 PROPERTIES: Final = ("arch", "firmware", "min_disk_gb")
@@ -77,8 +76,6 @@ class ActionModule(FleetAction):
         fields["source"] = self._located(run.options["src"])
         if run.options["initrd"]:
             fields["initrd"] = self._located(run.options["initrd"])
-        elif not is_url(fields["source"]):  # the API never sees the name of an upload
-            fields.setdefault("arch", arch_within(Path(fields["source"]).name) or None)
         return fields
 
     def _located(self, source: str) -> str:
