@@ -118,7 +118,7 @@ for words in sys.argv[1:]:
     os.environ.update(_FLEET_COMPLETE="complete_bash", COMP_WORDS="fleet " + words, COMP_CWORD=str(len(words.split())))
     run([])
     print("---")
-assert not {"pydantic", "numpy", "sqlalchemy", "yaml", "fleet.client.records"} & sys.modules.keys()
+assert not {"pydantic", "numpy", "sqlalchemy", "yaml", "rich.console", "fleet.client.records"} & sys.modules.keys()
 """
     command = [sys.executable, "-c", program, *expected]
 

@@ -2,6 +2,8 @@
 
 All formats escape control characters. Only a terminal gets wrapped lines, and never inside a word, so that names and
 uuids can be copied. A width of None means that the output is not a terminal.
+
+rich's console is imported where it is used, because tab completion imports this module and prints nothing with it.
 """
 
 import csv
@@ -11,13 +13,14 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from rich.cells import cell_len
-from rich.console import Console
-from rich.text import Text
 
 from fleet.cli.encodings import is_unicode
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 GAP: Final = "  "
 PIPE_WIDTH: Final = 240
@@ -75,6 +78,8 @@ class Output:
         return _table(items, columns, self._width, 1) is not None
 
     def record(self, item: Mapping[str, Any]) -> None:
+        from rich.text import Text
+
         fields = list(_flatten(item))
         if self.is_json:
             self.json(item)
@@ -111,23 +116,27 @@ class Output:
         print(printable(json.dumps(value, indent=2, ensure_ascii=not is_unicode(sys.stdout), default=str)))
 
 
-class _EscapingConsole(Console):
-    def render_str(self, text: str, **options: Any) -> Text:
-        return super().render_str(printable(text), **options)
-
-
-def console(*, error: bool = False) -> Console:
+def console(*, error: bool = False) -> "Console":
     """Return a console that interprets no markup, emoji codes or control characters in strings."""
+    from rich.console import Console
+    from rich.text import Text
+
+    class EscapingConsole(Console):
+        def render_str(self, text: str, **options: Any) -> Text:
+            return super().render_str(printable(text), **options)
+
     stream = sys.stderr if error else sys.stdout
     width = None if stream.isatty() else PIPE_WIDTH
-    return _EscapingConsole(file=stream, highlight=False, emoji=False, markup=False, soft_wrap=True, width=width)
+    return EscapingConsole(file=stream, highlight=False, emoji=False, markup=False, soft_wrap=True, width=width)
 
 
 def terminal_width(stream: TextIO) -> int | None:
+    from rich.console import Console
+
     return Console(file=stream).width if stream.isatty() else None
 
 
-def echo(to: Console, text: str, style: str = "", *, hang: int = 2) -> None:
+def echo(to: "Console", text: str, style: str = "", *, hang: int = 2) -> None:
     for line in wrap(text, to.width if to.is_terminal else None, hang=hang):
         to.print(line, style=style or None, markup=False, highlight=False, soft_wrap=True)
 
@@ -141,6 +150,8 @@ def warn(text: str) -> None:
 
 
 def print_error(message: str, hint: str = "") -> None:
+    from rich.text import Text
+
     prefix = "fleet: "
     width = terminal_width(sys.stderr)
     newline = "\n" + " " * len(prefix)

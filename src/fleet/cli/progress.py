@@ -3,34 +3,39 @@
 import time
 from typing import Final, Self
 
-from rich.status import Status
-from rich.text import Text
-
 from fleet.cli.output import Output, console, echo, printable
 
 STALL_SECONDS: Final = 5.0
 
 
-class StatusLine(Status):
+class StatusLine:
     """A spinner on standard error. Lines must go through its `console`, or they mix with the spinner."""
 
     def __init__(self, output: Output) -> None:
-        super().__init__("", console=console(error=True))
+        from rich.status import Status  # tab completion imports this module
+
+        self.console = console(error=True)
+        self._spinner = Status("", console=self.console)
         self._is_human = output.is_human
         self._text = ""
         self._since = 0.0
         self._noted = ""
 
     def __enter__(self) -> Self:
-        self.start()
+        self._spinner.start()
         return self
+
+    def __exit__(self, *_: object) -> None:
+        self._spinner.stop()
 
     def show(self, text: str, hint: str = "") -> None:
         """Set the text. If it stalls, print it once with its hint, or because only a terminal shows the spinner."""
+        from rich.text import Text
+
         if text != self._text:
             self._text = text
             self._since = time.monotonic()
-            self.update(Text(printable(text, keep="")))  # The spinner would parse a plain string as markup.
+            self._spinner.update(Text(printable(text, keep="")))  # It would parse a plain string as markup.
         elif text != self._noted and time.monotonic() - self._since >= STALL_SECONDS:
             self._noted = text
             if self._is_human and (hint or not self.console.is_interactive):
