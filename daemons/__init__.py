@@ -3,15 +3,31 @@
 import gc
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 # Fewer collections shorten the imports, and the objects of a batch are freed before a collection visits them.
 gc.set_threshold(20_000)
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its threads are unused and do not survive a fork
 os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "1")  # the search for them reads the metadata of every package
 
-# structlog imports rich if it can. That takes 0.1 s, for tracebacks that would log local variables such as secrets.
-if "rich" not in sys.modules:
-    sys.modules["rich"] = None  # type: ignore[assignment]  # makes the import fail
-    import structlog  # noqa: F401
 
-    del sys.modules["rich"]
+@contextmanager
+def hidden(module: str) -> Iterator[None]:
+    """Make the import of `module` fail meanwhile, for a library that loads it if it can but works without it."""
+    if module in sys.modules:
+        yield
+        return
+    sys.modules[module] = None  # type: ignore[assignment]  # Python's mark for a missing module
+    try:
+        yield
+    finally:
+        del sys.modules[module]
+
+
+gc.disable()  # every daemon needs these modules until it ends, so no collection need scan them
+# structlog imports rich if it can. That takes 0.1 s, for tracebacks that would log local variables such as secrets.
+with hidden("rich"):
+    import fleet.services.base.daemon  # noqa: F401
+gc.freeze()
+gc.enable()

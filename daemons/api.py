@@ -1,6 +1,6 @@
 """sf-api: the HTTP API and its web page. Each of the `API_WORKERS` processes runs its own scheduler."""
 
-# ruff: noqa: PLC0415  # prometheus_client and numpy read the environment on import, so serve() prepares it first
+# ruff: noqa: PLC0415  # serve() first prepares the environment, which prometheus_client and numpy read on import
 
 import argparse
 import functools
@@ -17,15 +17,13 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from socket import socket
 
+from daemons import hidden
 from fleet.api import open_files
 from fleet.api.prefork import WorkerPool
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from fleet.queue.connection import connect
-from fleet.services.access.admin_key import ensure_admin_key
-from fleet.services.access.authentication import Authenticator, DatabaseClock, token_secret
-from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext, schema_ready
 from fleet.telemetry import get_logger
 
@@ -57,6 +55,9 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)
             os.environ["PROMETHEUS_MULTIPROC_DIR"] = stack.enter_context(folder)
         gc.disable()  # imports leave little garbage; _serve_workers turns collection on again
+        from fleet.services.access.admin_key import ensure_admin_key
+        from fleet.services.access.authentication import token_secret
+
         with closing(Database(settings.database_url)) as database:  # no connection may cross the fork
             if not _wait_for_database(settings, daemon, database):
                 return DONE
@@ -70,8 +71,6 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
 
 def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Database) -> bool:
     """Return False if the daemon is stopped meanwhile."""
-    from fleet.api.server import startup_responder
-
     try:
         schema_ready(database)
     except DatabaseUnavailable:
@@ -79,6 +78,8 @@ def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Data
             raise
     else:
         return True
+    from fleet.api.server import startup_responder
+
     gc.enable()
     with startup_responder(settings.api_host, settings.api_port, daemon.prepared):
         return daemon.wait_for_database(database)
@@ -86,7 +87,14 @@ def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Data
 
 def _import_application() -> None:
     """Import these before the fork, not in each worker."""
-    import fleet.api.app  # noqa: F401
+    from pydantic import BaseModel
+
+    BaseModel.model_config["defer_build"] = True  # for FastAPI's many models of an OpenAPI document
+    import fastapi  # noqa: F401
+
+    del BaseModel.model_config["defer_build"]
+    with hidden("pydantic.v1"):  # FastAPI loads it only to refuse its models
+        import fleet.api.app  # noqa: F401
     from fleet.placement.stage import all_stages, own_strategies
 
     all_stages()
@@ -98,6 +106,8 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.app import create_app
     from fleet.api.routers.node_calls import THREADS
     from fleet.api.server import ApiServer, listen
+    from fleet.services.access.authentication import Authenticator, DatabaseClock
+    from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit
 
     # Read once: a renewed file is not served before a restart, so it must not end the alert either.
     certificate_expiry = _certificate_expiry(settings)

@@ -20,10 +20,20 @@ def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], s
 
 
 def test_api_starts_without_libraries_that_few_requests_need() -> None:
-    code = "import sys, daemons.api, fleet.api.app, fleet.api.server; print(*sys.modules)"
+    code = """
+import sys, daemons.api
+daemons.api._import_application()
+import fastapi, pydantic, redis, fleet.api.server
+from fleet.services.access.failed_logins import FailedLogins
+FailedLogins(redis.Redis(), print, float)
+assert not fastapi.openapi.models.OpenAPI.__pydantic_complete__
+assert "defer_build" not in pydantic.BaseModel.model_config
+print(*sys.modules)
+"""
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
 
     assert {"alembic", "fleet.measure", "pycdlib", "rich", "typer", "yaml"}.isdisjoint(imported)
+    assert {"pydantic.v1", "valkey", "fleet.hypervisor.connection", "fleet.simulation"}.isdisjoint(imported)
 
 
 def test_daemons_do_not_import_unused_libraries() -> None:

@@ -19,7 +19,7 @@ A = TypeVar("A", bound=ResponseModel)
 R = TypeVar("R")
 
 
-class Page(BaseModel, Generic[A], coerce_numbers_to_str=True):
+class Page(BaseModel, Generic[A], coerce_numbers_to_str=True, defer_build=True):
     """One page of a list. `next_cursor` is null on the last page."""
 
     items: list[A]

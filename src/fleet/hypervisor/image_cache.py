@@ -35,12 +35,12 @@ from fleet.hypervisor.contract import (
     refused,
     unfit_request,
 )
-from fleet.hypervisor.image_file import BadImage, check_initrd, read_facts
+from fleet.hypervisor.durable_files import rename_durably
+from fleet.hypervisor.image_file import MIB, BadImage, check_initrd, read_facts
 from fleet.hypervisor.image_http import SILENCE_SECONDS_MAX, open_url
 from fleet.model.image import Image, ImageFile, without_queries
 from fleet.model.progress import ProgressReport
 
-MIB: Final = 1024 * 1024
 INTERRUPTIONS: Final = (URLError, HTTPException, ConnectionError, TimeoutError, ssl.SSLError)
 TRIES: Final = 5  # consecutive requests without data that end a download
 TRIES_BEFORE_URL: Final = 2  # the same for the API's copy of a file that also has a URL
@@ -319,15 +319,6 @@ def _paths(folder: Path, image: Image) -> list[tuple[ImageFile, Path]]:
 
 def missing_bytes(folder: Path, image: Image) -> int:
     return sum(file.size_bytes for file, path in _paths(folder, image) if _size(path) != file.size_bytes)
-
-
-def rename_durably(source: Path, target: Path) -> None:
-    source.rename(target)
-    folder = os.open(target.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
 
 
 def _lock(locks: IO[bytes], name: str, kind: int) -> bool:

@@ -16,6 +16,7 @@ from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 
 HEAD_BYTES: Final = 65_536  # enough to identify a file
+MIB: Final = 1024**2
 GIB: Final = 1024**3
 
 _CONVERT: Final = "convert it with: qemu-img convert -O qcow2 {name} NEW.qcow2"

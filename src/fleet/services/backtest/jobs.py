@@ -19,8 +19,6 @@ from fleet.ledger.records.backtests import Backtest, BacktestState
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import Conflict, DatabaseUnavailable, NoSuch
 from fleet.services.access.authentication import Caller, require_admin
-from fleet.services.backtest.variants import measured_nodes, variants_of
-from fleet.services.backtest.window import no_history
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger
 
@@ -33,6 +31,9 @@ _log = get_logger(__name__)
 
 
 def start(ctx: Context, caller: Caller, request: BacktestRequest) -> Backtest:
+    from fleet.services.backtest.variants import measured_nodes, variants_of  # noqa: PLC0415 - sf-api starts faster
+    from fleet.services.backtest.window import no_history  # noqa: PLC0415 - as above
+
     require_admin(caller)
     db = ctx.database
     if not request_history.has_requests(db, now_us(db) - request.history_seconds * 1_000_000):

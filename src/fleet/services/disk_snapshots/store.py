@@ -24,8 +24,8 @@ from typing import BinaryIO, Final, Literal
 from pydantic import BaseModel, ValidationError
 
 from fleet.config import Settings
-from fleet.hypervisor.image_cache import MIB, rename_durably
-from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.durable_files import rename_durably
+from fleet.hypervisor.image_file import GIB, MIB
 from fleet.model.disk_snapshot import Content, DiskSnapshot, Part
 from fleet.model.errors import Conflict
 from fleet.model.image import Image

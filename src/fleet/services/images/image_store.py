@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from fleet.hypervisor.image_cache import rename_durably
+from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.image_file import GIB, BadImage
 from fleet.model.errors import Conflict
 

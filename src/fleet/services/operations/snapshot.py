@@ -19,8 +19,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from fleet.hypervisor.image_cache import MIB
-from fleet.hypervisor.image_file import GIB, BadImage, read_facts
+from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_facts
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry

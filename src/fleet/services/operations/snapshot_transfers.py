@@ -5,7 +5,7 @@ installing. Each transfer belongs to a lease, and ends soon after that lease doe
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from fleet.hypervisor.image_cache import MIB
+from fleet.hypervisor.image_file import MIB
 from fleet.ledger.records import disk_snapshots, operations
 from fleet.model.disk_snapshot import Part
 from fleet.model.errors import Conflict, FencedOff, Forbidden
