@@ -33,12 +33,16 @@ pytestmark = pytest.mark.system
 
 
 class Counting(PasswordHasher):
-    """Counts hash verifications."""
+    """Counts the hashes that it computes."""
 
-    verified = 0
+    computed = 0
+
+    def hash(self, password: str | bytes, *, salt: bytes | None = None) -> str:
+        Counting.computed += 1
+        return super().hash(password, salt=salt)
 
     def verify(self, hash: str | bytes, password: str | bytes) -> Literal[True]:  # noqa: A002 - the library's own name
-        Counting.verified += 1
+        Counting.computed += 1
         return super().verify(hash, password)
 
 
@@ -180,18 +184,20 @@ def test_token_with_invalid_claims_is_refused(authenticator: Authenticator, mean
         ("absent", "k1.secret"),
         ("a b", "k1.secret"),
         ("absent", "x" * 10_000),
+        ("tenant", "long enough to be chosen"),
+        ("absent", "long enough to be chosen"),
     ],
 )
-def test_every_failed_login_verifies_exactly_one_hash(
+def test_every_failed_login_computes_exactly_one_hash(
     authenticator: Authenticator, monkeypatch: pytest.MonkeyPatch, namespace: str, key: str
 ) -> None:
     monkeypatch.setattr(authentication, "_HASHER", Counting(time_cost=1, memory_cost=8, parallelism=1))
-    before = Counting.verified
+    before = Counting.computed
 
     with pytest.raises(Unauthenticated) as refused:
         authenticator.login(namespace, key, HERE)
 
-    assert Counting.verified - before == 1
+    assert Counting.computed - before == 1
     assert refused.value.detail == "the namespace or its key is wrong"
 
 

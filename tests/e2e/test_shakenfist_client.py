@@ -103,13 +103,13 @@ def sf(run):
     return command
 
 
-def migrate(admin, uuid, node):
-    operation = admin.post(f"/instances/{uuid}/migrate", {"node": node}).raise_for_status().json()["operation_id"]
+def carry_out(admin, uuid, kind, body):
+    operation = admin.post(f"/instances/{uuid}/{kind}", body).raise_for_status().json()["operation_id"]
 
     def is_done():
         return admin.get(f"/operations/{operation}").json()["state"] == "done"
 
-    wait_until(is_done, seconds=SECONDS_MAX, what="the migration")
+    wait_until(is_done, seconds=SECONDS_MAX, what=f"the operation {kind}")
 
 
 def test_nodes(sf):
@@ -120,8 +120,9 @@ def test_nodes(sf):
 
 def test_life_of_a_tenants_instance(sf, admin, tmp_path):
     sf("namespace create shop")
-    key = admin.post("/auth/namespaces/shop/keys", {"name": "ci"}).json()["key"]
-    tenant = {"SHAKENFIST_NAMESPACE": "shop", "SHAKENFIST_KEY": key}
+    sf("namespace add-key shop ci the-first-secret-of-shop")
+    sf("--namespace shop --key the-first-secret-of-shop namespace update-key shop ci the-second-secret-of-shop")
+    tenant = {"SHAKENFIST_NAMESPACE": "shop", "SHAKENFIST_KEY": "the-second-secret-of-shop"}
     (tmp_path / "key.pub").write_text(KEY)
     (tmp_path / "user-data").write_text("#cloud-config\n")
     files = f"-i {tmp_path}/key.pub -u {tmp_path}/user-data"
@@ -170,7 +171,7 @@ def test_library(run):
         ("instance show absent", "Resource not found: no such instance"),
         ("instance execute vm ls", "fleet runs no commands in guests"),
         ("network list", "fleet has no virtual networks"),
-        ("namespace add-key system ci hunter2", "use `fleet key create`"),
+        ("namespace add-key system ci hunter2", "key: must be 16-255 printable characters"),
         ("--key wrong instance list", "the namespace or its key is wrong"),
         ("--apiurl {url} instance list", "add /sf to SHAKENFIST_API_URL"),
         ("--apiurl {url}/sf/ instance list", "must end in /sf, without a slash"),
@@ -185,7 +186,7 @@ def test_refusal_is_printed_without_a_stack_trace(run, plane, line, message):
     assert message in ended.out + ended.err
 
 
-def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
+def test_ansible_module_replaces_no_healthy_instance(run, sf, admin, tmp_path):
     tool = "shakenfist-client-ansible"
     [modules] = outside_tools.bin_folder(tool).parent.glob("lib/*/site-packages/shakenfist_client/ansible")
     admin.post("/auth/namespaces", {"name": "play"}).raise_for_status()
@@ -193,6 +194,11 @@ def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
     native_uuid = admin.post("/instances", native).json()["uuid"]
     same = {"name": "native", "namespace": "play", "cpu": 1, "ram": 128, "disks": ["1@debian"]}
     app = same | {"name": "app", "ssh_key": KEY, "user_data": "I2Nsb3VkLWNvbmZpZwo=", "metadata": {"tags": ["app"]}}
+    app["video"] = None
+    # This request has null side channels, and a disk with two of its four keys.
+    typed_uuid = sf("--json instance create typed 1 128 -D size=1,base=debian --namespace play").json["uuid"]
+    typed = same | {"name": "typed"}
+    old_name = same | {"name": "old-name"}
 
     def play(*instances):
         """Return the result of each task."""
@@ -211,16 +217,29 @@ def test_ansible_module_replaces_no_healthy_instance(run, admin, tmp_path):
         assert ended.code == 0, ended
         return json.loads((tmp_path / "results").read_text())
 
-    first, second, matching, differing = play(app, app, same, same | {"cpu": 2})
+    first, second, matching, differing, taken_over, named = play(app, app, same, same | {"cpu": 2}, typed, old_name)
     uuid = first["meta"]["uuid"]
-    migrate(admin, uuid, next(node for node in NODES if node != first["meta"]["node"]))
+    carry_out(admin, uuid, "migrate", {"node": next(node for node in NODES if node != first["meta"]["node"])})
     admin.call("PATCH", f"/instances/{uuid}", {"tags": {"tier": "a"}}).raise_for_status()
-    moved, absent = play(app, app | {"state": "absent"})
+    carry_out(admin, typed_uuid, "resize", {"cpus": 2})
+    renamed_uuid = named["meta"]["uuid"]
+    admin.call("PATCH", f"/instances/{renamed_uuid}", {"name": "new-name"}).raise_for_status()
+    moved, absent, resized, corrected, renamed = play(
+        app, app | {"state": "absent"}, typed, typed | {"cpu": 2}, old_name | {"uuid": renamed_uuid}
+    )
 
-    unchanged = [(result["changed"], result["meta"]["uuid"]) for result in (second, moved, matching)]
-    assert unchanged == [(False, uuid), (False, uuid), (False, native_uuid)]
-    assert differing["failed"]
-    assert "was not created through /sf" in json.dumps(differing)
-    assert admin.get(f"/instances/{native_uuid}").json()["state"] in {"creating", "running"}
+    unchanged = [
+        (result["changed"], result["meta"]["uuid"]) for result in (second, moved, matching, taken_over, resized)
+    ]
+    assert unchanged == [(False, uuid), (False, uuid), (False, native_uuid), (False, typed_uuid), (False, typed_uuid)]
+    for result, reason in (
+        (differing, "was not created through"),
+        (corrected, "was resized"),
+        (renamed, "was renamed"),
+    ):
+        assert result["failed"]
+        assert reason in json.dumps(result)
+    for kept in (native_uuid, typed_uuid, renamed_uuid):
+        assert admin.get(f"/instances/{kept}").json()["state"] in {"creating", "running"}
     assert (first["changed"], absent["changed"]) == (True, True)
     assert admin.get(f"/instances/{uuid}").json()["state"] == "deleted"

@@ -9,7 +9,8 @@ def test_token_works_until_its_key_is_deleted(served, admin, new_name):
     name = new_name("ns")
     served.node(name)
     admin.post("/sf/auth/namespaces", {"namespace": name}).raise_for_status()
-    login = {"namespace": name, "key": admin.post(f"/auth/namespaces/{name}/keys", {"name": "ci"}).json()["key"]}
+    login = {"namespace": name, "key": "a secret that its owner chose"}
+    admin.post(f"/sf/auth/namespaces/{name}/keys", {"key_name": "ci", "key": login["key"]}).raise_for_status()
     with calling_from(served, somewhere()) as client:
         assert "access_token" not in client.post("/auth", json=login).json()
         answer = client.post("/sf/auth", json=login)

@@ -31,6 +31,8 @@ USER_DATA = base64.encodebytes(b"#cloud-config\npassword: hunter2\n" + b"# fille
 DISK = {"size": 1, "base": "debian:12", "bus": None, "type": "disk"}
 SMALL = {"name": "web", "cpus": 1, "memory": 128, "disk": [DISK]}
 NATIVE = {"name": "native", "cpus": 1, "memory_mb": 128, "disk_gb": 1}
+SECRET = "a secret that its owner chose"
+KEYS = "/sf/auth/namespaces/one/keys"
 ONE = Caller(namespace="one", key="k")
 TWO = Caller(namespace="two", key="k")
 ROUTES = [
@@ -69,6 +71,9 @@ class Api:
 
     def create(self, by=ONE, **fields):
         return self.ok("POST", "/sf/instances", SMALL | fields, by)
+
+    def login(self, key, namespace="one"):
+        return self.call("POST", "/sf/auth", {"namespace": namespace, "key": key})
 
     def set_running(self, uuid):
         execute(self.db, "UPDATE instances SET state = 'running' WHERE uuid = :uuid", uuid=uuid)
@@ -110,6 +115,20 @@ def test_instance_reads_back_as_it_was_sent(api):
     assert native["tags"] == {"web": "", "tier": "db"}
     assert native["ssh_keys"] == [f"{KEY} a", f"{KEY}  b"]
     assert native["metadata"] == {"affinity": {"db": 10}, "owner": {"team": None}}
+
+
+def test_what_a_request_left_open_gets_a_default_only_where_the_client_needs_one(api):
+    left_open = {"video": None, "side_channels": None, "network": None, "metadata": None}
+    api.create(disk=[{"size": 1}], **left_open)
+
+    [listed] = api.ok("GET", "/sf/instances")
+    printed = api.ok("GET", "/sf/instances/web")
+    compared = api.ok("GET", "/sf/instances/web", {"namespace": "one"})
+
+    assert {name: listed[name] for name in left_open} == left_open
+    assert listed["disk_spec"] == [{"size": 1}]
+    assert compared == listed | {"side_channels": [], "disk_spec": [DISK | {"base": None}]}
+    assert printed == compared | {"video": {"model": "cirrus", "memory": 16384}}
 
 
 def test_only_an_ordinary_key_reads_user_data_and_only_what_came_through_sf(api):
@@ -167,7 +186,9 @@ def test_only_an_instance_that_reads_as_it_was_sent_is_deleted(api):
     api.ok("POST", "/instances/grown/resize", {"cpus": 2}, ONE)
     api.ok("PATCH", "/instances/old-name", {"name": "renamed"}, ONE)
     api.ok("PATCH", "/instances/kept", {"protected": True}, ONE)
-    reasons = {"native": "not created through /sf", "fork": "not created through /sf"}
+    api.ok("POST", "/instances", NATIVE | {"name": "rebuilt"}, ONE)
+    execute(api.db, "UPDATE instances SET origin = 'rebuilt' WHERE name = 'rebuilt'")
+    reasons = {"native": "not created through /sf", "fork": "not created through /sf", "rebuilt": "was recovered"}
     reasons |= {"grown": "was resized", "renamed": "was renamed", "kept": "is protected"}
 
     for name, reason in reasons.items():
@@ -175,7 +196,8 @@ def test_only_an_instance_that_reads_as_it_was_sent_is_deleted(api):
     api.refused(409, "DELETE", "/sf/instances", {"confirm": True}, ONE)
 
     assert api.ok("GET", "/instances?state=deleting")["items"] == []
-    assert api.ok("GET", "/sf/instances/grown")["cpus"] == 2
+    grown = api.ok("GET", "/sf/instances/grown")
+    assert (grown["cpus"], grown["present_size"]["cpus"]) == (1, 2)
     assert api.ok("DELETE", "/sf/instances/web", by=ONE)["state"] == "delete-wait"
     assert api.ok("GET", "/sf/instances/web/events")[0]["extra"]["by"] == "one/k"
 
@@ -227,6 +249,8 @@ def test_every_route_keeps_the_access_rules(api):
         ("POST", "/sf/instances"): SMALL | {"namespace": "one"},
         ("DELETE", "/sf/instances"): {"confirm": True, "namespace": "one"},
         ("PUT", "/sf/instances/{uuid}/metadata/{key:path}"): {"value": 1},
+        ("POST", "/sf/auth/namespaces/{namespace}/keys"): {"key_name": "ci", "key": SECRET},
+        ("PUT", "/sf/auth/namespaces/{namespace}/keys"): {"key_name": "ci", "key": SECRET},
     }
     own_lists = {"/sf/instances": [], "/sf/auth/namespaces": ["two"]}
     reader = Caller(namespace="system", key="r", read_only=True)
@@ -244,6 +268,53 @@ def test_every_route_keeps_the_access_rules(api):
             assert [item["name"] for item in api.ok(method, path, by=TWO)] == own_lists[path]
         elif not path.endswith(("/networks", "/artifacts")):  # these two do nothing
             assert api.call(method, path, body, TWO).status_code in {403, 404}, path
+
+
+def test_chosen_secret_opens_only_its_namespace_and_only_until_it_is_replaced(api, monkeypatch):
+    monkeypatch.setattr("fleet.api.routers.namespaces.REVOCATION_SECONDS", 0)
+    assert api.ok("POST", KEYS, {"key_name": "ci", "key": SECRET}, ONE) == "ci"
+    token = {"Authorization": f"Bearer {api.login(SECRET).json()['access_token']}"}
+    assert api.client.get(KEYS, headers=token).json() == ["ci"]
+    assert [api.login(SECRET, other).status_code for other in ("two", "system", "absent")] == [401] * 3
+
+    api.ok("PUT", KEYS, {"key_name": "ci", "key": f"{SECRET} anew"}, ONE)
+
+    assert api.client.get(KEYS, headers=token).status_code == 401
+    assert api.login(SECRET).status_code == 401
+    [stored] = namespaces.credentials(api.db, "one", "ci")
+    assert (stored.key_hash[:10], stored.selector) == ("$argon2id$", "")
+    generated = api.ok("POST", "/auth/namespaces/one/keys/ci/rotate", {"grace_seconds": 3600})["key"]
+    assert [api.login(key).status_code for key in (f"{SECRET} anew", generated)] == [200, 200]
+    api.ok("DELETE", f"{KEYS}/ci")
+    assert api.login(f"{SECRET} anew").status_code == 401
+
+
+def test_chosen_secret_gains_no_rights_and_no_time(api, monkeypatch):
+    monkeypatch.setattr("fleet.api.routers.namespaces.REVOCATION_SECONDS", 0)
+    ends_at_us = int((time.time() + 1800) * 1e6)
+    expiring = Caller(namespace="one", key="k", expires_at_us=ends_at_us)
+    api.ok("POST", "/auth/namespaces/one/keys", {"name": "reader", "read_only": True})
+
+    api.ok("POST", KEYS, {"key_name": "ci", "key": f"{SECRET} too"}, expiring)
+    api.ok("PUT", KEYS, {"key_name": "reader", "key": SECRET}, expiring)
+
+    assert [key.expires_at_us for key in namespaces.keys(api.db, "one", 9)] == [ends_at_us] * 2
+    assert api.ok("POST", "/auth", {"namespace": "one", "key": SECRET})["read_only"]
+
+
+def test_unusable_secret_is_refused_and_not_repeated(api, monkeypatch):
+    monkeypatch.setattr("fleet.api.routers.namespaces.REVOCATION_SECONDS", 0)
+    for secret in ("x" * 15, "x" * 256, f"{SECRET}.", f"{SECRET} ", f"{SECRET}\nx"):
+        message = api.refused(400, "POST", KEYS, {"key_name": "ci", "key": secret})
+        assert message.startswith("key: must be 16-255 printable characters")
+        assert secret not in message
+    api.refused(404, "PUT", KEYS, {"key_name": "ci", "key": SECRET})
+    api.ok("POST", KEYS, {"key_name": "ci", "key": SECRET})
+
+    assert "key ci has this secret" in api.refused(409, "POST", KEYS, {"key_name": "twin", "key": SECRET})
+    assert "already has a key named ci" in api.refused(409, "POST", KEYS, {"key_name": "ci", "key": "x" * 16})
+    in_file = {"key_name": "admin-file.host", "key": SECRET}
+    assert "ADMIN_KEY_FILE" in api.refused(409, "PUT", "/sf/auth/namespaces/system/keys", in_file)
 
 
 def test_hidden_nodes_stay_hidden(api):

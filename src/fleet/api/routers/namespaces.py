@@ -97,7 +97,7 @@ KeyRingDep = Annotated[KeyRing, Depends(_key_ring)]
 
 
 @asynccontextmanager
-async def _revoking(auth: Authenticator) -> AsyncIterator[None]:
+async def revoking(auth: Authenticator) -> AsyncIterator[None]:
     """Delay the response until no process has a revoked key in its cache (docs/adr/0015)."""
     try:
         yield
@@ -157,7 +157,7 @@ def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> Names
 )
 async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> None:
     """Delete a namespace that has no instances. After the response, no process accepts its keys. Admin only."""
-    async with _revoking(auth):
+    async with revoking(auth):
         await run_sync(namespaces.delete, ctx.database, caller, namespace)
 
 
@@ -186,7 +186,7 @@ def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKe
 )
 async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> None:
     """Delete a key. After the response, no process accepts the key or its tokens."""
-    async with _revoking(auth):
+    async with revoking(auth):
         await run_sync(keys.delete, name)
 
 
@@ -201,7 +201,7 @@ async def rotate_key(
 ) -> NewKeyAnswer:
     """Give a key a new secret, which expires no later than the caller's key. The old one ends after `grace_seconds`."""
     rotate = partial(keys.rotate, same_lifetime="expires_in_seconds" not in body.model_fields_set)
-    async with nullcontext() if body.grace_seconds else _revoking(auth):
+    async with nullcontext() if body.grace_seconds else revoking(auth):
         view, key = await run_sync(rotate, name, body.expires_in_seconds, body.grace_seconds, retry_key)
     return NewKeyAnswer.of(view, key=key)
 

@@ -106,7 +106,11 @@ class CreateBody(StrictModel):
 
     def record(self) -> dict[str, Any]:
         """Return what to keep of this body. The instance has the metadata itself, but its tags in another form."""
-        return self.model_dump(exclude={"metadata"}) | {"tags": (self.metadata or {}).get("tags")}
+        return self.model_dump(exclude={"metadata", "disk"}) | {
+            "disk": [disk.model_dump(exclude_unset=True) for disk in self.disk],
+            "metadata": None if self.metadata is None else {},
+            "tags": (self.metadata or {}).get("tags"),
+        }
 
 
 def tags_of(listed: Any) -> dict[str, str]:

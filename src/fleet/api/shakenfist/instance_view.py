@@ -2,11 +2,12 @@
 
 The client's Ansible module deletes and recreates an instance that reads differently from its play. So:
 
-| the instance                                        | reads                            | `/sf` deletes it |
-|-----------------------------------------------------|----------------------------------|------------------|
-| was created through `/sf`                           | as it was sent, also after moves | yes              |
-| was created there, then renamed or resized by fleet | with its present name and size   | no               |
-| any other: also a fork, or one of `rebuild-ledger`  | as it is, without its user data  | no               |
+| the instance                                       | reads                                 | `/sf` deletes it |
+|----------------------------------------------------|---------------------------------------|------------------|
+| was created through `/sf`                          | as it was sent, also after moves      | yes              |
+| was created there, then resized by fleet           | as it was sent, with `present_size`   | no               |
+| was created there, then renamed by fleet           | as it was sent, but with its new name | no               |
+| any other: also a fork, or one of `rebuild-ledger` | as it is, without its user data       | no               |
 """
 
 from collections.abc import Mapping
@@ -18,7 +19,7 @@ from fleet.api.instance_schemas import instance_answer
 from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, tags_of
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.features import Feature
-from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
 from fleet.model.update import affinity_of
 
 Sent = Mapping[str, Any]
@@ -37,17 +38,23 @@ STATES: Final[Mapping[str, tuple[str, str]]] = {
     InstanceState.ERROR: ("error", "unknown"),
     InstanceState.LOST: ("error", "unknown"),
 }
+AS_SENT: Final = (
+    *("cpus", "memory", "ssh_key", "placed_on", "network", "video", "configdrive", "side_channels"),
+    *("uefi", "secure_boot", "nvram_template"),
+)
 LOST: Final = "its node is dead; it recovers when the node returns or is evacuated"
 
 
 def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
-    """Return the end of a sentence about the instance, or None if it reads as it was sent."""
+    """Return the end of a sentence about the instance, or None if it still is what was sent."""
+    if view.origin == Origin.REBUILT:
+        return "was recovered from its domain, which does not hold what was sent to /sf"
     if sent is None:
         return "was not created through /sf"
     if view.name != sent["name"]:
         return "was renamed since its creation through /sf"
     size = view.sizes.target
-    has_same_disk = sent["disk"][0]["size"] in {None, size.disk_gb}
+    has_same_disk = sent["disk"][0].get("size") in {None, size.disk_gb}
     if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
         return "was resized since its creation through /sf"
     return None
@@ -56,7 +63,6 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
 def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> dict[str, Any]:
     request = sent or _as_if_sent(view)
     size = view.sizes.target
-    (disk,) = request["disk"]
     state, power_state = STATES[view.shown_state]
     return {
         "uuid": view.uuid,
@@ -66,16 +72,11 @@ def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> 
         "state": state,
         "power_state": "crashed" if view.panicked else power_state,
         "error_message": LOST if view.state is InstanceState.LOST else view.error,
-        "cpus": size.cpus,
-        "memory": size.memory_mb,
-        "disk_spec": [disk if disk["size"] is None else {**disk, "size": size.disk_gb}],
-        "metadata": metadata_of(view, sent),
+        **{name: request[name] for name in AS_SENT},
+        "disk_spec": request["disk"],
+        "present_size": {"cpus": size.cpus, "memory": size.memory_mb, "disk": size.disk_gb},
+        "metadata": metadata_of(view, sent) or request["metadata"],
         "user_data": request["user_data"] if with_user_data else None,
-        **{name: request[name] for name in ("ssh_key", "placed_on", "uefi", "secure_boot", "configdrive")},
-        "nvram_template": None,
-        # The command line crashes if one of these is null.
-        "video": DEFAULT_VIDEO,
-        "side_channels": [],
         # The Ansible module compares these with the networks of its play, and the next two with its options.
         "interfaces": [],
         "placement": request["placed_on"],
@@ -84,15 +85,37 @@ def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> 
     }
 
 
-def _as_if_sent(view: InstanceView) -> Sent:
+def with_defaults(shown: Mapping[str, Any]) -> dict[str, Any]:
+    """Fill in what a request left open and the client needs.
+
+    Its command line crashes without these values (`_show_instance`). Its Ansible module replaces an instance whose disk
+    or side channels lack them (`_check_instance`).
+    """
     return {
-        "disk": [Disk(size=view.disk_gb).model_dump() | {"base": view.image or None}],
+        **shown,
+        "disk_spec": [Disk().model_dump() | disk for disk in shown["disk_spec"]],
+        "side_channels": [],
+        "video": DEFAULT_VIDEO,
+    }
+
+
+def _as_if_sent(view: InstanceView) -> Sent:
+    size = view.sizes.target
+    return {
+        "cpus": size.cpus,
+        "memory": size.memory_mb,
+        "disk": [Disk(size=size.disk_gb).model_dump() | {"base": view.image or None}],
+        "metadata": {},
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
         "placed_on": view.pin,
         "uefi": Feature.UEFI in view.guest.get("features", ()),
         "secure_boot": False,
+        "nvram_template": None,
+        "network": [],
+        "video": DEFAULT_VIDEO,
         "configdrive": DEFAULT_CONFIGDRIVE,
+        "side_channels": [],
     }
 
 

@@ -72,7 +72,7 @@ def _documents(ctx: Context, caller: Caller, views: Sequence[InstanceView]) -> l
 
 def instance_response(ctx: Context, caller: Caller, view: InstanceView, **further: Any) -> Response:
     (document,) = _documents(ctx, caller, [view])
-    return json_response(document | further, headers=NO_STORE)
+    return json_response(instance_view.with_defaults(document) | further, headers=NO_STORE)
 
 
 def pages(ctx: Context, namespace: str | None, state: str | None = None) -> Iterator[list[InstanceView]]:
@@ -112,7 +112,11 @@ async def list_instances(request: Request, ctx: ContextDep, caller: CallerDep, o
 @router.get("/instances/{uuid}")
 @reads_only
 def show(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
-    return instance_response(ctx, caller, find(ctx, caller, uuid, within))
+    (document,) = _documents(ctx, caller, [find(ctx, caller, uuid, within)])
+    shown = instance_view.with_defaults(document)
+    if within.namespace is not None:  # not the command line, but perhaps a play that says `video: null`
+        shown["video"] = document["video"]
+    return json_response(shown, headers=NO_STORE)
 
 
 @router.get("/instances/{uuid}/interfaces")

@@ -1,9 +1,11 @@
-"""`/sf/auth`: login, namespaces and the names of their keys."""
+"""`/sf/auth`: login, namespaces and their keys."""
 
 from collections.abc import Iterator
 from typing import Any
 
+from anyio.to_thread import run_sync
 from fastapi import Request
+from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep
@@ -26,6 +28,11 @@ router = make_router("shakenfist", f"{PREFIX}/auth")
 
 class NamespaceBody(StrictModel):
     namespace: Name
+
+
+class KeyBody(StrictModel):
+    key_name: Name
+    key: str = Field(repr=False)
 
 
 def _document(namespace: NamespaceView) -> dict[str, Any]:
@@ -84,6 +91,20 @@ async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: Admi
 @reads_only
 def list_keys(keys: KeyRingDep) -> Response:
     return json_response(_key_names(keys))
+
+
+@router.post("/namespaces/{namespace}/keys")
+def add_key(keys: KeyRingDep, body: KeyBody) -> Response:
+    """It takes no `Idempotency-Key`, because that stores a fast hash of the body."""
+    keys.create_chosen(body.key_name, body.key)
+    return json_response(body.key_name)
+
+
+@router.put("/namespaces/{namespace}/keys")
+async def update_key(auth: AuthenticatorDep, keys: KeyRingDep, body: KeyBody) -> Response:
+    async with own.revoking(auth):
+        await run_sync(keys.rotate_to_chosen, body.key_name, body.key)
+    return json_response(body.key_name)
 
 
 @router.delete("/namespaces/{namespace}/keys/{name}")

@@ -21,7 +21,6 @@ REASONS: Final = {
     r"instances/[^/]+/(un)?pause": "fleet cannot pause a guest; poweron resumes one that its hypervisor has paused",
     r"instances/[^/]+/(vdi|screenshot)": "fleet has no graphical console; use `fleet instance console --attach`",
     r"instances/[^/]+/consoledata": "fleet cannot clear a console log",
-    r"auth/namespaces/[^/]+/keys": "fleet generates the secrets of keys; use `fleet key create` or `fleet key rotate`",
     r"auth/namespaces/[^/]+/trust": "fleet has no trust between namespaces; only `system` sees the others",
     r"(auth/namespaces|nodes)/[^/]+/metadata": "fleet keeps metadata only for instances",
     r"nodes/[^/]+$": "nodes are read-only here; use `fleet node`",

@@ -26,11 +26,12 @@ class KeyTable:
         self.page = Sql(f"{select} WHERE namespace = :namespace AND name > :after ORDER BY name LIMIT :limit")
         self.get = Sql(f"{select} WHERE {_NAMED}")
         self.lock = Sql(f"{select} WHERE {_NAMED} {{for_update}}")
-        self.credentials = Sql(f"""
+        valid = f"""
             SELECT k.*, {{now}} AS now FROM {table} k JOIN namespaces n ON n.name = k.namespace
             WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {{now}})
-            AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16
-        """)
+        """
+        self.credentials = Sql(f"{valid} AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16")
+        self.with_hash = Sql(f"{valid} AND :key_hash IN (k.key_hash, k.former_hash) ORDER BY k.name LIMIT 16")
         self.long_expired = Sql(f"""
             SELECT namespace, name FROM {table} WHERE expires_at < {{now}} - :age_us ORDER BY expires_at LIMIT :batch
         """)

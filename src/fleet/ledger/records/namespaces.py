@@ -1,7 +1,7 @@
 """Namespaces and the hashes of their keys. A deleted namespace keeps its row, so its name never gets a new owner.
 
-If the reply to a COMMIT is lost, a locking read waits for that transaction and shows its result. A salted hash is
-unique, so it identifies the write.
+If the reply to a COMMIT is lost, a locking read waits for that transaction and shows its result. The hash of a
+key identifies the write.
 """
 
 from dataclasses import asdict, dataclass
@@ -317,6 +317,16 @@ def credentials(db: Database, namespace: str, name: str, *, pattern: str = "") -
             if rows:
                 return [credential for row in rows for credential in _credentials_of(table, row)]
     return []
+
+
+def credential_with_hash(db: Database, namespace: str, key_hash: str) -> Credential | None:
+    with db.read() as conn:
+        for table in KEY_TABLES:
+            for row in table.with_hash.run(conn, namespace=namespace, key_hash=key_hash).all():
+                for credential in _credentials_of(table, row):
+                    if credential.key_hash == key_hash:
+                        return credential
+    return None
 
 
 def _credentials_of(table: KeyTable, row: Any) -> list[Credential]:

@@ -9,7 +9,14 @@ from pathlib import Path
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.model.errors import FleetError
-from fleet.services.access.authentication import FILE_KEY_PREFIX, KEY_CHARACTERS_MAX, SYSTEM, hashed, matches
+from fleet.services.access.authentication import (
+    BARE_SECRET_RULE,
+    FILE_KEY_PREFIX,
+    SYSTEM,
+    hashed,
+    is_bare_secret,
+    matches,
+)
 from fleet.services.base.idempotency import new_secret
 from fleet.telemetry import get_logger
 
@@ -29,10 +36,10 @@ def ensure_admin_key(database: Database, path: Path, host: str) -> None:
         key = path.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeError) as error:
         raise FleetError(f"cannot create or read the admin key file {path}: {error}; check ADMIN_KEY_FILE") from None
-    if not 16 <= len(key) <= KEY_CHARACTERS_MAX or not key.isprintable() or "." in key:
+    if not is_bare_secret(key):
         raise FleetError(
-            f"the admin key file {path} holds no usable key: one line of 16-{KEY_CHARACTERS_MAX} printable characters "
-            "without a dot; remove the file to get a new key"
+            f"the admin key file {path} holds no usable key: one line of {BARE_SECRET_RULE}; "
+            "remove the file to get a new key"
         )
     if path.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         _log.warning("api.admin_key_readable", path=str(path), wanted="mode 0600")

@@ -1,7 +1,8 @@
 """Exchanges keys for tokens, and verifies tokens.
 
 A key is `<name>.<secret>`, so a login verifies exactly one hash; an unknown name verifies a dummy hash instead. The key
-in `ADMIN_KEY_FILE` is a bare secret. A node's token is `fleet-node.<node>.<secret>[~<expiry>]`.
+in `ADMIN_KEY_FILE` is a bare secret, and so is one that its owner chose, which a login finds by its hash.
+A node's token is `fleet-node.<node>.<secret>[~<expiry>]`.
 
 A verified token is cached for `CACHE_SECONDS`, counted from *before* the database read. A revocation commits and then
 waits `REVOCATION_SECONDS` before it responds, so no process accepts the key afterwards (docs/adr/0015).
@@ -22,7 +23,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.records import namespaces
-from fleet.ledger.records.namespaces import Credential
+from fleet.ledger.records.namespaces import Credential, NamespaceView
 from fleet.ledger.records.secrets import shared
 from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
 from fleet.model.request import is_name
@@ -38,12 +39,14 @@ REVOCATION_SECONDS: Final = 1.1  # exceeds CACHE_SECONDS by more than the clocks
 CLOCK_REFRESH_SECONDS: Final = 60.0
 TOKENS_CACHED_MAX: Final = 10_000
 KEY_CHARACTERS_MAX: Final = 255
+BARE_CHARACTERS_MIN: Final = 16
+BARE_SECRET_RULE: Final = f"{BARE_CHARACTERS_MIN}-{KEY_CHARACTERS_MAX} printable characters without a dot"
 FILE_KEY_PREFIX: Final = "admin-file."
 NODE_TOKEN_PREFIX: Final = "fleet-node."  # noqa: S105
 INVALID_TOKEN: Final = "the token is missing, not valid or expired; get one from POST /auth"  # noqa: S105
 _WRONG_KEY: Final = "the namespace or its key is wrong"
 
-# Secrets have 256 random bits and cannot be guessed, so a moderate cost is enough.
+# Secrets are random or long, so a moderate cost is enough. With another cost, no login would find a chosen secret.
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
 _DUMMY_HASH: Final = f"$argon2id$v=19$m={_HASHER.memory_cost},t={_HASHER.time_cost},p=1${'A' * 22}${'A' * 43}"
 _log = get_logger(__name__)
@@ -91,6 +94,17 @@ def require_admin(caller: Caller) -> None:
 
 def hashed(key: str) -> str:
     return _HASHER.hash(key)
+
+
+def is_bare_secret(text: str) -> bool:
+    has_valid_length = BARE_CHARACTERS_MIN <= len(text) <= KEY_CHARACTERS_MAX
+    return has_valid_length and text.isprintable() and "." not in text and text == text.strip()
+
+
+def hashed_chosen(namespace: NamespaceView, secret: str) -> str:
+    """The chosen secrets of a namespace share a salt, so a login computes one hash, however many there are."""
+    salt = hashlib.sha256(f"{namespace.name} {namespace.created_at_us}".encode()).digest()[:16]
+    return _HASHER.hash(secret, salt=salt)
 
 
 def matches(key_hash: str, key: str) -> bool:
@@ -170,15 +184,10 @@ class Authenticator:
     def login(self, namespace: str, key: str, address: str) -> Token:
         """Return a token. An unknown namespace and a wrong key raise the same error after about the same time."""
         self.failures.refuse(address, namespace)
-        name = key.rpartition(".")[0]
-        candidates: list[Credential] = []
-        if is_name(namespace) and len(key) <= KEY_CHARACTERS_MAX:
-            pattern = f"{FILE_KEY_PREFIX}%" if namespace == SYSTEM and not name else ""
-            stored = namespaces.credentials(self.database, namespace, name, pattern=pattern)
-            candidates = [credential for credential in stored if credential.may_match(selector_of(key))]
-        if not candidates:
-            matches(_DUMMY_HASH, key[:KEY_CHARACTERS_MAX])
-        found = next((credential for credential in candidates if matches(credential.key_hash, key)), None)
+        if is_name(namespace) and is_bare_secret(key):
+            found = self._find_bare(namespace, key)
+        else:
+            found = self._find_named(namespace, key)
         if found is None:
             self.failures.login_failed(address, namespace)
             raise Unauthenticated(_WRONG_KEY)
@@ -208,6 +217,23 @@ class Authenticator:
         """Whether the key behind a token that `verify` has accepted still works. A connection may outlast its token."""
         claims = jwt.decode(token, self.secret, algorithms=["HS256"], options={"verify_exp": False})
         return self._credential_of(claims) is not None
+
+    def _find_named(self, namespace: str, key: str) -> Credential | None:
+        candidates: list[Credential] = []
+        if is_name(namespace) and len(key) <= KEY_CHARACTERS_MAX:
+            stored = namespaces.credentials(self.database, namespace, key.rpartition(".")[0])
+            candidates = [credential for credential in stored if credential.may_match(selector_of(key))]
+        if not candidates:
+            matches(_DUMMY_HASH, key[:KEY_CHARACTERS_MAX])
+        return next((credential for credential in candidates if matches(credential.key_hash, key)), None)
+
+    def _find_bare(self, namespace: str, secret: str) -> Credential | None:
+        if namespace == SYSTEM:
+            for credential in namespaces.credentials(self.database, SYSTEM, "", pattern=f"{FILE_KEY_PREFIX}%"):
+                if matches(credential.key_hash, secret):
+                    return credential
+        owner = namespaces.get(self.database, namespace) or NamespaceView(namespace, created_at_us=0)
+        return namespaces.credential_with_hash(self.database, namespace, hashed_chosen(owner, secret))
 
     def _verify_node(self, token: str) -> Caller | None:
         """Not cached, so that a revocation takes effect at once."""

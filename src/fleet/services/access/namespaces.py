@@ -10,7 +10,18 @@ from fleet.ledger.records import namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.namespaces import KeySecret, KeyView, NamespaceView
 from fleet.model.errors import Conflict, NoSuch
-from fleet.services.access.authentication import FILE_KEY_PREFIX, SYSTEM, Caller, hashed, require_admin, selector_of
+from fleet.model.input_errors import invalid
+from fleet.services.access.authentication import (
+    BARE_SECRET_RULE,
+    FILE_KEY_PREFIX,
+    SYSTEM,
+    Caller,
+    hashed,
+    hashed_chosen,
+    is_bare_secret,
+    require_admin,
+    selector_of,
+)
 from fleet.services.base.idempotency import RetryKey, once, once_secret
 from fleet.services.base.similar_names import similar_namespaces
 
@@ -73,12 +84,22 @@ class KeyRing:
         self, name: str, seconds: int | None, grace_seconds: int, retry_key: RetryKey | None, *, same_lifetime: bool
     ) -> NewKey:
         get(self.db, self.caller, self.namespace)
-        if self._is_in_file(name):
-            host = name.removeprefix(FILE_KEY_PREFIX)
-            detail = f"this key is in the ADMIN_KEY_FILE of {host}; remove that file and restart sf-api"
-            raise Conflict(detail, state="in_a_file")
+        self._require_not_in_file(name)
         store = partial(namespaces.rotate_key, grace_us=grace_seconds * 1_000_000, same_lifetime=same_lifetime)
         return self._issue(store, "rotated namespace key", name, seconds, retry_key)
+
+    def create_chosen(self, name: str, chosen: str) -> None:
+        secret = self._chosen_secret(name, chosen)
+        if namespaces.create_key(self.db, self.namespace, name, secret, by=self.caller.by) is None:
+            raise NoSuch("namespace")
+
+    def rotate_to_chosen(self, name: str, chosen: str) -> None:
+        secret = self._chosen_secret(name, chosen)
+        rotated = namespaces.rotate_key(
+            self.db, self.namespace, name, secret, grace_us=0, same_lifetime=True, by=self.caller.by
+        )
+        if rotated is None:
+            raise NoSuch("key")
 
     def delete(self, name: str) -> None:
         db = self.db
@@ -91,6 +112,25 @@ class KeyRing:
 
     def _is_in_file(self, name: str) -> bool:
         return self.namespace == SYSTEM and name.startswith(FILE_KEY_PREFIX)
+
+    def _require_not_in_file(self, name: str) -> None:
+        if self._is_in_file(name):
+            host = name.removeprefix(FILE_KEY_PREFIX)
+            detail = f"this key is in the ADMIN_KEY_FILE of {host}; remove that file and restart sf-api"
+            raise Conflict(detail, state="in_a_file")
+
+    def _chosen_secret(self, name: str, chosen: str) -> KeySecret:
+        """It gets no selector: that fast hash would help to guess a secret that is not random."""
+        owner = get(self.db, self.caller, self.namespace)
+        self._require_not_in_file(name)
+        if not is_bare_secret(chosen):
+            rule = f"must be {BARE_SECRET_RULE} and with no space at either end"
+            raise invalid("key", f"{rule}, such as the output of `openssl rand -hex 32`")
+        key_hash = hashed_chosen(owner, chosen)
+        holder = namespaces.credential_with_hash(self.db, self.namespace, key_hash)
+        if holder is not None and holder.name != name:  # deleting one of the two would not revoke the secret
+            raise Conflict(f"key {holder.name} has this secret already; choose another", state="exists")
+        return KeySecret(key_hash, not_after_us=self.caller.expires_at_us)
 
     def _issue(
         self,
