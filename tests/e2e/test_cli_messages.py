@@ -79,6 +79,9 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         ("snapshot list --namespace shopp", "shop"),
         ("namespace show shopp", "shop"),
         ("key list shopp", "shop"),
+        ("claim list shopp", "shop"),
+        ("claim show shopp", "shop"),
+        ("claim create shopp --cpus 1 --memory 1G --disk 1G --expires-in 1h", "shop"),
     ],
 )
 def test_refused_typo_gets_one_suggestion(fleet: Fleet, line: str, meant: str) -> None:

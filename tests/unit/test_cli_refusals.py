@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from fleet.cli.app import run
 from fleet.cli.durations import seconds_of
 from fleet.cli.refusal_text import describe_refusal
 from fleet.model.timestamps import format_duration
+from tests.support.scripted_api import scripted_api
 
 UUID = "0039308a-82a5-4a0b-95d0-01574907c7eb"
 
@@ -120,3 +123,20 @@ def test_existing_key_hints_at_rotate() -> None:
 @pytest.mark.parametrize("seconds", [1, 60, 90, 3600, 86_399, 129_600, 2_592_000])
 def test_duration_round_trips(seconds: int) -> None:
     assert seconds_of(format_duration(seconds)) == seconds
+
+
+@pytest.mark.parametrize(
+    "line", [f"resize {UUID} --cpus 64", f"migrate {UUID}", f"fork {UUID}", "create web --cpus 64 --memory 1G"]
+)
+def test_remedies_that_a_busy_api_leaves_out_are_read_from_the_decision(
+    line: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("FLEET_KEY", "key")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    with scripted_api() as api:
+        api.answers.append((507, {"code": "out_of_capacity", "detail": "no room", "decision_id": UUID}, {}))
+        api.answers.append((200, {"record": {"remedies": [{"text": "Ask for less"}]}}, {}))
+        code = run(["--url", api.url, "instance", *line.split()])
+
+    assert code == 1
+    assert "Ask for less" in capsys.readouterr().err

@@ -32,6 +32,16 @@ def note_unknown_node(cli: CliContext, node: str | None) -> None:
         return
 
 
+def namespace_suggestion(cli: CliContext, namespace: str) -> str:
+    """For the routes of claims, which answer a missing namespace like a missing claim."""
+    with suppress(ClientError):
+        try:
+            cli.api.namespaces.get(namespace)
+        except NotFound as refusal:
+            return did_you_mean(refusal.problem.get("nearest", []))
+    return ""
+
+
 def namesake_warnings(cli: CliContext, name: str | None, uuid: str | None = None) -> list[str]:
     """Warn if another instance than `uuid` has the name. For the admin, those of all namespaces count.
 

@@ -10,12 +10,13 @@ from fleet.cli.commands.namespace import Namespace, namespace_path
 from fleet.cli.durations import duration_option, seconds_of
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.name_notes import namespace_suggestion
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.refusal_text import reworded
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
-from fleet.client import ApiError, ClientError
+from fleet.client import ApiError, ClientError, NotFound
 from fleet.client.routes import without_none
 
 app = CommandGroup()
@@ -56,7 +57,7 @@ def create(
 @app.command("list")
 def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help="Default: all")] = None) -> None:
     """List claims by namespace, newest first, including expired claims and those of deleted namespaces."""
-    claims = cli.api.get_all("/admin/claims" if namespace is None else _path(namespace))
+    claims = cli.api.get_all("/admin/claims") if namespace is None else _claims_of(cli, namespace)
     claims.sort(key=lambda claim: str(claim["namespace"]))
     if not cli.output.is_human:
         cli.output.listing(claims, ("uuid", "namespace", "state", "coverage_state", *AMOUNTS, *TIMES, "expired"))
@@ -104,9 +105,7 @@ def update(
 def delete(cli: CliContext, namespace: Namespace, uuid: Uuid = None) -> None:
     """Delete a claim and release its capacity immediately. The uuid is required."""
     if uuid is None:
-        claims = ", ".join(
-            f"{claim['uuid']} ({claim['coverage_state']})" for claim in cli.api.get_all(_path(namespace))
-        )
+        claims = ", ".join(f"{claim['uuid']} ({claim['coverage_state']})" for claim in _claims_of(cli, namespace))
         raise Misused("missing: UUID", f"fleet claim delete {namespace} UUID; {namespace} has {claims or 'no claim'}")
     with _with_hints(cli, namespace, uuid) as path:
         deleted = cli.api.request("DELETE", path)
@@ -131,9 +130,14 @@ def _expiry(expires_in: int | str | None) -> dict[str, Any]:
     return {"expires_in_seconds": None if expires_in == NEVER else expires_in}
 
 
+def _claims_of(cli: CliContext, namespace: str) -> list[Any]:
+    with _with_hints(cli, namespace, None) as path:
+        return cli.api.get_all(path)
+
+
 def _active(cli: CliContext, namespace: str) -> str:
     """Return the uuid of the active claim. A namespace has at most one."""
-    claims = cli.api.get_all(_path(namespace))
+    claims = _claims_of(cli, namespace)
     for claim in claims:
         if claim["coverage_state"] == "active":
             return str(claim["uuid"])
@@ -171,8 +175,9 @@ def _with_hints(cli: CliContext, namespace: str, uuid: str | None, body: Any = N
         yield _path(namespace, uuid)
     except ApiError as error:
         refusal = reworded(error)
-        refusal.hints = refusal.hints or tuple(_hints(cli, refusal.document, namespace, uuid, body))
-        raise refusal from None
+        suggestion = namespace_suggestion(cli, namespace) if isinstance(error, NotFound) else ""
+        hints = refusal.hints or tuple(_hints(cli, refusal.document, namespace, uuid, body))
+        raise CliRefusal(refusal.document, message=f"{refusal}{suggestion}", hints=hints) from None
 
 
 def _hints(cli: CliContext, problem: Mapping[str, Any], namespace: str, uuid: str | None, body: Any) -> Iterator[str]:

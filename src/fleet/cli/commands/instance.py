@@ -311,9 +311,12 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     if all(amount is None for amount in size.values()):
         raise Misused("missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G")
     size = absolute(size, lambda: target_size(cli.api.get(instance_path(instance))))
-    answer = cli.api.request(
-        "POST", f"{instance_path(instance)}/resize", {**size, "deadline_seconds": options.deadline}
-    )
+    body = {**size, "deadline_seconds": options.deadline}
+    try:
+        answer = cli.api.request("POST", f"{instance_path(instance)}/resize", body)
+    except ApiError as refusal:
+        cli.api.fetch_remedies(refusal)
+        raise
     _warn(cli, answer)
     uuid = answer["operation_id"]
     if waits := waiting.wait or options.reboot:
