@@ -57,17 +57,16 @@ def environment(plane, monkeypatch, tmp_path):
 
 
 def test_examples_of_the_manual_run(environment, capsys):
-    examples = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/operator/python.md").read_text())
-    names = {}
+    *examples, refused = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/operator/python.md").read_text())
 
     for example in examples:
-        exec(example, names)
-    names["client"].close()
+        exec(example, {})
+    with pytest.raises(SystemExit, match="out_of_capacity"):
+        exec(refused, {})
 
     printed = capsys.readouterr().out
     assert "web is running on n" in printed
     assert "'stage': 'live'" in printed
-    assert "out_of_capacity" in printed
     assert "caller" in printed
 
 

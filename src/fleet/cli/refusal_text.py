@@ -43,9 +43,9 @@ def reworded(error: ApiError | UnexpectedResponse | WaitError) -> CliRefusal:
         code = "timeout" if isinstance(error, WaitTimeout) else "failed"
         return CliRefusal({"code": code, "detail": error.message}, hints=error.hints)
     if isinstance(error, UnexpectedResponse):
-        return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message})
+        return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message}, hints=error.hints)
     if error.path == "/auth":
-        return CliRefusal(error.problem, hints=error.hints)
+        return CliRefusal(error.problem, hints=error.hints[:1])  # where it failed; the footer has the remedy
     return describe_refusal(error.problem, error.path, error.body)
 
 

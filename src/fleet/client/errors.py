@@ -1,9 +1,14 @@
 """The client's exceptions. `str()` of each is a message for people, followed by what would help."""
 
 import copyreg
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Self
+
+# The secret of a key is 256 bits in base64url. The capital letter tells it from most names of that length.
+SECRET: Final = re.compile(r"(?<![\w-])(?=[\w-]*[A-Z])[\w-]{43}(?![\w-])", re.ASCII)
+NO_SERVICE_HINT: Final = "is the service running, and is its URL (FLEET_URL) right?"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,9 +42,9 @@ class ClientError(Exception):
     """The base of all exceptions of the client."""
 
     def __init__(self, message: str, *hints: str) -> None:
-        super().__init__(message)
-        self.message = message
-        self._hints = hints
+        self.message = _without_secrets(message)
+        self._hints = tuple(map(_without_secrets, hints))
+        super().__init__(self.message)
 
     @property
     def hints(self) -> Sequence[str]:
@@ -70,7 +75,7 @@ class Unreachable(ClientError):
 
     @property
     def hints(self) -> Sequence[str]:
-        return [*self._hints, "is the service running, and is its URL (FLEET_URL) right?"]
+        return [*self._hints, NO_SERVICE_HINT]
 
 
 class UntrustedCertificate(Unreachable):
@@ -83,7 +88,7 @@ class UnexpectedResponse(ClientError):
     """The answer is damaged, or it is not fleet's, such as the error page of a proxy."""
 
     def __init__(self, message: str, *, status: int | None = None) -> None:
-        super().__init__(message)
+        super().__init__(message, NO_SERVICE_HINT)
         self.status = status
 
 
@@ -135,6 +140,10 @@ class InvalidRequest(ApiError):
 
 class Unauthenticated(ApiError):
     """The key is wrong, has expired or was deleted."""
+
+    @property
+    def hints(self) -> Sequence[str]:
+        return [*super().hints, "check the namespace (FLEET_NAMESPACE) and the key, which may have expired"]
 
 
 class Forbidden(ApiError):
@@ -234,6 +243,11 @@ BY_STATUS: Final[Mapping[int, type[ApiError]]] = {
     507: OutOfCapacity,
 }
 """For all other codes, including those of a later release."""
+
+
+def _without_secrets(text: str) -> str:
+    """Messages quote arguments, and a key may have been given in place of its file or its namespace."""
+    return SECRET.sub("<a key, not shown>", text)
 
 
 def reason(error: BaseException) -> str:

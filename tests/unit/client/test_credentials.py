@@ -2,7 +2,8 @@
 
 import pytest
 
-from fleet.client import Client, InvalidArgument, MissingKey, Unauthenticated, credentials
+from fleet.client import Client, ClientError, InvalidArgument, MissingKey, Unauthenticated, credentials
+from fleet.services.base.idempotency import new_secret
 
 
 @pytest.fixture(autouse=True)
@@ -47,9 +48,23 @@ def test_failed_login_names_the_source_of_the_key(api):
     with Client.from_env(environ=environ) as client, pytest.raises(Unauthenticated) as raised:
         client.token()
 
-    assert (
-        str(raised.value) == f"wrong key\n  login failed at {api.url} for the namespace ci with the key from FLEET_KEY"
-    )
+    assert str(raised.value).splitlines() == [
+        "wrong key",
+        f"  login failed at {api.url} for the namespace ci with the key from FLEET_KEY",
+        "  check the namespace (FLEET_NAMESPACE) and the key, which may have expired",
+    ]
+
+
+@pytest.mark.parametrize("variable", ["FLEET_KEY_FILE", "FLEET_NAMESPACE", "FLEET_URL"])
+def test_key_in_the_wrong_place_is_not_quoted(api, variable):
+    secret = new_secret()
+    api.logins = [(401, {"code": "unauthenticated"}, {})]
+    environ = {"FLEET_URL": api.url, "FLEET_KEY_FILE": __file__, variable: f"ci.{secret}"}
+
+    with pytest.raises(ClientError, match="<a key, not shown>") as raised, Client.from_env(environ=environ) as client:
+        client.token()
+
+    assert secret not in str(raised.value) + repr(raised.value)
 
 
 def test_token_is_cached_on_request_and_for_its_owner_only(api, tmp_path):
