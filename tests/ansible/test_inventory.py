@@ -8,6 +8,7 @@ import yaml
 
 from fleet.client import Client
 from fleet.ledger.db.database import Database
+from fleet.services.base.idempotency import new_secret
 from tests.ansible.controller import Controller
 from tests.e2e.served import METRICS
 from tests.support.fleet_setup import execute
@@ -181,18 +182,39 @@ def test_text_of_a_tenant_is_no_template_also_from_the_cache(controller, source,
     assert (cached["seen"]["msg"], cached["seen now"]["msg"]) == (False, True)
 
 
-@pytest.mark.parametrize(
-    ("options", "message"),
-    [
-        ({"api_key": "admin.not-the-secret"}, "login failed"),
-        ({"api_url": "{dead}"}, "{dead} does not answer"),
-    ],
-    ids=["wrong key", "unreachable"],
-)
-def test_errors_show_the_message_of_fleet(controller, source, options, message):
+def test_failures_and_warnings_show_their_message_and_no_literal_key(controller, api):
+    """Each file is one line, which Ansible would quote in a warning, or take for a host of an INI file."""
+    wrong_key = f"admin.{new_secret()}"
     with dead_host() as dead:
-        path = source(**{name: value.format(dead=dead) for name, value in options.items()})
-        done = controller.run("ansible-inventory", "-i", path, "--list", "-vvvv", code=1)
+        options_by_message = {
+            "login failed": {"api_key": wrong_key},
+            f"{dead} does not answer": {"api_url": dead},
+            "Valid values are: auto, always, never": {"jump": "sometimes"},
+            "filters failed": {"filters": ["misspelled > 1"], "strict": True},
+            "Could not set broken": {"compose": {"broken": "misspelled"}, "strict": True},
+            "templating delimiters": {"filters": ["{{ fleet_cpus > 0 }}"]},
+            "reserved name": {"compose": {"tags": "fleet_tags"}},
+            "the key file": {"api_key": "", "api_key_file": api.admin_key},
+            "Invalid value provided": {"api_key": [api.admin_key]},
+        }
+        sources = []
+        for number, options in enumerate(options_by_message.values()):
+            content = {"api_key": api.admin_key, "plugin": "fleet.cloud.instances", "ca_file": str(api.ca_file)}
+            file = controller.home / f"{number}.fleet.yml"
+            file.write_text(json.dumps(content | options, separators=(",", ":")))
+            sources.append(f"--inventory={file}")
+        command = ("ansible-inventory", *sources, "--list", "-vvvv")
+        done = controller.run(*command, ANSIBLE_INVENTORY_UNPARSED_FAILED="false")
 
-    assert message.format(dead=dead) in " ".join(done.stderr.split())
-    assert "not-the-secret" not in done.stdout + done.stderr
+    assert api.admin_key not in done.stdout + done.stderr
+    assert wrong_key not in done.stdout + done.stderr
+    assert [message for message in options_by_message if message not in done.stderr] == [], done.stderr
+
+
+@pytest.mark.parametrize("setting", ["ANSIBLE_INVENTORY_UNPARSED_FAILED", "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED"])
+def test_failure_stops_ansible_on_request(controller, source, setting):
+    settings = {"ANSIBLE_INVENTORY_UNPARSED_FAILED": "false", setting: "true"}
+
+    done = controller.run("ansible-inventory", "-i", source(api_key="admin.wrong"), "--list", code=1, **settings)
+
+    assert "login failed" in done.stderr

@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from fleet.client import Client, Unauthenticated
+from fleet.services.base.idempotency import new_secret
 from fleet.trial.control_plane import LocalControlPlane
 from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
@@ -374,3 +375,38 @@ def test_errors_show_the_message_of_fleet(controller, admin, dead_url):
     assert played["failed: mistyped"]["msg"].startswith("Unsupported parameters: memory.")
     assert played["failed: no size"]["msg"].endswith("needs cpus, memory_mb")
     assert all(uuid in played["failed: ambiguous"]["msg"] for uuid in twins)
+
+
+def test_failed_task_does_not_quote_a_literal_key(controller, plane, dead_url):
+    key = plane.admin_key()
+    wrong_key = f"admin.{new_secret()}"
+    (controller.home / "literal.yml").write_text(
+        f"""\
+- hosts: all
+  gather_facts: false
+  ignore_errors: true
+  vars: {{key: {key}}}
+  tasks:
+    - fleet.cloud.instance: {{api_key: "{{{{ key }}}}", name: large, cpus: 1, memory_mb: 1048576}}
+    - fleet.cloud.node_info: {{api_key: {wrong_key}}}
+    - fleet.cloud.node_info: api_key={key} api_url={dead_url}
+    - {{fleet.cloud.instance: {{api_key: {key}, name: "{{{{ item }}}}"}}, loop: [y, z]}}
+    - fleet.cloud.node_info: {{api_key: {key}}}
+      failed_when: true
+    - fleet.cloud.node_info: {{api_key: {key}}}
+      async: 10
+    - fleet.cloud.node_info: {{api_key:{key}}}
+    - fleet.cloud.node_info: {{api_key_file: {key}}}
+"""
+    )
+
+    played = controller.run("ansible-playbook", "-i", "nowhere,", "literal.yml", "--diff", "-vvvv")
+    module = ("-m", "fleet.cloud.node_info", "-a", f"api_key={wrong_key}")
+    ad_hoc = controller.run("ansible", "all", "-i", "nowhere,", *module, code=2)
+
+    output = played.stdout + played.stderr + ad_hoc.stdout + ad_hoc.stderr
+    assert key not in output
+    assert wrong_key not in output
+    assert "ignored=8" in played.stdout
+    assert f"Origin: {controller.home}/literal.yml:7:7" in output
+    assert "login failed" in ad_hoc.stdout

@@ -16,7 +16,7 @@ options:
   api_key:
     description:
       - A key of O(api_namespace). The default is E(FLEET_KEY).
-      - Take it from a vault. When Ansible reports an error, it may print the lines of a file around its place.
+      - Take it from a vault. For an error in the YAML or in a template, Ansible quotes the lines up to its place.
     type: str
   api_key_file:
     description:

@@ -3,10 +3,13 @@
 import hashlib
 import json
 import os
+import sys
 from typing import Any
 
+from ansible import constants
 from ansible.errors import AnsibleError, AnsibleParserError
 from ansible.plugins.inventory import BaseInventoryPlugin, Cacheable, Constructable
+from ansible.template import is_trusted_as_template, trust_as_template
 from ansible_collections.fleet.cloud.plugins.plugin_utils import inventory_hosts
 from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import CONNECTION_OPTIONS, connect
 
@@ -112,13 +115,32 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):  # type: i
 
     def parse(self, inventory: Any, loader: Any, path: str, cache: bool = True) -> None:  # noqa: FBT001, FBT002 - Ansible's
         super().parse(inventory, loader, path, cache)
-        self._read_config_data(path)
         try:
-            with connect(self._connection_options(), os.environ) as client:
-                documents = self._documents(client, path, may_read_cache=cache)
-                instances = [Instance.of(document) for document in documents]
-        except ClientError as error:
-            raise AnsibleParserError(str(error)) from None
+            self._read_config_data(path)
+            self._populate(path, may_read_cache=cache)
+        except Exception as error:  # noqa: BLE001 - Ansible would catch them all too
+            self._report(path, error)
+
+    def set_options(self, task_keys: Any = None, var_options: Any = None, direct: Any = None) -> None:
+        super().set_options(task_keys, var_options, _without_origins(direct))
+
+    def _report(self, path: str, error: Exception) -> None:
+        """Warn or stop, as Ansible is set to do for a source that it cannot read.
+
+        After an exception, it would try the file as an INI file, and quote its first line or make a host's name of it.
+        That line may hold a key.
+        """
+        help_text = getattr(error, "_help_text", None)  # Ansible's own errors keep the valid values there
+        message = str(ClientError(f"the inventory {path} cannot be read: {error}", *filter(None, [help_text])))
+        if constants.INVENTORY_ANY_UNPARSED_IS_FAILED or constants.INVENTORY_UNPARSED_IS_FAILED:
+            self.display.error(message)
+            sys.exit(1)
+        self.display.warning(message)
+
+    def _populate(self, path: str, *, may_read_cache: bool) -> None:
+        with connect(self._connection_options(), os.environ) as client:
+            documents = self._documents(client, path, may_read_cache=may_read_cache)
+        instances = [Instance.of(document) for document in documents]
         instances = [instance for instance in instances if self._is_selected(instance)]
         names = self._names(instances, client.namespace)
         # Ansible would take a host for a group of the same name, so all variables are set before a group is added.
@@ -207,6 +229,21 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):  # type: i
         strict = self.get_option("strict")
         self._add_host_to_composed_groups(self.get_option("groups"), {}, name, strict=strict)
         self._add_host_to_keyed_groups(self.get_option("keyed_groups"), {}, name, strict=strict)
+
+
+def _without_origins(value: Any) -> Any:
+    """Return a copy that does not know its place in the file.
+
+    In a warning about a value, Ansible quotes the lines up to that place, and one of them may hold a key.
+    """
+    if isinstance(value, dict):
+        return {_without_origins(name): _without_origins(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_without_origins(item) for item in value]
+    if isinstance(value, str):
+        text = "".join(value)
+        return trust_as_template(text) if is_trusted_as_template(value) else text
+    return value
 
 
 def _variables(instance: Instance) -> dict[str, Any]:

@@ -28,6 +28,7 @@ class FleetAction(ActionBase):  # type: ignore[misc]  # Ansible ships no types
         """Do the module's work. A `ClientError` fails the task."""
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
+        self._keep_source_unquoted()
         super().run(tmp, task_vars)
         try:
             options = self._options()
@@ -45,6 +46,15 @@ class FleetAction(ActionBase):  # type: ignore[misc]  # Ansible ships no types
         if result["changed"] and self._task.diff:
             result["diff"] = {"before": run.before, "after": run.after}
         return result
+
+    def _keep_source_unquoted(self) -> None:
+        """Leave Ansible only the name of the task's place, because the text there may hold a key.
+
+        After a failure it quotes the lines up to the task's first one, or all arguments of an ad hoc command.
+        """
+        origin = self._task._origin  # noqa: SLF001 - Ansible has no public way
+        place = origin and origin.replace(description=str(origin), path=None, line_num=None, col_num=None)
+        self._task._ds = place  # noqa: SLF001 - likewise
 
     def _options(self) -> dict[str, Any]:
         """Validate the arguments against the module's documentation, so that the two cannot differ."""
