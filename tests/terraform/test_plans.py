@@ -13,11 +13,13 @@ from fleet.terraform.connection import Connection
 from fleet.terraform.image import ImageResource
 from fleet.terraform.instance import InstanceResource
 from fleet.terraform.instance_arguments import update_body
+from fleet.terraform.problems import Problem
 from fleet.terraform.resource import applied
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 KNOWN_PREFIX = ExtType(12, b"\x81\x02\xa4web-")  # how Terraform sends "web-${unknown}"
 INSTANCE = InstanceResource(Connection({}))
+INSTANCE.connection.has_refreshed = True
 IMAGE = ImageResource(Connection({}))
 
 
@@ -63,11 +65,31 @@ def test_another_spelling_plans_no_change(name, old, new) -> None:
         ("networks", ["a", "b"], ["b", "a"]),
         ("ssh_keys", None, [KEY]),
         ("user_data", "#!/bin/sh", None),
-        ("user_data", "#!/bin/sh", KNOWN_PREFIX),
     ],
 )
 def test_change_that_replaces(name, old, new) -> None:
     assert INSTANCE.plan_update(stored(**{name: old}), config(**{name: new})).replaced_by == [name]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("user_data", Unknown), ("user_data", KNOWN_PREFIX), ("image", Unknown), ("ssh_keys", [Unknown])],
+)
+def test_unknown_value_replaces_nothing(name, value) -> None:
+    prior = stored(user_data="#!/bin/sh")
+
+    plan = INSTANCE.plan_update(prior, config(user_data="#!/bin/sh") | {name: value})
+
+    assert (plan.replaced_by, plan.state) == ([], prior | {name: value})
+
+
+def test_plan_without_a_refresh_is_that_of_an_apply_unless_the_refresh_is_turned_off(monkeypatch) -> None:
+    unrefreshed = InstanceResource(Connection({}))
+    with pytest.raises(Problem, match="must be replaced for its new image"):
+        unrefreshed.plan_update(stored(), config(image="new"))
+
+    monkeypatch.setenv("TF_CLI_ARGS_plan", "-refresh=false")
+    assert unrefreshed.plan_update(stored(), config(image="new")).replaced_by == ["image"]
 
 
 def test_unrecorded_argument_replaces_nothing() -> None:
@@ -85,7 +107,16 @@ def test_impossible_change_is_an_error_unless_it_is_unknown_or_part_of_a_replace
     assert INSTANCE.plan_update(stored(), config(**{name: value}, image="new")).replaced_by == ["image"]
 
 
-@pytest.mark.parametrize(("change", "node"), [({"cpus": 3}, Unknown), ({"cpus": 1}, "n1"), ({"pin": "n2"}, Unknown)])
+@pytest.mark.parametrize(
+    ("change", "node"),
+    [
+        ({"cpus": 3}, Unknown),
+        ({"cpus": 1}, "n1"),
+        ({"pin": "n2"}, Unknown),
+        ({"node_labels": {"rack": "r2"}}, Unknown),
+        ({"tags": {"a": "1"}}, "n1"),
+    ],
+)
 def test_node_is_unknown_only_if_the_instance_may_migrate(change, node) -> None:
     planned = INSTANCE.plan_update(stored(), config(**change)).state
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ from tests.provision import OPENTOFU, required
 from tests.servers import HOST, wait_until
 from tests.support.fleet_setup import execute, rows
 from tests.support.scripted_api import dead_host
-from tests.terraform.workspace import Workspace, ended, has_ended, standing_provider
+from tests.terraform.workspace import Run, Workspace, ended, has_ended, standing_provider
 
 pytestmark = pytest.mark.system
 
@@ -252,6 +253,71 @@ def test_moves_failures_and_restores_plan_no_change(cluster: Cluster, client: Cl
     client.nodes.uncordon("n2")
 
 
+def test_unknown_user_data_replaces_only_if_it_differs(client: Client, tofu: Workspace) -> None:
+    script = 'resource "terraform_data" "script" {\ninput = "#!/bin/sh"\ntriggers_replace = "first"\n}'
+    tofu.write(script + SMALL.replace("}", "user_data = terraform_data.script.output\n}"))
+    tofu.apply()
+    uuid = tofu.uuid("web")
+
+    tofu.edit("first", "second")
+    assert "only the apply will know user_data" in tofu.succeed("apply", "-auto-approve").words
+    assert tofu.uuid("web") == uuid
+
+    tofu.edit("/bin/sh", "/bin/bash")
+    assert "must be replaced for its new user_data" in tofu.fail("apply", "-auto-approve").words
+    assert client.instances.get(uuid).state == "running"
+    assert tofu.apply() == {"fleet_instance.web": "replace"}
+
+
+def test_instances_move_to_where_their_new_arguments_hold(client: Client, tofu: Workspace) -> None:
+    def apply(run=tofu.succeed, **arguments: list[str]) -> Run:
+        blocks = (
+            SMALL.replace("web", name).replace("}", "\n".join([*lines, "}"])) for name, lines in arguments.items()
+        )
+        tofu.write("".join(blocks))
+        return run("apply", "-auto-approve")
+
+    def nodes() -> list[str]:
+        return [client.instances.get(name).node for name in "ab"]
+
+    def in_rack(rack: str) -> str:
+        return f'node_labels = {{ rack = "{rack}" }}'
+
+    apart = ['tags = { role = "db" }', 'affinity = { require_without_tag = ["role=db"] }']
+    after_a = "depends_on = [fleet_instance.a]"
+    client.nodes.label("n1", {"rack": "r1"})
+    client.nodes.label("n2", {"rack": "r2"})
+    apply(a=['pin = "n1"', in_rack("r1")], b=['pin = "n2"', apart[0]])
+
+    apply(a=['pin = "n2"', in_rack("r2"), *apart], b=['pin = "n1"', *apart, after_a])
+    assert nodes() == ["n2", "n1"]
+
+    refused = apply(tofu.fail, a=[in_rack("r3")], b=[after_a])
+    assert "rack=r3" in refused.words
+    stayed = client.instances.get("a")
+    assert (stayed.placement.node, stayed.placement.labels, stayed.tags) == ("n2", {"rack": "r2"}, {"role": "db"})
+
+    client.instances.update("b", affinity=None)
+    apply(a=[in_rack("r1"), apart[0]], b=[apart[0]])
+    assert nodes() == ["n1", "n1"]
+
+    apply(a=apart, b=apart)
+    assert sorted(nodes()) == ["n1", "n2"]
+    tofu.assert_no_change()
+
+
+def test_instance_shrinks_before_it_moves(client: Client, tofu: Workspace) -> None:
+    client.instances.create("filler", cpus=2, memory_mb=64, placement={"node": "n2"}).wait(WAIT_SECONDS_MAX)
+    tofu.write(SMALL.replace("= 1", '= 2\npin = "n1"'))
+    tofu.apply()
+    client.instances.stop("web").wait(WAIT_SECONDS_MAX)  # a running guest may keep its vCPUs
+
+    tofu.write(SMALL.replace("= 1", '= 1\npin = "n2"'))
+    tofu.apply()
+
+    assert client.instances.get("web").node == "n2"
+
+
 def test_rebuilt_ledger_plans_no_change(
     cluster: Cluster, tofu: Workspace, tmp_path: Path, redis_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -286,7 +352,7 @@ def test_rebuilt_ledger_plans_no_change(
 
 
 def test_apply_after_a_kill_makes_no_duplicate(cluster: Cluster, client: Client, launching: Workspace) -> None:
-    launching.write(SMALL)
+    launching.write(SMALL.replace("}", "count = 1\n}"))
     is_creating = cluster.hold(BEFORE_CREATE)
     with launching.started("apply", "-auto-approve") as process:
         cluster.wait(is_creating, "the worker has the create")
@@ -300,8 +366,9 @@ def test_apply_after_a_kill_makes_no_duplicate(cluster: Cluster, client: Client,
 
     [instance] = client.instances.list()
     [command] = re.findall(r"(?m)^ *tofu (import .*)$", refused.output)
-    assert command == f"import fleet_instance.web {instance.uuid}"
-    launching.succeed(*command.split())
+    [address] = re.findall(r"(?m)^ *with (.*),$", refused.output)
+    assert command == f"import 'ADDRESS' {instance.uuid}"
+    launching.succeed(*shlex.split(command.replace("ADDRESS", address)))
     launching.assert_no_change()
 
 
@@ -330,12 +397,13 @@ def test_problems_are_shown_in_fleets_words_and_without_the_key(cluster: Cluster
     wrong_key = f"{key[:-6]}wrong0"
     log = launching.folder / "trace.log"
     tracing = {"TF_LOG": "trace", "TF_LOG_PATH": str(log), "FLEET_KEY_FILE": ""}
-    launching.write(SMALL.replace("= 1", "= 4") + 'variable "key" {}\nprovider "fleet" { key = var.key }')
+    launching.write(SMALL.replace("= 1", "= 4") + f'provider "fleet" {{ key = "{key}" }}')
 
-    refused = launching.fail("apply", "-auto-approve", TF_VAR_key=key, **tracing)
-    denied = launching.fail("plan", TF_VAR_key=wrong_key, **tracing)
+    refused = launching.fail("apply", "-auto-approve", **tracing)
     with dead_host() as url:
-        unreachable = launching.fail("plan", TF_VAR_key=key, FLEET_URL=url, **tracing)
+        unreachable = launching.fail("plan", FLEET_URL=url, **tracing)
+    launching.edit(key, wrong_key)
+    denied = launching.fail("plan", **tracing)
 
     assert "Ask for 3 vCPUs instead of 4" in refused.words
     assert "out_of_capacity; fleet decision show" in refused.words

@@ -49,7 +49,7 @@ class ClaimResource(FleetResource):
         except Conflict as refusal:
             if refusal.code != "claim_exists":
                 raise
-            raise exists_already(refusal, ctx.type_name, namespace, namespace) from None
+            raise exists_already(refusal, namespace) from None
         warn(ctx.diagnostics, claim.warnings)
         return applied(planned, _state_of(claim))
 

@@ -2,14 +2,14 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from threading import Event
+from threading import Event, Lock
 from typing import Any, Final
 
 from tf.schema import Attribute
 
 from fleet.client import Client
 from fleet.terraform.attributes import NUMBER, TEXT, is_known
-from fleet.terraform.problems import Problem
+from fleet.terraform.problems import Problem, may_skip_refresh
 
 SETTINGS: Final = (
     Attribute("url", TEXT, "The API, or several hosts with commas; default: FLEET_URL", optional=True),
@@ -24,14 +24,34 @@ SETTINGS: Final = (
 class Connection:
     def __init__(self, environ: Mapping[str, str]) -> None:
         self.interrupted = Event()
+        self.has_refreshed = False
+        self.choosing_a_node = Lock()
         self.wait_seconds: int | None = None
         self._environ = environ
         self._client: Client | None = None
+        self._failure: Exception | None = None
 
     def open(self, settings: Mapping[str, Any]) -> None:
-        """Log in now, so that a wrong key is one error and one failed login, not one for each resource."""
+        """Log in now, so that a wrong key is one failed login, not one for each resource.
+
+        With an error, Terraform quotes a line of the provider block. If that block has a key, the resources report it.
+        """
+        self.has_refreshed = False
+        self._failure = None
         if not is_known(dict(settings)):  # a plan that only creates needs no client
             return
+        try:
+            self._log_in(settings)
+        except Exception as error:
+            if not settings["key"]:
+                raise
+            self._failure = error
+
+    def raise_failure(self) -> None:
+        if self._failure:
+            raise self._failure
+
+    def _log_in(self, settings: Mapping[str, Any]) -> None:
         if settings["key"] and settings["key_file"]:
             raise Problem("the provider has both key and key_file; keep one of them")
         self.wait_seconds = settings["wait_seconds"]
@@ -50,9 +70,17 @@ class Connection:
 
     @property
     def client(self) -> Client:
+        self.raise_failure()
         if self._client is None:
             raise Problem("the provider's settings are not known yet", "first apply what they depend on, with -target")
         return self._client
+
+    def is_applying(self) -> bool:
+        """Terraform plans each change again just before it applies it, and does not say which plan it asks for.
+
+        It configures the provider anew for the apply, and only the first plan follows a refresh.
+        """
+        return not self.has_refreshed and not may_skip_refresh()
 
     def end_if_interrupted(self, _polled: object) -> None:
         if self.interrupted.is_set():

@@ -79,7 +79,7 @@ class ImageResource(FleetResource):
         except Conflict as refusal:
             if self._find(planned["name"]) is None:
                 raise
-            raise exists_already(refusal, ctx.type_name, planned["name"], planned["name"]) from None
+            raise exists_already(refusal, planned["name"]) from None
         if image.has_copy is False:
             ctx.diagnostics.add_warning(NO_COPY, f"To give it one: fleet image upload {image.name} FILE")
         return applied(planned, _state_of(image))

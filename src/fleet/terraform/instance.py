@@ -7,14 +7,18 @@
 | a resize waits for the next start | has its target |
 | a rebuilt ledger lacks the image, the snapshot or the user data | keeps them: they never change for one uuid |
 | the same, at an import | lists them in `unrecorded`, and no value of them plans a change |
+
+Terraform destroys before it learns unknown values, and an update cannot become a replacement during the apply. So an
+unknown value plans an update. If it turns out to differ, the apply stops, and the next plan has the replacement.
 """
 
 from typing import Any, Final
 
 from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext
 from tf.types import Unknown
+from tf.utils import Diagnostics
 
-from fleet.client import Accepted, Instance, NameTaken, NotFound, waiting
+from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTaken, NotFound, WaitFailed, waiting
 from fleet.client.credentials import SYSTEM
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
@@ -31,6 +35,8 @@ MAY_LACK: Final = {
 }
 """What fleet may not know of an instance, by its origin."""
 
+CONSTRAINTS: Final = ("node_labels", "placement_rules", "affinity")
+ABOUT_NEIGHBOURS: Final = ("tags", "placement_rules", "affinity")
 OUTPUTS_OF_NODE: Final = ("node", "ports")
 TROUBLED_STATES: Final = frozenset({"lost", "error", "deleting"})
 
@@ -59,8 +65,19 @@ class InstanceResource(FleetResource):
 
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
+        undecided = [name for name in plan.replaced_by if not is_known(config[name])]
+        plan.replaced_by = [name for name in plan.replaced_by if name not in undecided]
+        if plan.replaced_by and self.connection.is_applying():
+            raise Problem(
+                f"instance {prior['name']} must be replaced for its new {', '.join(plan.replaced_by)}",
+                "The plan did not know the value, so the instance is untouched. Apply again to replace it.",
+                "If the value is unknown in every plan, add -replace=ADDRESS.",
+            )
         if plan.replaced_by:
             return plan
+        if undecided:
+            summary = f"only the apply will know {', '.join(undecided)} of instance {prior['name']}"
+            plan.warnings[summary] = "If it differs, an update stops with an error, and the next plan is a replacement."
         _require_possible(prior, plan)
         if any(_may_migrate(argument.name, prior, plan.state) for argument in plan.changed):
             plan.state |= dict.fromkeys(OUTPUTS_OF_NODE, Unknown)
@@ -80,7 +97,7 @@ class InstanceResource(FleetResource):
         try:
             accepted = instances.create(unique_name=True, **request_body(planned))
         except NameTaken as refusal:
-            raise exists_already(refusal, ctx.type_name, planned["name"], str(refusal.instance_uuid)) from None
+            raise exists_already(refusal, str(refusal.instance_uuid)) from None
         warn(ctx.diagnostics, accepted.warnings)
         try:
             instance = self._finish_create(accepted, planned)
@@ -105,11 +122,12 @@ class InstanceResource(FleetResource):
 
     @reporting
     def read(self, ctx: ReadContext, current: State) -> State | None:
+        self.connection.has_refreshed = True
         instance = self._find(current)
         if instance is None:
             return None
         if instance.state in TROUBLED_STATES:
-            detail = f"This plans no change. To see why: fleet instance events {instance.uuid}"
+            detail = f"That alone plans no change. To see why: fleet instance events {instance.uuid}"
             ctx.diagnostics.add_warning(f"instance {instance.name} is in state {instance.state}", detail)
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
@@ -132,26 +150,73 @@ class InstanceResource(FleetResource):
 
     @reporting
     def update(self, ctx: UpdateContext, current: State, planned: State) -> State:
-        instances = self.connection.client.instances
-        instance = instances.get(current["id"])
-        has_new_pin = planned["pin"] not in {"", current["pin"]}
-        if has_new_pin and instance.node not in {None, planned["pin"]}:  # an update moves no guest
-            accepted = instances.migrate(instance, node=planned["pin"])
-            warn(ctx.diagnostics, accepted.warnings)
-            instance = self._wait(accepted)
-        changes = update_body(current, planned)
-        if changes:  # before the resize, whose migration obeys the new rules
-            instance = instances.update(instance, **changes)
-            warn(ctx.diagnostics, instance.warnings)
+        """What shrinks goes first, so that it fits where it moves. What grows goes last, and obeys the new rules."""
+        diagnostics = ctx.diagnostics
+        instance = self.connection.client.instances.get(current["id"])
         amounts = {name: planned[name] for name in Size._fields if planned[name] != current[name]}
-        if amounts:
-            accepted = instances.resize(instance, **amounts)
-            warn(ctx.diagnostics, accepted.warnings)
-            instance = self._wait(accepted)
-            if instance.pending_resize:
-                summary = f"instance {instance.name} gets all of its new size at its next start"
-                ctx.diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
+        smaller = {name: amount for name, amount in amounts.items() if amount < (current[name] or 0)}
+        larger = {name: amount for name, amount in amounts.items() if name not in smaller}
+        instance = self._resize(diagnostics, instance, smaller)
+        has_new_pin = planned["pin"] not in {"", current["pin"]}
+        if has_new_pin and instance.node not in {None, planned["pin"]}:
+            instance = self._move_to_pin(diagnostics, instance, current, planned)
+        if planned["node"] is Unknown and not planned["pin"]:
+            with self.connection.choosing_a_node:  # of two instances that must part, only one has to move
+                instance = self._change_or_move(diagnostics, instance, current, planned)
+        else:
+            instance = self._change(diagnostics, instance, update_body(current, planned))
+        instance = self._resize(diagnostics, instance, larger)
+        if amounts and instance.pending_resize:
+            summary = f"instance {instance.name} gets all of its new size at its next start"
+            diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
         return applied(planned, _state_of(instance))
+
+    def _move_to_pin(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
+        """A named destination overrides all rules. A break is only a warning: its neighbours may be about to move."""
+        instance = self._migrate(diagnostics, instance, planned["pin"])
+        arrived = current | {name: planned[name] for name in ABOUT_NEIGHBOURS}
+        return self._change(diagnostics, instance, update_body(current, arrived), force=True)
+
+    def _change_or_move(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
+        """An update moves no guest, and a migration obeys the stored constraints. So these are stored by force."""
+        instances = self.connection.client.instances
+        changes = update_body(current, planned)
+        try:
+            return self._change(diagnostics, instance, changes)
+        except ConstraintsBroken as refusal:
+            breaks_its_own = any(broken["instance"] == instance.uuid for broken in refusal.problem["broken"])
+            if not breaks_its_own and not current["pin"]:
+                raise
+        before = _state_of(instance)
+        leaving = before | {name: planned[name] for name in ("pin", "tags", *CONSTRAINTS)}
+        instances.update(instance, force=True, **update_body(before, leaving))
+        try:
+            instance = self._migrate(diagnostics, instance, None)
+        except (ApiError, WaitFailed):  # it stays, and the next plan must show the change again
+            instances.update(instance, force=True, **update_body(leaving, before))
+            raise
+        return self._change(diagnostics, instance, changes)
+
+    def _change(
+        self, diagnostics: Diagnostics, instance: Instance, changes: dict[str, Any], *, force: bool = False
+    ) -> Instance:
+        if not changes:
+            return instance
+        updated = self.connection.client.instances.update(instance, force=force, **changes)
+        warn(diagnostics, updated.warnings)
+        return updated
+
+    def _migrate(self, diagnostics: Diagnostics, instance: Instance, node: str | None) -> Instance:
+        accepted = self.connection.client.instances.migrate(instance, node=node)
+        warn(diagnostics, accepted.warnings)
+        return self._wait(accepted)
+
+    def _resize(self, diagnostics: Diagnostics, instance: Instance, amounts: dict[str, int]) -> Instance:
+        if not amounts:
+            return instance
+        accepted = self.connection.client.instances.resize(instance, **amounts)
+        warn(diagnostics, accepted.warnings)
+        return self._wait(accepted)
 
     @reporting
     def delete(self, ctx: DeleteContext, current: State) -> None:
@@ -216,4 +281,4 @@ def _may_migrate(name: str, prior: State, planned: State) -> bool:
     new: Any = planned[name]
     if name in Size._fields:
         return not is_known(new) or prior[name] is None or bool(new > prior[name])
-    return name == "pin" and new != ""
+    return name == "pin" or (name in CONSTRAINTS and planned["pin"] == "")

@@ -1,5 +1,6 @@
 """Errors as Terraform's diagnostics. An exception that reached gRPC would be shown as a crash of the plugin."""
 
+import os
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
@@ -59,12 +60,19 @@ def program() -> str:
     return "terraform" if parent and parent.name().startswith("terraform") else "tofu"
 
 
-def exists_already(refusal: ApiError, type_name: str, name: str, import_id: str) -> Problem:
-    """Terraform does not tell a provider the address of a resource, so the command guesses it from `name`."""
-    label = name.replace(".", "_")
+def may_skip_refresh() -> bool:
+    """Say whether the command that has started the provider has the option `-refresh=`."""
+    parent = psutil.Process().parent()
+    words = parent.cmdline() if parent else []
+    words += [value for name, value in os.environ.items() if name.startswith("TF_CLI_ARGS")]
+    return any("-refresh=" in word for word in words)
+
+
+def exists_already(refusal: ApiError, import_id: str) -> Problem:
+    """No call tells a provider the address of a resource. A guess could import the object into another resource."""
     return Problem(
         refusal.message,
         "An interrupted apply may have created it. To take it over, run:",
-        f"  {program()} import {type_name}.{label} {import_id}",
-        "If this resource has another address (see `with` above), use that one.",
+        f"  {program()} import 'ADDRESS' {import_id}",
+        "Replace ADDRESS with the address that follows `with` above.",
     )

@@ -67,14 +67,19 @@ class FleetServicer(ProviderServicer):
         resource = RESOURCES[request.type_name](self._connection)
         prior = read_dynamic_value(request.prior_state)
         config = read_dynamic_value(request.config)
+        diagnostics = Diagnostics()
         try:
+            self._connection.raise_failure()
             plan = resource.plan_create(config) if prior is None else resource.plan_update(prior, config)
         except Exception as error:  # noqa: BLE001 - users get a message, never a traceback
-            diagnostics = Diagnostics()
             report(diagnostics, error)
             return pb.PlanResourceChange.Response(diagnostics=diagnostics.to_pb())
+        for summary, detail in plan.warnings.items():
+            diagnostics.add_warning(summary, detail)
         paths = [pb.AttributePath(steps=[pb.AttributePath.Step(attribute_name=name)]) for name in plan.replaced_by]
-        return pb.PlanResourceChange.Response(planned_state=to_dynamic_value(plan.state), requires_replace=paths)
+        return pb.PlanResourceChange.Response(
+            planned_state=to_dynamic_value(plan.state), requires_replace=paths, diagnostics=diagnostics.to_pb()
+        )
 
     def StopProvider(self, request: pb.StopProvider.Request, context: Any) -> Any:  # noqa: N802 - as above
         self._connection.interrupted.set()

@@ -19,6 +19,7 @@ class Plan:
     state: State
     changed: list[Argument] = field(default_factory=list)
     replaced_by: list[str] = field(default_factory=list)  # the attributes that force a replacement
+    warnings: dict[str, str] = field(default_factory=dict)  # the detail of each summary
 
 
 class FleetResource(Resource):
