@@ -6,10 +6,9 @@ import os
 import sys
 from typing import Any
 
-from ansible import constants
+from ansible import constants, template  # an old Ansible lacks its functions, and must reach the check of its version
 from ansible.errors import AnsibleError, AnsibleParserError
 from ansible.plugins.inventory import BaseInventoryPlugin, Cacheable, Constructable
-from ansible.template import is_trusted_as_template, trust_as_template
 from ansible_collections.fleet.cloud.plugins.plugin_utils import inventory_hosts
 from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import CONNECTION_OPTIONS, connect
 
@@ -242,7 +241,7 @@ def _without_origins(value: Any) -> Any:
         return [_without_origins(item) for item in value]
     if isinstance(value, str):
         text = "".join(value)
-        return trust_as_template(text) if is_trusted_as_template(value) else text
+        return template.trust_as_template(text) if template.is_trusted_as_template(value) else text
     return value
 
 
