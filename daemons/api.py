@@ -104,7 +104,7 @@ def _import_application() -> None:
 def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> int:
     from fleet import bootstrap
     from fleet.api.app import create_app
-    from fleet.api.routers.node_calls import THREADS
+    from fleet.api.lane_threads import THREADS
     from fleet.api.server import ApiServer, listen
     from fleet.services.access.authentication import Authenticator, DatabaseClock
     from fleet.services.access.failed_logins import REDIS_SECONDS, FailedLogins, record_limit

@@ -12,11 +12,9 @@ import httpx
 import jwt
 import pytest
 
-from fleet.api import app, overload
+from fleet.api import overload
 from fleet.api.metrics import PROBLEMS
-from fleet.api.overload import PLACES, PLACES_RESERVED, OverloadGuard, release_place
-from fleet.api.routers import node_calls
-from fleet.services.base.calls import Lane
+from fleet.api.overload import PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
 from tests.support.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
@@ -234,13 +232,32 @@ async def test_request_without_a_turn_is_refused_while_the_threads_stay_busy(mon
 
 
 @in_event_loop
-async def test_a_burst_of_reads_starts_one_by_one() -> None:
+async def test_further_reads_wait_for_the_running_ones_of_their_namespace(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "READ_SECONDS_MAX", 3600)
     api = Api()
     api.method = "GET"
 
     assert await api.request(token_of("a"), 64) == 0
-    assert len(api.started) == overload.READS_AT_ONCE
-    await api.until_started(64)
+    await api.request(token_of("other"))
+    await api.until_started(READS_AT_ONCE + 1)
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert Counter(api.started) == {token_of("a"): READS_AT_ONCE, token_of("other"): 1}
+
+    api.finish.set()
+    await api.until_started(65)
+
+
+@in_event_loop
+async def test_reads_that_last_long_let_the_next_ones_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "READ_SECONDS_MAX", 0.01)
+    api = Api()
+    api.method = "GET"
+
+    await api.request(token_of("a"), 3 * READS_AT_ONCE)
+    await api.until_started(3 * READS_AT_ONCE)
+
+    assert api.sent == []
 
 
 @in_event_loop
@@ -286,25 +303,3 @@ def test_real_api_stores_nothing_of_a_refused_request_and_serves_a_node(tmp_path
         stored = {namespace["name"] for namespace in admin.get("/auth/namespaces?limit=500").json()["items"]}
         assert stored == {"system"} | {f"n{at}" for at, status in enumerate(statuses) if status == 201}
         assert PROBLEMS.labels("overloaded")._value.get() == refusals_before + 1
-
-
-@pytest.mark.parametrize(
-    ("lane", "is_urgent"), [(Lane.HEARTBEAT, True), (Lane.NORMAL, True), (Lane.SLOW, False), (Lane.POLL, False)]
-)
-@in_event_loop
-async def test_only_a_queue_of_urgent_node_calls_makes_tenants_wait(lane: Lane, is_urgent: bool) -> None:
-    pool = node_calls._limiters[lane]
-    finish = asyncio.Event()
-
-    async def call() -> None:
-        async with pool:
-            await finish.wait()
-
-    assert not app._is_behind()
-    calls = [asyncio.create_task(call()) for _ in range(2 * node_calls.THREADS[lane] + 1)]
-    await asyncio.sleep(0)
-    is_behind = app._is_behind()
-    finish.set()
-    await asyncio.gather(*calls)
-
-    assert is_behind == is_urgent

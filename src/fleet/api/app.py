@@ -5,6 +5,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 from uuid import uuid4
 
@@ -16,6 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import openapi, problems
 from fleet.api.batcher import Batcher
+from fleet.api.lane_threads import LaneThreads
 from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
 from fleet.api.overload import OverloadGuard
 from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
@@ -97,6 +99,7 @@ def create_app(
     app.state.authenticator = authenticator
     app.state.node_database = node_database or context.database
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
+    app.state.lane_threads = LaneThreads()
     app.state.batcher = Batcher(context)
     app.state.gauges = Gauges(context.database)
     app.state.certificate_expiry = certificate_expiry
@@ -124,7 +127,7 @@ def application(version: str) -> FastAPI:
     app.exception_handler(RequestValidationError)(problems.on_validation_error)
     app.exception_handler(HTTPException)(problems.on_http_error)
     app.add_middleware(TenantView)
-    app.add_middleware(OverloadGuard, is_behind=_is_behind)
+    app.add_middleware(OverloadGuard, is_behind=partial(_is_behind, app))
     app.add_middleware(_Instrumentation)
     app.add_middleware(ShakenFistErrors)
     # include_router() would build every route again, in each worker process.
@@ -133,10 +136,13 @@ def application(version: str) -> FastAPI:
     return app
 
 
-def _is_behind() -> bool:
+def _is_behind(app: FastAPI) -> bool:
     """Whether a pool of threads has more work waiting than it runs at once."""
-    pools = (anyio.to_thread.current_default_thread_limiter(), *node_calls.URGENT_POOLS)
-    return any(not pool.available_tokens and pool.statistics().tasks_waiting > pool.total_tokens for pool in pools)
+    lane_threads: LaneThreads = app.state.lane_threads
+    common = anyio.to_thread.current_default_thread_limiter()
+    if not common.available_tokens and common.statistics().tasks_waiting > common.total_tokens:
+        return True
+    return lane_threads.is_behind()
 
 
 @asynccontextmanager

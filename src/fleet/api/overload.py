@@ -5,7 +5,8 @@
 | a node's call or transfer, a health check, `/metrics`, the root page of `/sf`, a WebSocket | passes |
 | its namespace holds as many places as are still free | 503 `overloaded`, before its body is read |
 | it has no valid token, and its address has had its part of those places | likewise |
-| work queues, others wait, or it is one of many reads at once | takes a place, and waits for its namespace's turn |
+| it is a read, and its namespace has `READS_AT_ONCE` running | takes a place, and waits for one of them and its turn |
+| work queues, or others wait | takes a place, and waits for its namespace's turn |
 | any other | takes a place, and starts |
 
 A request holds its place until its response begins, so a download is no load. An upload calls `release_place`.
@@ -16,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from anyio import move_on_after
 from anyio.to_thread import current_default_thread_limiter
@@ -33,8 +34,10 @@ PLACES: Final = 192
 """One namespace can take half of them, two a third each, and so on. Some therefore stay free for the next one."""
 PLACES_RESERVED: Final = 8
 """For the admin and for logins, even if no place is free."""
-READS_AT_ONCE: Final = 4
-"""Of a namespace. One page of a list can cost dozens of creates, and a burst would begin before any queue shows."""
+READS_AT_ONCE: Final = 2
+"""Of a namespace. One page can cost dozens of creates, and the event loop waits for each thread that computes."""
+READ_SECONDS_MAX: Final = 0.5
+"""A read that lasts longer no longer counts: it probably waits, for example for the console of a silent node."""
 TURN_SECONDS_MAX: Final = 0.1
 """While work queues, one request starts in this time, so that busy nodes cannot lock everyone else out."""
 BUSY_THREADS: Final = 2
@@ -55,6 +58,11 @@ _REFUSAL: Final = "the API has too many requests and did nothing with this one; 
 _log = get_logger(__name__)
 
 
+class _Read(NamedTuple):
+    namespace: str
+    counts_until: float
+
+
 class OverloadGuard:
     """Middleware. `is_behind` tells whether work is queueing for threads."""
 
@@ -65,6 +73,7 @@ class OverloadGuard:
         self._held: Counter[str] = Counter()  # by namespace
         self._held_by_address: Counter[str] = Counter()  # of requests without a valid token
         self._free = PLACES
+        self._reads: dict[int, _Read] = {}  # those that run, by the id of their scope
         self._first_of_namespace = LimitPerKey(1)
         self._turn = asyncio.Lock()
         self._waiting = 0
@@ -83,6 +92,7 @@ class OverloadGuard:
         def release() -> None:
             del scope[_RELEASE]
             self._free += 1
+            self._reads.pop(id(scope), None)
             _count_down(self._held, namespace)
             if address is not None:
                 _count_down(self._held_by_address, address)
@@ -97,12 +107,14 @@ class OverloadGuard:
             self._held_by_address[address] += 1
         scope[_RELEASE] = release
         try:
-            is_burst_of_reads = scope["method"] == "GET" and self._held[namespace] > READS_AT_ONCE
-            must_wait = self._waiting > 0 or is_burst_of_reads or self._is_behind()
-            if must_wait and not await self._wait_for_turn(namespace):
+            is_read = scope["method"] == "GET"
+            must_wait = self._waiting > 0 or (is_read and self._reads_enough(namespace)) or self._is_behind()
+            if must_wait and not await self._wait_for_turn(namespace, is_read=is_read):
                 await self._refuse(scope, receive, releasing_send)
-            else:
-                await self._app(scope, receive, releasing_send)
+                return
+            if is_read:
+                self._reads[id(scope)] = _Read(namespace, time.monotonic() + READ_SECONDS_MAX)
+            await self._app(scope, receive, releasing_send)
         finally:
             release_place(scope)
 
@@ -128,7 +140,12 @@ class OverloadGuard:
         held_by_address = 0 if address is None else self._held_by_address[address]
         return held_by_address < self._free - held
 
-    async def _wait_for_turn(self, namespace: str) -> bool:
+    def _reads_enough(self, namespace: str) -> bool:
+        now = time.monotonic()
+        running = [read for read in self._reads.values() if read.namespace == namespace and now < read.counts_until]
+        return len(running) >= READS_AT_ONCE
+
+    async def _wait_for_turn(self, namespace: str, *, is_read: bool) -> bool:
         """False: it did not come in time. Only one request of each namespace waits for the lock, so they take turns.
 
         The lock changes hands at most once in a round of the event loop. That keeps the rounds short for the nodes.
@@ -136,13 +153,19 @@ class OverloadGuard:
         self._waiting += 1
         try:
             with move_on_after(WAIT_SECONDS_MAX) as limit:
-                async with self._first_of_namespace.hold(namespace), self._turn:
-                    began = time.monotonic()
-                    while self._is_behind() and time.monotonic() - began < _turn_seconds():  # noqa: ASYNC110 - no event
+                async with self._first_of_namespace.hold(namespace):
+                    while is_read and self._reads_enough(namespace):  # noqa: ASYNC110 - time alone may end it
                         await asyncio.sleep(POLL_SECONDS)
+                    await self._take_turn()
             return not limit.cancelled_caught
         finally:
             self._waiting -= 1
+
+    async def _take_turn(self) -> None:
+        async with self._turn:
+            began = time.monotonic()
+            while self._is_behind() and time.monotonic() - began < _turn_seconds():  # noqa: ASYNC110 - no event
+                await asyncio.sleep(POLL_SECONDS)
 
     async def _refuse(self, scope: Scope, receive: Receive, send: Send) -> None:
         now = time.monotonic()

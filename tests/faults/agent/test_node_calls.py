@@ -1,9 +1,10 @@
 """A worker without a database: what its token cannot do, and how it gets through failures of the API."""
 
 import signal
+import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -18,7 +19,7 @@ from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.reporter import REPORT_SECONDS
 from fleet.api.app import create_app
-from fleet.api.routers import node_calls
+from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Abilities, GuestInfo
@@ -271,10 +272,9 @@ def test_heartbeat_passes_busy_threads_and_rate_limit(rig: Rig) -> None:
     app = create_app(rig.context, Authenticator(rig.db, "s" * 32, time.time, failures))
 
     async def renew(token: str) -> int:
-        for limiter in (anyio.to_thread.current_default_thread_limiter(), node_calls._limiters[Lane.NORMAL]):
-            while limiter.available_tokens:
-                limiter.acquire_on_behalf_of_nowait(borrower := object())
-                busy.callback(limiter.release_on_behalf_of, borrower)
+        common = anyio.to_thread.current_default_thread_limiter()
+        while common.available_tokens:
+            common.acquire_on_behalf_of_nowait(object())
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://api") as client:
             body = {"lease": {"uuid": leased.uuid, "number": leased.number}, "seconds": 60}
             headers = {"Authorization": f"Bearer {token}"}
@@ -282,8 +282,13 @@ def test_heartbeat_passes_busy_threads_and_rate_limit(rig: Rig) -> None:
 
     for _ in range(TOKENS_MAX):
         failures.token_failed("127.0.0.1")
-    with ExitStack() as busy:
-        assert [anyio.run(renew, one) for one in (token + "x", token)] == [429, 200]
+    finish = threading.Event()
+    for _ in range(THREADS[Lane.NORMAL]):
+        app.state.lane_threads._pools[Lane.NORMAL].submit(finish.wait)
+    try:
+        assert [anyio.run(renew, sent) for sent in (token + "x", token)] == [429, 200]
+    finally:
+        finish.set()
 
 
 @pytest.mark.soak

@@ -2,8 +2,6 @@
 
 from typing import Any, Final
 
-from anyio import CapacityLimiter
-from anyio.to_thread import run_sync
 from fastapi import Request, Response
 from fastapi.security.utils import get_authorization_scheme_param
 from pydantic import ValidationError
@@ -14,7 +12,7 @@ from fleet.api.routing import BareRoute, make_router, parse
 from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
-from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope
+from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations import (
@@ -57,13 +55,8 @@ MODULES: Final = (
     sample_calls,
     copies,
 )
-THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2}
-"""Each has a database connection. Tenants' requests use other threads, so they cannot make a lease expire."""
 
 router = make_router("nodes", "/nodes")
-_limiters: Final = {lane: CapacityLimiter(threads) for lane, threads in THREADS.items()}
-URGENT_POOLS: Final = [limiter for lane, limiter in _limiters.items() if lane not in {Lane.SLOW, Lane.POLL}]
-"""While calls queue for these, other requests wait. A queue in the other two lanes does not mean that time is short."""
 
 
 async def run_call(request: Request) -> Response:
@@ -82,7 +75,7 @@ async def run_call(request: Request) -> Response:
         scope = NodeScope(state.node_database, state.context, caller.node, caller.node_id)
         return to_json(call.run(scope, **_arguments(call, body)))
 
-    return Response(await run_sync(run, limiter=_limiters[call.lane]), media_type="application/json")
+    return Response(await state.lane_threads.run(call.lane, run), media_type="application/json")
 
 
 router.add_api_route(
