@@ -14,7 +14,7 @@ import pytest
 
 from fleet.api import overload
 from fleet.api.metrics import PROBLEMS
-from fleet.api.overload import PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
+from fleet.api.overload import FLOOD_PLACES, PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
 from tests.support.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
@@ -261,8 +261,25 @@ async def test_reads_that_last_long_let_the_next_ones_start(monkeypatch: pytest.
 
 
 @in_event_loop
+async def test_others_pass_a_flood_while_work_queues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 0.001)
+    monkeypatch.setattr(overload, "FLOOD_PAUSE_SECONDS_MAX", 3600)
+    api = Api()
+    api.is_behind = True
+
+    await api.request(token_of("flood"), HALF)
+    await api.request(token_of("other"), FLOOD_PLACES)
+    await api.until_started(FLOOD_PLACES)
+
+    assert api.started == [token_of("other")] * FLOOD_PLACES
+    api.is_behind = False
+    await api.until_started(HALF + FLOOD_PLACES)
+
+
+@in_event_loop
 async def test_namespaces_take_turns_even_if_the_work_never_stops_queueing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 0.001)
+    monkeypatch.setattr(overload, "FLOOD_PAUSE_SECONDS_MAX", 0)
     api = Api()
     api.is_behind = True
 

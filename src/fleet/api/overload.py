@@ -43,6 +43,9 @@ TURN_SECONDS_MAX: Final = 0.1
 BUSY_THREADS: Final = 2
 BUSY_TURN_SECONDS_MAX: Final = 1.0
 """Applies while that many of the common threads work. More would only take the interpreter from the nodes."""
+FLOOD_PLACES: Final = 16
+FLOOD_PAUSE_SECONDS_MAX: Final = 1.0
+"""While work queues, a namespace with more than that many places pauses before each turn, and lets the others pass."""
 WAIT_SECONDS_MAX: Final = 20.0
 """Then a request is refused after all: its client would not wait for the answer much longer."""
 POLL_SECONDS: Final = 0.005
@@ -156,16 +159,18 @@ class OverloadGuard:
                 async with self._first_of_namespace.hold(namespace):
                     while is_read and self._reads_enough(namespace):  # noqa: ASYNC110 - time alone may end it
                         await asyncio.sleep(POLL_SECONDS)
-                    await self._take_turn()
+                    if self._held[namespace] > FLOOD_PLACES:
+                        await self._wait_while_behind(FLOOD_PAUSE_SECONDS_MAX)
+                    async with self._turn:
+                        await self._wait_while_behind(_turn_seconds())
             return not limit.cancelled_caught
         finally:
             self._waiting -= 1
 
-    async def _take_turn(self) -> None:
-        async with self._turn:
-            began = time.monotonic()
-            while self._is_behind() and time.monotonic() - began < _turn_seconds():  # noqa: ASYNC110 - no event
-                await asyncio.sleep(POLL_SECONDS)
+    async def _wait_while_behind(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while self._is_behind() and time.monotonic() < deadline:  # noqa: ASYNC110 - no event
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _refuse(self, scope: Scope, receive: Receive, send: Send) -> None:
         now = time.monotonic()
