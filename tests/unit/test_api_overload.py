@@ -260,6 +260,27 @@ async def test_reads_that_last_long_let_the_next_ones_start(monkeypatch: pytest.
     assert api.sent == []
 
 
+@pytest.mark.parametrize(
+    ("token", "path"),
+    [
+        (token_of("a"), "/instances/web/console"),
+        (token_of("a"), "/sf/instances/web/consoledata"),
+        ("", "/sf/instances"),
+    ],
+    ids=["console", "console under /sf", "no token"],
+)
+@in_event_loop
+async def test_reads_that_wait_for_a_node_or_a_stranger_hold_up_no_other_request(token: str, path: str) -> None:
+    api = Api()
+    api.method = "GET"
+    await api.request(token, 2 * READS_AT_ONCE, path)
+
+    api.method = "POST"
+    await api.request(token)
+
+    assert len(api.started) == 2 * READS_AT_ONCE + 1
+
+
 @in_event_loop
 async def test_others_pass_a_flood_while_work_queues(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overload, "TURN_SECONDS_MAX", 0.001)

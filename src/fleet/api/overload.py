@@ -37,7 +37,7 @@ PLACES_RESERVED: Final = 8
 READS_AT_ONCE: Final = 2
 """Of a namespace. One page can cost dozens of creates, and the event loop waits for each thread that computes."""
 READ_SECONDS_MAX: Final = 0.5
-"""A read that lasts longer no longer counts: it probably waits, for example for the console of a silent node."""
+"""A read that lasts longer no longer counts: it probably waits, for example for a lock in the database."""
 TURN_SECONDS_MAX: Final = 0.1
 """While work queues, one request starts in this time, so that busy nodes cannot lock everyone else out."""
 BUSY_THREADS: Final = 2
@@ -55,6 +55,7 @@ ANONYMOUS: Final = "(no token)"
 
 _UNGUARDED_PATHS: Final = frozenset({"/healthz", "/readyz", "/metrics", "/sf"})
 _PATHS_OF_NODES: Final = ("/nodes/", "/images/", "/operations")
+_CONSOLES: Final = ("/console", "/consoledata")
 _RELEASE: Final = "fleet.release_place"
 _REFUSAL: Final = "the API has too many requests and did nothing with this one; send fewer at once, and try again"
 
@@ -110,7 +111,7 @@ class OverloadGuard:
             self._held_by_address[address] += 1
         scope[_RELEASE] = release
         try:
-            is_read = scope["method"] == "GET"
+            is_read = _counts_as_read(scope, namespace)
             must_wait = self._waiting > 0 or (is_read and self._reads_enough(namespace)) or self._is_behind()
             if must_wait and not await self._wait_for_turn(namespace, is_read=is_read):
                 await self._refuse(scope, receive, releasing_send)
@@ -178,6 +179,14 @@ class OverloadGuard:
             self._quiet_until = now + LOG_EVERY_SECONDS
             _log.warning("api.overloaded", requests_by_namespace=dict(self._held.most_common(5)))
         await problem("overloaded", _REFUSAL)(scope, receive, send)
+
+
+def _counts_as_read(scope: Scope, namespace: str) -> bool:
+    """The namespace's other requests queue behind its reads, so those that may only wait must not count.
+
+    A console waits for its node, and has limits of its own. Without a token, a slow body would hold up all logins.
+    """
+    return scope["method"] == "GET" and namespace != ANONYMOUS and not scope["path"].endswith(_CONSOLES)
 
 
 def _count_down(counts: Counter[str], key: str) -> None:
