@@ -20,7 +20,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
-from fleet.services.access.authentication import Caller
+from fleet.services.access.authentication import Caller, hashed
 from fleet.services.operations import node_queries
 from tests.e2e.served import METRICS
 from tests.support.api_client import ADMIN, client_for
@@ -315,6 +315,9 @@ def test_unusable_secret_is_refused_and_not_repeated(api, monkeypatch):
     assert "already has a key named ci" in api.refused(409, "POST", KEYS, {"key_name": "ci", "key": "x" * 16})
     in_file = {"key_name": "admin-file.host", "key": SECRET}
     assert "ADMIN_KEY_FILE" in api.refused(409, "PUT", "/sf/auth/namespaces/system/keys", in_file)
+    namespaces.replace_key(api.db, "system", "admin-file.host", hashed(SECRET))
+    twin = {"key_name": "twin", "key": SECRET}
+    assert "key admin-file.host has this secret" in api.refused(409, "POST", "/sf/auth/namespaces/system/keys", twin)
 
 
 def test_hidden_nodes_stay_hidden(api):

@@ -114,6 +114,15 @@ def matches(key_hash: str, key: str) -> bool:
         return False
 
 
+def find_bare(database: Database, namespace: str, secret: str) -> Credential | None:
+    if namespace == SYSTEM:
+        for credential in namespaces.credentials(database, SYSTEM, "", pattern=f"{FILE_KEY_PREFIX}%"):
+            if matches(credential.key_hash, secret):
+                return credential
+    owner = namespaces.get(database, namespace) or NamespaceView(namespace, created_at_us=0)
+    return namespaces.credential_with_hash(database, namespace, hashed_chosen(owner, secret))
+
+
 def selector_of(key: str) -> str:
     """Return 32 bits that distinguish a rotated key's two secrets. They are too few to help guessing."""
     return hashlib.sha256(key.encode()).hexdigest()[:8]
@@ -185,7 +194,7 @@ class Authenticator:
         """Return a token. An unknown namespace and a wrong key raise the same error after about the same time."""
         self.failures.refuse(address, namespace)
         if is_name(namespace) and is_bare_secret(key):
-            found = self._find_bare(namespace, key)
+            found = find_bare(self.database, namespace, key)
         else:
             found = self._find_named(namespace, key)
         if found is None:
@@ -226,14 +235,6 @@ class Authenticator:
         if not candidates:
             matches(_DUMMY_HASH, key[:KEY_CHARACTERS_MAX])
         return next((credential for credential in candidates if matches(credential.key_hash, key)), None)
-
-    def _find_bare(self, namespace: str, secret: str) -> Credential | None:
-        if namespace == SYSTEM:
-            for credential in namespaces.credentials(self.database, SYSTEM, "", pattern=f"{FILE_KEY_PREFIX}%"):
-                if matches(credential.key_hash, secret):
-                    return credential
-        owner = namespaces.get(self.database, namespace) or NamespaceView(namespace, created_at_us=0)
-        return namespaces.credential_with_hash(self.database, namespace, hashed_chosen(owner, secret))
 
     def _verify_node(self, token: str) -> Caller | None:
         """Not cached, so that a revocation takes effect at once."""

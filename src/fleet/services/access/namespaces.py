@@ -16,6 +16,7 @@ from fleet.services.access.authentication import (
     FILE_KEY_PREFIX,
     SYSTEM,
     Caller,
+    find_bare,
     hashed,
     hashed_chosen,
     is_bare_secret,
@@ -126,11 +127,10 @@ class KeyRing:
         if not is_bare_secret(chosen):
             rule = f"must be {BARE_SECRET_RULE} and with no space at either end"
             raise invalid("key", f"{rule}, such as the output of `openssl rand -hex 32`")
-        key_hash = hashed_chosen(owner, chosen)
-        holder = namespaces.credential_with_hash(self.db, self.namespace, key_hash)
+        holder = find_bare(self.db, self.namespace, chosen)
         if holder is not None and holder.name != name:  # deleting one of the two would not revoke the secret
             raise Conflict(f"key {holder.name} has this secret already; choose another", state="exists")
-        return KeySecret(key_hash, not_after_us=self.caller.expires_at_us)
+        return KeySecret(hashed_chosen(owner, chosen), not_after_us=self.caller.expires_at_us)
 
     def _issue(
         self,
