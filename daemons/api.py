@@ -18,7 +18,7 @@ from pathlib import Path
 from socket import socket
 
 from daemons import hidden
-from fleet.api import allocator, open_files
+from fleet.api import open_files
 from fleet.api.prefork import WorkerPool
 from fleet.config import ConfigError, ConfigProblem, Settings
 from fleet.ledger.db.database import Database
@@ -50,7 +50,6 @@ def load_certificate(settings: Settings, _: argparse.Namespace) -> ssl.SSLContex
 
 def serve(settings: Settings, daemon: DaemonContext) -> int:
     open_files.raise_limit()
-    allocator.limit_arenas()
     with ExitStack() as stack:
         if settings.api_workers > 1:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)

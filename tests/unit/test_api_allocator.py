@@ -1,42 +1,32 @@
-"""glibc's own statistics, in a process of its own because the limit cannot be undone."""
+"""The resident memory of this process, with glibc's own allocator."""
 
+import asyncio
 import platform
-import subprocess
-import sys
 
+import psutil
 import pytest
 
-from fleet.api.allocator import ARENAS
-
-PROGRAM = """
-import ctypes
-import threading
-from concurrent.futures import ThreadPoolExecutor
-
 from fleet.api import allocator
+from tests.servers import wait_until
 
-THREADS = 6
-all_running = threading.Barrier(THREADS)
-
-def allocate(size):
-    held = bytearray(size)
-    all_running.wait()
-    return held
-
-allocator.limit_arenas()
-with ThreadPoolExecutor(THREADS) as pool:
-    list(pool.map(allocate, [4096] * THREADS))
-ctypes.CDLL(None).malloc_stats()
-"""
+BLOCK_BYTES = 64 * 1024  # below the size from which glibc maps a block separately
+BLOCKS = 2000
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has arenas")
-@pytest.mark.parametrize(("chosen", "expected"), [(None, ARENAS), ("4", 4)])
-def test_threads_share_few_arenas_unless_the_operator_chooses(monkeypatch, chosen, expected):
-    monkeypatch.delenv("MALLOC_ARENA_MAX", raising=False)
-    if chosen:
-        monkeypatch.setenv("MALLOC_ARENA_MAX", chosen)
+def resident_bytes():
+    return psutil.Process().memory_info().rss
 
-    result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
 
-    assert result.stderr.count("Arena ") == expected
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
+def test_memory_freed_between_live_blocks_returns_to_the_system(monkeypatch):
+    monkeypatch.setattr(allocator, "TRIM_EVERY_SECONDS", 0.01)
+    blocks = [b"x" * BLOCK_BYTES for _ in range(BLOCKS)]
+    goal = resident_bytes() - BLOCKS * BLOCK_BYTES // 2
+    blocks[:] = blocks[::10]
+
+    async def trim_until_smaller():
+        trimmer = asyncio.create_task(allocator.trim_periodically())
+        await asyncio.to_thread(wait_until, lambda: resident_bytes() < goal, seconds=30, what="the process shrinks")
+        trimmer.cancel()
+
+    asyncio.run(trim_until_smaller())

@@ -1,19 +1,20 @@
-"""Settings of glibc's malloc; see mallopt(3)."""
+"""Returns freed memory to the system.
 
+glibc gives threads arenas of their own, and each arena keeps what was freed in it. A worker would therefore stay as
+large as the sum of its threads' peaks. Fewer arenas (`MALLOC_ARENA_MAX`) help too, but slow the worker in a flood.
+"""
+
+import asyncio
 import ctypes
-import os
 from typing import Final
 
-ARENAS: Final = 2
-_M_ARENA_MAX: Final = -8  # from malloc.h
+TRIM_EVERY_SECONDS: Final = 10
 
 
-def limit_arenas() -> None:
-    """Call this before threads start. `MALLOC_ARENA_MAX` in the environment overrides it.
-
-    By default glibc has up to eight arenas for each core. Each keeps what its threads have freed, so a worker would
-    grow by the peak of every thread. Threads that take turns on one interpreter gain nothing from that many.
-    """
+async def trim_periodically() -> None:
     libc = ctypes.CDLL(None)
-    if hasattr(libc, "mallopt") and "MALLOC_ARENA_MAX" not in os.environ:
-        libc.mallopt(_M_ARENA_MAX, ARENAS)
+    if not hasattr(libc, "malloc_trim"):
+        return
+    while True:
+        await asyncio.sleep(TRIM_EVERY_SECONDS)
+        await asyncio.to_thread(libc.malloc_trim, ctypes.c_size_t(0))

@@ -15,7 +15,7 @@ from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from fleet.api import openapi, problems
+from fleet.api import allocator, openapi, problems
 from fleet.api.batcher import Batcher
 from fleet.api.lane_threads import LaneThreads
 from fleet.api.metrics import PROBLEMS, observe_decision, request_seconds
@@ -150,7 +150,9 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     anyio.to_thread.current_default_thread_limiter().total_tokens = THREADS
     cleaner = asyncio.create_task(images.clean_periodically(app.state.context))
     tidier = asyncio.create_task(disk_snapshots.tidy_periodically(app.state.context))
+    trimmer = asyncio.create_task(allocator.trim_periodically())
     yield
+    trimmer.cancel()
     tidier.cancel()
     cleaner.cancel()
 
