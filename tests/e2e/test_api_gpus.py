@@ -214,6 +214,7 @@ def test_node_with_gpus_cannot_switch_to_backend_without_gpus(
 def test_sleepy_instance_shows_as_wake_risk_of_its_node(admin: As, node: Callable[..., str]) -> None:
     name = node({"metrics": {**METRICS, "memory_available": 4096 + 1000}})
     assert admin.get("/admin/resources").json()["per_node"][name]["wake_risk_mb"] == 0
+    assert f'node_wake_risk_mb{{node="{name}"}} 0.0' in admin.get("/metrics").text
     for memory_mb in (600, 300):
         body = {**SMALL, "memory_mb": memory_mb, "sleep_after_idle_seconds": 60, "placement": {"node": name}}
         assert admin.post("/instances", body).status_code == 201

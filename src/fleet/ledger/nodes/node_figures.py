@@ -52,8 +52,8 @@ class GaugedNode(NamedTuple):
     cpu_schedulable: int | None
     sample_age_seconds: float | None
     memory_available: int | None
-    memory_reserved_mb: Any  # as the node has sent it
-    certificate_expiry: Any  # likewise
+    memory_reserved_mb: Any  # as the node has sent it; None without sleepy memory, which saves parsing the sample
+    certificate_expiry: Any  # as the node has sent it
     domain_differences: int | None
 
 
@@ -69,7 +69,8 @@ SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m
 GAUGED = Sql(f"""
     SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
             c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
-            JSON_EXTRACT(m.metrics, '$.memory_reserved_mb'), JSON_EXTRACT(m.metrics, '$.certificate_expiry')),
+            CASE WHEN c.sleepy_memory_mb > 0 THEN JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') END,
+            JSON_EXTRACT(m.metrics, '$.certificate_expiry')),
         {_COUNTERS}, n.domain_differences
     FROM {node_rows.TABLES} {_PAGE}
 """)

@@ -96,5 +96,6 @@ def _counter(nodes: Sequence[GaugedNode], name: str) -> list[float | None]:
 def _wake_risk_mb(node: GaugedNode) -> int | None:
     if node.counters is None:
         return None
-    reserved_mb = whole_or_none(node.memory_reserved_mb)
-    return capacity.wake_risk_mb(node.counters.sleepy_memory_mb, node.memory_available, reserved_mb)
+    sleepy_mb = node.counters.sleepy_memory_mb
+    reserved_mb = whole_or_none(node.memory_reserved_mb) if sleepy_mb else 0
+    return capacity.wake_risk_mb(sleepy_mb, node.memory_available, reserved_mb)
