@@ -16,8 +16,15 @@ from tests.support import time_travel
 from tests.support.api_client import client_for
 
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1"}
-MORE = ("/instances?state=deleted",)
-NOT_STORED = {"/metrics", "/healthz", "/readyz", "/images/files/{sha256}", "/instances/{uuid}/console"}
+MORE = ("/instances?state=deleted", "/sf/instances", "/sf/nodes", "/sf/auth/namespaces")
+NOT_STORED = {
+    "/metrics",
+    "/healthz",
+    "/readyz",
+    "/images/files/{sha256}",
+    "/instances/{uuid}/console",
+    "/snapshots/{snapshot}/disk",
+}
 LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
 """The snapshot and the events of an instance have the same; one of each is enough."""
 

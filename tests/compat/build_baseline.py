@@ -4,7 +4,8 @@ Run it in a checkout of the release to keep: `python -m tests.compat.build_basel
 files are named after the ledger revision:
 
 - an SQL script for each database
-- a JSON file for each database, with the secrets, the simulated nodes' domains and the release's answer to every GET
+- a JSON file for each database, with the secrets, the simulated nodes' domains, the snapshot store and the release's
+  answer to every GET
 - the names that users and programs rely on
 
 The scenario uses the HTTP API and the daemons. It ends with work of every kind still open, which
@@ -29,11 +30,13 @@ from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.services.runtime import cluster_config
 from tests.compat.api_responses import answers, api
+from tests.compat.packed_files import pack
 from tests.compat.sql_script import dump
 from tests.compat.surface import surface
 from tests.e2e.served import METRICS, As, Served, clean_environment
 from tests.servers import MariaDBServer, RedisServer, fresh_database, wait_until
 from tests.support import time_travel
+from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute
 
 BASELINES = Path(__file__).parent / "baselines"
@@ -48,6 +51,8 @@ APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": 
 IN_A_RACK = {"any_of": [{"resource": "metal_server", "operator": "has", "tags": {"rack": rack}} for rack in "ab"]}
 SMALL = {"cpus": 1, "memory_mb": 512, "disk_gb": 1}
 WORKING = {"labels": {"pool": "working"}}
+ON_KEEPER = {"node": "keeper"}
+CHOSEN_SECRET = "a secret that its owner chose"
 FAULTS = {
     # A failed create releases its charge, unless the node cannot confirm that the domain is absent.
     "refusing": {"failures": {"create": {"probability": 1, "fault": "refused"}}},
@@ -67,6 +72,7 @@ OWN_NODES = {
     "lost": {},
     "rebuilt": {},
     "restarted": {"storage": "nfs"},
+    "restored": {},
 }
 """Instances that start on a node NAME-from and can move only to NAME-to, with what is special in the former's sample.
 
@@ -112,6 +118,20 @@ class Scenario:
     def add_node(self, name: str, labels: dict[str, str], metrics: Mapping[str, Any], **declared: Any) -> None:
         self.ask("POST", "/nodes", {"name": name, "backend": "simulated", "labels": labels, **declared})
         self.ask("PUT", f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
+
+    def snapshot(self, instance: str, name: str) -> None:
+        """Take a snapshot; a worker must be running."""
+        self.finish(self.act(instance, "snapshots", name=name))
+
+    def finish(self, accepted: Mapping[str, Any]) -> None:
+        """Wait until the operation of an accepted request has succeeded."""
+        path = f"/operations/{accepted['operation_id']}"
+        wait_for(lambda: self.ask("GET", path)["finished_at"] is not None, f"{path} ends")
+        operation = self.ask("GET", path)
+        assert operation["state"] == "done", operation
+
+    def update(self, name: str, /, **changes: Any) -> None:
+        self.ask("PATCH", f"/instances/{self.instance(name)['uuid']}", changes)
 
     def has_work(self, node: str) -> bool:
         return any(
@@ -208,7 +228,7 @@ def add_nodes(scenario: Scenario) -> None:
 
 def add_namespaces(scenario: Scenario) -> As:
     """Make namespaces, keys and claims in every state; return a caller of `tenant`."""
-    for name in ("tenant", "claimless", "former", "deleted"):
+    for name in ("tenant", "claimless", "former", "lasting", "deleted"):
         scenario.ask("POST", "/auth/namespaces", {"name": name})
     scenario.ask("DELETE", "/auth/namespaces/deleted")
     keys = "/auth/namespaces/tenant/keys"
@@ -218,8 +238,11 @@ def add_namespaces(scenario: Scenario) -> As:
     rotated = scenario.ask("POST", f"{keys}/rotated/rotate", {"grace_seconds": 30 * DAY_SECONDS})
     scenario.secrets["tenant rotated"] = rotated["key"]
     scenario.secrets["tenant expired"] = scenario.ask("POST", keys, {"name": "expired", "expires_in_seconds": 1})["key"]
+    scenario.secrets["tenant read-only"] = scenario.ask("POST", keys, {"name": "reader", "read_only": True})["key"]
+    scenario.secrets["tenant chosen"] = CHOSEN_SECRET
+    scenario.ask("POST", f"/sf{keys}", {"key_name": "chosen", "key": CHOSEN_SECRET})
     limits = {"limit_cpus": 8, "limit_memory_mb": 8192, "limit_disk_gb": 40}
-    for name, seconds in (("tenant", TEN_YEARS_SECONDS), ("former", 1)):
+    for name, seconds in (("tenant", TEN_YEARS_SECONDS), ("former", 1), ("lasting", None)):
         scenario.ask("POST", f"/auth/namespaces/{name}/claims", {**limits, "expires_in_seconds": seconds})
     return As.login(scenario.served.url, "tenant", scenario.secrets["tenant plain"])
 
@@ -271,6 +294,84 @@ def add_images(scenario: Scenario) -> None:
     scenario.ask("DELETE", "/images/removed")
 
 
+def add_guest_options(scenario: Scenario, tenant: As) -> None:
+    """Make instances with fixed addresses, with UEFI and through `/sf`, and update one in place."""
+    lan = {
+        "addresses": ["192.0.2.50/24", "2001:db8::50/64"],
+        "gateways": ["192.0.2.1"],
+        "dns": ["192.0.2.53"],
+        "mac": "02:00:00:12:34:56",
+    }
+    scenario.create("addressed", networks=["lan"], fixed_addresses={"lan": lan}, unique_name=True)
+    scenario.ask(
+        "POST", "/images", {"name": "uefi", "path": str(scenario.served.folder / "kept.raw"), "firmware": "uefi"}
+    )
+    scenario.create("of-uefi-image", image="uefi", strategy="keep-room", restart="on-failure")
+    translated = {
+        "name": "through-sf",
+        "cpus": 1,
+        "memory": 512,
+        "disk": [{"size": 1, "base": "kept", "type": "disk"}],
+        "placed_on": "sim-a",
+        "metadata": {"tags": ["role=cache"]},
+    }
+    scenario.ask("POST", "/sf/instances", translated)
+    scenario.create("before-update", tenant, tags={"role": "old"})
+    scenario.settle()
+    scenario.update("before-update", name="updated", tags={"role": None, "tier": "1"}, protected=True)
+    scenario.update("updated", metadata={"owner": "somebody"}, placement_rules=[IN_A_RACK], restart="on-failure")
+
+
+def add_snapshots(scenario: Scenario, database: Database) -> None:
+    """Take snapshots by hand and by schedule, roll a disk back past a newer one, and create an instance from one."""
+    scenario.add_node("keeper", {"own": "keeper"}, {})
+    with terminating(scenario.daemon("reconciler")), terminating(scenario.worker()):
+        for name in ("rolled-back", "to-restore", "to-snapshot", "outlived"):
+            scenario.finish(scenario.create(name, placement=ON_KEEPER, image="kept"))
+        for name in ("older", "newer"):
+            scenario.snapshot("rolled-back", name)
+        scenario.finish(scenario.act("rolled-back", "stop"))
+        scenario.finish(scenario.act("rolled-back", "restore", snapshot="older"))
+        scenario.finish(scenario.act("rolled-back", "start"))
+        scenario.finish(scenario.create("of-snapshot", placement=ON_KEEPER, snapshot="older"))
+        for name in ("to-restore", "restored", "outlived"):
+            scenario.snapshot(name, f"of-{name}")
+        scenario.finish(scenario.act("to-restore", "stop"))
+        scenario.snapshot("outlived", "deleted")
+        scenario.ask("DELETE", "/snapshots/deleted")
+        scenario.finish(scenario.ask("DELETE", f"/instances/{scenario.instance('outlived')['uuid']}"))
+
+        schedule = {"snapshot_every_seconds": 30 * DAY_SECONDS, "snapshot_keep": 2}
+        scheduled = scenario.create("scheduled", placement=ON_KEEPER, **schedule)
+        scenario.finish(scheduled)
+        execute(database, "UPDATE snapshot_schedules SET due_at = :now, attempt_at = :now", now=now_us(database))
+        listing = f"/snapshots?instance={scheduled['uuid']}"
+        wait_for(
+            lambda: [snapshot["state"] for snapshot in scenario.ask("GET", listing)["items"]] == ["ready"],
+            "the schedule has taken a snapshot",
+        )
+
+
+def add_fencings(scenario: Scenario) -> None:
+    """Test an agent, fence a missing node, and ask for a node that has no agent."""
+    agent = StandInAgent(scenario.served.folder, "sim-a", "missing")
+    with terminating(
+        scenario.daemon("reconciler", FLEET_FENCE_FILE=str(agent.file), FLEET_API_URL=scenario.served.url)
+    ):
+        for node, check in (("sim-a", True), ("missing", False), ("sim-b", False)):
+            scenario.ask("POST", f"/nodes/{node}/fence", {"check": check})
+        wait_for(
+            lambda: all(fencing["finished_at"] for fencing in scenario.ask("GET", "/fencings")["items"]),
+            "the fencings end",
+        )
+
+
+def add_backtest(scenario: Scenario) -> None:
+    started = scenario.ask("POST", "/admin/backtests", {"history_seconds": DAY_SECONDS, "strategies": ["binpack"]})
+    path = f"/admin/backtests/{started['id']}"
+    wait_for(lambda: scenario.ask("GET", path)["state"] == "done", "the back-test ends")
+
+
 def add_instances_on_own_nodes(scenario: Scenario) -> None:
     """Make the instances whose work will be left open."""
     for name, metrics in OWN_NODES.items():
@@ -300,19 +401,19 @@ def leave_migrations(scenario: Scenario) -> None:
 
 
 def leave_tasks(scenario: Scenario, database: Database) -> None:
-    """Leave a drain and two evacuations at their first move, and the lost instance of a third evacuation."""
+    """Leave a drain and three evacuations at their first move, and the lost instance of a fourth evacuation."""
     scenario.ask("POST", "/nodes/drained-from/drain", {"parallel": 1})
     tasks = {}
-    for name in ("lost", "rebuilt", "restarted"):
+    for name in ("lost", "rebuilt", "restarted", "restored"):
         # The API accepts no sample that is older than the stored one.
         for table in ("node_metrics", "scheduler_node_capacity"):
             own = "node_id = (SELECT id FROM nodes WHERE name = :node)"
             statement = f"UPDATE {table} SET sample_at = sample_at - {DEAD_SECONDS * 10**6} WHERE {own}"
             execute(database, statement, node=f"{name}-from")
-        tasks[name] = scenario.ask(
-            "POST", f"/nodes/{name}-from/evacuate", {"fenced": True, "rebuild": name == "rebuilt"}
-        )
-    wait_for(lambda: all(map(scenario.has_work, ("drained-to", "rebuilt-to", "restarted-to"))), "the moves begin")
+        body = {"fenced": True, "rebuild": name == "rebuilt", "restore": name == "restored"}
+        tasks[name] = scenario.ask("POST", f"/nodes/{name}-from/evacuate", body)
+    destinations = ("drained-to", "rebuilt-to", "restarted-to", "restored-to")
+    wait_for(lambda: all(map(scenario.has_work, destinations)), "the moves begin")
     wait_for(lambda: scenario.ask("GET", f"/tasks/{tasks['lost']['id']}")["state"] == "done", "the instance is lost")
 
 
@@ -327,6 +428,11 @@ def leave_operations(scenario: Scenario, tenant: As) -> None:
     scenario.act("of-removed-image", "fork", name="forked")
     scenario.create("waiting", tenant, placement={"node": "sim-a"})
     scenario.create("pending", placement={"labels": {"own": "full"}}, wait_for_capacity_seconds=DAY_SECONDS)
+    scenario.act("to-snapshot", "snapshots", name="unfinished")
+    scenario.act("to-restore", "restore", snapshot="of-to-restore")
+    scenario.create("waiting-for-snapshot", placement=ON_KEEPER, snapshot="of-outlived")
+    scenario.act("addressed", "reboot", hard=True)
+    scenario.update("of-kept-image", name="renamed")
     for name in ("deleting", "occupant"):
         scenario.ask("DELETE", f"/instances/{scenario.instance(name)['uuid']}")
 
@@ -354,7 +460,11 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
         tenant = add_namespaces(scenario)
         add_instances(scenario, tenant)
         add_images(scenario)
+        add_guest_options(scenario, tenant)
         add_instances_on_own_nodes(scenario)
+        add_snapshots(scenario, database)
+        add_fencings(scenario)
+        add_backtest(scenario)
         scenario.settle()
         # All later releases run on this ledger, so its records must not expire.
         for key in ("EVENTS_RETENTION_DAYS", "DECISIONS_RETENTION_DAYS"):
@@ -373,7 +483,9 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     at_us = now_us(database)
     domains = {file.name: json.loads(file.read_text()) for file in sorted(folder.glob("simulated-domains/*.json"))}
     with api(database_url, at_us, served.admin_key) as client:
-        kept = {"at_us": at_us, "secrets": scenario.secrets, "domains": domains, **answers(client)}
+        responses = answers(client)
+    store = pack(folder / "snapshots")
+    kept = {"at_us": at_us, "secrets": scenario.secrets, "domains": domains, "snapshot_store": store, **responses}
     lines = (f"{json.dumps(key)}: {json.dumps(value, separators=(',', ':'))}" for key, value in kept.items())
     target.with_suffix(".json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
     target.with_suffix(".sql").write_text(dump(database_url))

@@ -26,6 +26,7 @@ from fleet.services.base.wake import sweep_once
 from fleet.services.explaining.decisions import replay_last
 from fleet.services.monitoring import verification
 from tests.compat.api_responses import api, login
+from tests.compat.packed_files import unpack
 from tests.compat.sql_script import load
 from tests.e2e.served import clean_environment
 from tests.servers import wait_until
@@ -72,6 +73,12 @@ ENDS = {
     "falling-asleep": ("sleeping", "sim-sleepy"),
 }
 """The state and node of the instances of build_baseline.py, once their open work has ended."""
+ENDS_WITH_SNAPSHOTS = {
+    "restored": ("running", "restored-to"),
+    "to-snapshot": ("running", "keeper"),
+    "to-restore": ("stopped", "keeper"),
+    "waiting-for-snapshot": ("running", "keeper"),
+}
 
 
 @dataclass(frozen=True)
@@ -83,6 +90,7 @@ class Ledger:
     at_us: int
     secrets: dict[str, str]
     domains: dict[str, Any]  # the files of the simulated nodes, by name
+    snapshot_store: dict[str, str]  # its packed files; empty before 0.2.0
     answers: dict[str, Any]
 
 
@@ -100,6 +108,7 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
             at_us=kept["at_us"],
             secrets=kept["secrets"],
             domains=kept.get("domains", {}),
+            snapshot_store=kept.get("snapshot_store", {}),
             answers={path: answer for path, answer in kept.items() if path.startswith("/")},
         )
 
@@ -140,8 +149,9 @@ def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> It
 
 @pytest.mark.system
 def test_responses_match_old_release(ledger: Ledger) -> None:
-    # The old API verified the ledger on each request. Today's reports the reconciler's verification.
-    verification.store_if_due(ledger.database, leases.acquire(ledger.database, "test", "test", 600), 0)
+    # Before 0.2.0, the API verified the ledger on each request. Today's reports the reconciler's verification.
+    if "verified_at" not in ledger.answers["/admin/resources"]["drift"]:
+        verification.store_if_due(ledger.database, leases.acquire(ledger.database, "test", "test", 600), 0)
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         found = [
             line for path, old in ledger.answers.items() for line in differences(old, client.get(path).json(), path)
@@ -159,12 +169,9 @@ def test_old_keys_log_in(ledger: Ledger) -> None:
         }
         node = client.get("/operations", headers={"Authorization": f"Bearer {ledger.secrets['node sim-a']}"})
 
-    assert answers == {
-        "tenant plain": 200,
-        "tenant rotated": 200,
-        "tenant before rotation": 200,
-        "tenant expired": 401,
-    }
+    assert answers.pop("tenant expired") == 401
+    assert answers.keys() >= {"tenant plain", "tenant rotated", "tenant before rotation"}
+    assert answers == dict.fromkeys(answers, 200)
     assert {operation["node"] for operation in node.json()["items"]} == {"sim-a"}
 
 
@@ -207,8 +214,12 @@ def finish_open_work(ledger: Ledger, redis_url: str, folder: Path) -> None:
     (folder / "simulated-domains").mkdir()
     for name, content in ledger.domains.items():
         (folder / "simulated-domains" / name).write_text(json.dumps(content))
+    unpack(ledger.snapshot_store, folder / "snapshots")
     config = folder / "config"
-    config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={folder}\n")
+    config.write_text(
+        f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={folder}\n"
+        f"SNAPSHOTS_PATH={folder}/snapshots\nSNAPSHOTS_RESERVATION_GB=0\n"
+    )
     with ExitStack() as stack:
         for daemon, *options in (("reconciler",), ("worker", "--all-simulated")):
             command = [sys.executable, "-m", f"daemons.{daemon}", "--config", str(config), *options]
@@ -230,9 +241,11 @@ def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_
         instances = {instance["name"]: instance for instance in client.get("/instances").json()["items"]}
         operations = [client.get(f"/operations/{uuid}").json() for uuid in was_open]
         assert {task["state"] for task in client.get("/tasks").json()["items"]} == {"done"}
+        assert {snapshot["state"] for snapshot in client.get("/snapshots").json()["items"]} <= {"ready"}
     undone = [(op["instance_uuid"], op["state"]) for op in operations if op["finished_at"] and op["state"] != "done"]
     assert undone == [(instances["cancelled-copy"]["uuid"], "cancelled")]
-    for name, (state, node) in ENDS.items():
+    ends = ENDS | ENDS_WITH_SNAPSHOTS if ledger.snapshot_store else ENDS
+    for name, (state, node) in ends.items():
         instance = instances[name]
         assert (name, instance["state"], instance["node"]) == (name, state, node)
         assert disks_gb(instance, tmp_path) == {node: instance["disk_gb"]}
@@ -249,7 +262,7 @@ def disks_gb(instance: dict[str, Any], folder: Path) -> dict[str, int]:
     return {
         file.stem: domain["disk_gb"]
         for file in folder.glob("simulated-domains/*.json")
-        if file.stem not in {"rebuilt-from", "restarted-from"}
+        if file.stem not in {"rebuilt-from", "restarted-from", "restored-from"}
         for domain in json.loads(file.read_text())["domains"]
         if domain["uuid"] == instance["uuid"]
     }
