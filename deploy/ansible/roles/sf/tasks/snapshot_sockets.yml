@@ -15,13 +15,37 @@
   check_mode: false
   changed_when: false
 
+# Debian 13 includes a folder, and has deprecated the one local file that Debian 12 includes.
+- name: Find out whether libvirt's AppArmor profile includes a folder of rules
+  ansible.builtin.command:
+    argv: [grep, -Eqs, '^\s*#?include .*<abstractions/libvirt-qemu\.d>', /etc/apparmor.d/abstractions/libvirt-qemu]
+  register: sf_apparmor_folder
+  check_mode: false
+  changed_when: false
+  failed_when: false
+
 # libvirt adds no rule for this socket. It reloads a guest's profile, and with it this file, when a snapshot begins.
 - name: Let AppArmor allow each guest its own socket
   ansible.builtin.blockinfile:
-    path: /etc/apparmor.d/local/abstractions/libvirt-qemu
+    path: >-
+      /etc/apparmor.d/{{ 'abstractions/libvirt-qemu.d/fleet' if sf_apparmor_folder.rc == 0
+      else 'local/abstractions/libvirt-qemu' }}
     # A rule that does not parse would keep every guest from starting. "?" matches any character.
     block: |
       "{{ sf_snapshot_sockets.stdout | regex_replace('[^A-Za-z0-9_./-]', '?') }}/@{profile_name}" rw,
     marker: "# {mark} fleet"
     create: true
     mode: "0644"
+
+- name: Look for the deprecated file
+  ansible.builtin.stat:
+    path: /etc/apparmor.d/local/abstractions/libvirt-qemu
+  register: sf_apparmor_local_file
+
+# The file stays, because it may hold the operator's rules. libvirt's package deletes an empty one.
+- name: Remove fleet's rule from the deprecated file
+  ansible.builtin.blockinfile:
+    path: /etc/apparmor.d/local/abstractions/libvirt-qemu
+    marker: "# {mark} fleet"
+    state: absent
+  when: sf_apparmor_folder.rc == 0 and sf_apparmor_local_file.stat.exists
