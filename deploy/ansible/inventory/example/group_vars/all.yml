@@ -5,3 +5,6 @@
 # sf_redis_url: redis://:PASSWORD@db-1:6379/0
 sf_api_tls: true
 sf_node_networks: nat=libvirt:default
+# Merge identical pages of guests while memory is short. Turn it off if tenants do not trust each other: it lets one
+# guest learn about another's memory.
+sf_ksm: true

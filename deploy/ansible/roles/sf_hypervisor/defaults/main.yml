@@ -5,3 +5,5 @@ sf_bridges: {}
 sf_qemu_conf: {}
 # How long a host that shuts down waits for its guests to power off.
 sf_guest_shutdown_seconds: 120
+# Merge identical pages of guests while memory is short (KSM). This lets one guest learn about another's memory.
+sf_ksm: false

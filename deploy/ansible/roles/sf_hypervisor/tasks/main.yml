@@ -46,3 +46,6 @@
   loop: "{{ sf_bridges | dict2items(key_name='name', value_name='port') }}"
   loop_control:
     loop_var: sf_hypervisor_bridge
+
+- name: Merge identical pages of guests, or stop doing so
+  ansible.builtin.import_tasks: ksm.yml

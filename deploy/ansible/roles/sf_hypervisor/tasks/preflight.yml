@@ -6,3 +6,16 @@
   loop: "{{ sf_bridges | dict2items }}"
   check_mode: false
   changed_when: false
+
+- name: Check that ksmtuned does not control KSM too
+  ansible.builtin.command:
+    argv:
+      - sh
+      - -c
+      - >-
+        if systemctl --quiet is-enabled ksmtuned.service || systemctl --quiet is-active ksmtuned.service; then
+        echo 'ksmtuned controls KSM here: set sf_ksm to false, or run systemctl disable --now ksmtuned ksm' >&2;
+        exit 1; fi
+  when: sf_ksm | bool
+  check_mode: false
+  changed_when: false

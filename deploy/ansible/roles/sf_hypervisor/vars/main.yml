@@ -36,3 +36,8 @@ sf_hypervisor_settings:
     ON_SHUTDOWN: shutdown
     PARALLEL_SHUTDOWN: 1000
     SHUTDOWN_TIMEOUT: "{{ sf_guest_shutdown_seconds | int }}"
+
+# The unit is last: while it exists, a later run completes an interrupted removal.
+sf_hypervisor_ksm_files:
+  - {path: /usr/local/sbin/sf-ksm, mode: "0755"}
+  - {path: /etc/systemd/system/sf-ksm.service, mode: "0644"}
