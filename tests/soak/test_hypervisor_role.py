@@ -172,6 +172,7 @@ def test_node_check_finds_only_the_missing_kvm(lab, name):
 
     verdicts = {item["check"]: item["verdict"] for item in report["items"]}
     assert verdicts.pop("kvm") in {"ok", "failed"}
+    assert verdicts.pop("ksm") in {"ok", "warning"}  # the kernel is that of the machine that runs the tests
     assert verdicts == {"libvirt": "ok", "firmware": "ok", "iommu": "skipped", "ownership": "ok", "locking": "skipped"}
 
 

@@ -250,6 +250,18 @@ def test_node_without_kvm_is_marked(plane: LocalControlPlane, admin: As, page: P
     page.sees("has no KVM")
 
 
+def test_node_shows_its_memory_shortfall(admin: As, page: Page) -> None:
+    admin.post("/nodes", {"name": "tight", "backend": "simulated"})
+    admin.put("/nodes/tight/metrics", {"metrics": METRICS})
+    admin.post("/instances", {"cpus": 1, "memory_mb": 4096, "disk_gb": 1, "placement": {"node": "tight"}})
+    memory = {"memory_max": 2048, "memory_swap_mb": 1024, "memory_ksm_saved_mb": 324}
+    admin.put("/nodes/tight/metrics", {"metrics": {**METRICS, **memory}})
+
+    page.visit("nodes/tight")
+
+    page.sees("KSM's savings by 700 MiB")
+
+
 def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     admin.put("/admin/config/REBALANCE_REST_SECONDS", {"value": 0})
     page.visit("nodes/hv2")

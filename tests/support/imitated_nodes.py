@@ -45,6 +45,12 @@ class Machine:
     def memory(self) -> MemoryFacts:
         return MemoryFacts(256 * GIB_BYTES, int(random.uniform(170, 175) * GIB_BYTES))
 
+    def swap_bytes(self) -> int:
+        return 8 * GIB_BYTES
+
+    def ksm_saved_bytes(self) -> int:
+        return 0
+
     def filesystem(self, _path: str) -> FilesystemFacts:
         return FilesystemFacts("disk", 4000 * GIB_BYTES, int(random.uniform(3590, 3600) * GIB_BYTES))
 

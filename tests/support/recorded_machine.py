@@ -30,6 +30,8 @@ class RecordedMachine:
     mem: MemoryFacts | Exception = field(
         default_factory=lambda: MemoryFacts(total_bytes=65536 * MIB_BYTES, available_bytes=60000 * MIB_BYTES)
     )
+    swap: int | Exception = 8 * GIB_BYTES
+    ksm_saved: int | Exception = 600 * MIB_BYTES
     filesystems: Mapping[str, FilesystemFacts] = field(
         default_factory=lambda: {"/i": a_filesystem(500), "/b": a_filesystem(500)}
     )
@@ -50,6 +52,12 @@ class RecordedMachine:
 
     def memory(self) -> MemoryFacts:
         return _return_or_raise(self.mem)
+
+    def swap_bytes(self) -> int:
+        return _return_or_raise(self.swap)
+
+    def ksm_saved_bytes(self) -> int:
+        return _return_or_raise(self.ksm_saved)
 
     def filesystem(self, path: str) -> FilesystemFacts:
         if path not in self.filesystems:

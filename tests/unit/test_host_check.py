@@ -48,6 +48,28 @@ def test_missing_firmware_fails_only_arm64(monkeypatch):
     assert (on_arm.verdict, on_arm.remedy) == (Verdict.FAILED, "install the package qemu-efi-aarch64")
 
 
+@pytest.mark.parametrize(
+    ("run_file", "active_unit", "verdict", "found"),
+    [
+        ("0", "sf-ksm.service", Verdict.OK, "sf-ksm.service merges pages when memory runs short; it is idle"),
+        ("1", "ksmtuned.service", Verdict.OK, "ksmtuned.service merges pages when memory runs short; it is merging"),
+        ("1", None, Verdict.OK, "is set up"),
+        ("0", None, Verdict.WARNING, "is not set up"),
+        ("2", None, Verdict.WARNING, "is not set up"),
+        (None, "ksmtuned.service", Verdict.WARNING, "is not available"),
+    ],
+)
+def test_ksm_is_set_up_if_it_merges_or_a_unit_would_start_it(tmp_path, run_file, active_unit, verdict, found):
+    if run_file is not None:
+        (tmp_path / "kernel/mm/ksm").mkdir(parents=True)
+        (tmp_path / "kernel/mm/ksm/run").write_text(f"{run_file}\n")
+
+    finding = host_check.check_ksm(lambda unit: unit == active_unit, tmp_path)
+
+    assert finding.verdict is verdict
+    assert found in finding.found
+
+
 def test_each_gpu_gets_a_finding(tmp_path, monkeypatch):
     monkeypatch.setattr(passthrough, "PCI_DEVICES", tmp_path / "devices")
     add_device(tmp_path, "0000:01:00.0", GPU, "nvidia", group=1)
@@ -122,3 +144,4 @@ def test_command_goes_on_without_libvirt_and_api(tmp_path, capsys):
 
     verdicts = {item["check"]: item["verdict"] for item in json.loads(capsys.readouterr().out)["items"]}
     assert (code, verdicts["libvirt"], verdicts["kvm"], verdicts["locking"]) == (1, "failed", "skipped", "ok")
+    assert verdicts["ksm"] in {"ok", "warning"}

@@ -92,6 +92,8 @@ def test_idle_node_publishes_every_figure_by_its_public_name() -> None:
         "memory_available": 60000,
         "memory_reserved_mb": 2048,
         "memory_reserved_mb_clamped": False,
+        "memory_swap_mb": 8192,
+        "memory_ksm_saved_mb": 600,
         "disk_total_gb": 1000,
         "disk_free_gb": 500,
         "disk_reservation_gb": 20,
@@ -105,6 +107,20 @@ def test_idle_node_publishes_every_figure_by_its_public_name() -> None:
         "instances_active": 1,
         "disk_foreign_gb": 500,
     }
+
+
+def test_unreadable_ksm_is_unknown_and_costs_no_other_figure() -> None:
+    sample = sampled(RecordedMachine(ksm_saved=PermissionError("denied")))
+
+    assert sample.failed == {"ksm": "PermissionError: denied"}
+    assert "memory_ksm_saved_mb" not in sample.metrics
+    assert (sample.metrics["memory_max"], sample.metrics["memory_swap_mb"]) == (65536, 8192)
+
+
+def test_nodes_of_one_machine_divide_its_swap_and_the_savings_of_ksm() -> None:
+    metrics = sampled(share="0.25").metrics
+
+    assert (metrics["memory_swap_mb"], metrics["memory_ksm_saved_mb"]) == (2048, 150)
 
 
 def test_age_of_sample_counts_from_when_measuring_began() -> None:

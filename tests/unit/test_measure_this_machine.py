@@ -157,3 +157,46 @@ def test_machine_facts_match_psutil() -> None:
     assert machine.cpu_counts().threads == psutil.cpu_count()
     assert machine.memory().total_bytes == psutil.virtual_memory().total
     assert len(machine.load()) == 3
+
+
+@pytest.mark.parametrize(
+    ("files", "pages"),
+    [
+        pytest.param({"pages_shared": 10, "pages_sharing": 300}, 300, id="Linux 6.1"),
+        pytest.param({"pages_shared": 10, "pages_sharing": 300, "ksm_zero_pages": 50}, 350, id="Linux 6.12"),
+    ],
+)
+@pytest.mark.parametrize("page_bytes", [4096, 65536])
+def test_ksm_saves_the_freed_pages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, int], pages: int, page_bytes: int
+) -> None:
+    monkeypatch.setattr(os, "sysconf", {"SC_PAGE_SIZE": page_bytes}.__getitem__)
+    ksm = tmp_path / "kernel/mm/ksm"
+    ksm.mkdir(parents=True)
+    for name, count in files.items():
+        (ksm / name).write_text(f"{count}\n")
+
+    assert ThisMachine(tmp_path).ksm_saved_bytes() == pages * page_bytes
+
+
+def test_hidden_kernel_files_are_unknown_but_a_kernel_without_swap_and_ksm_has_none(tmp_path: Path) -> None:
+    machine = ThisMachine(sysfs=tmp_path, proc=tmp_path)
+    for read in (machine.swap_bytes, machine.ksm_saved_bytes):
+        with pytest.raises(FileNotFoundError):
+            read()
+
+    (tmp_path / "kernel/mm").mkdir(parents=True)
+    (tmp_path / "meminfo").touch()
+
+    assert (machine.swap_bytes(), machine.ksm_saved_bytes()) == (0, 0)
+
+
+def test_swap_counts_partitions_and_files_but_not_zram(tmp_path: Path) -> None:
+    (tmp_path / "swaps").write_text(
+        "Filename          Type       Size  Used  Priority\n"
+        "/dev/sda2         partition  1000  10    -2\n"
+        "/var/my\\040swap  file       200   0     -3\n"
+        "/dev/zram0        partition  4000  0     100\n"
+    )
+
+    assert ThisMachine(proc=tmp_path).swap_bytes() == 1200 * 1024

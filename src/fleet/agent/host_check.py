@@ -1,6 +1,7 @@
 """`fleet node check`: what a hypervisor needs for fleet's guests. It asks only this machine and its libvirt."""
 
 import re
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,6 +17,8 @@ from fleet.measure.gpus import MachineGpus, this_driver
 from fleet.model.gpu_report import HELD_BY
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
+SYSTEMCTL_SECONDS = 30.0
+KSM_UNITS = ("sf-ksm.service", "ksmtuned.service")  # they keep KSM off while there is enough memory
 
 
 def check_host(settings: Settings) -> Iterator[Finding]:
@@ -32,6 +35,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
         yield Finding("libvirt", Verdict.OK, host.version)
         yield check_kvm(host)
         yield check_firmware(host)
+    yield check_ksm(is_unit_active)
     file = Path(settings.gpu_inventory_file) if settings.gpu_inventory_file else None
     yield from check_gpus(MachineGpus(this_driver(), file).read)
     qemu_user = None if host is None else host.qemu_user
@@ -62,6 +66,31 @@ def check_firmware(host: Host) -> Finding:
     if host.arch == AARCH64:
         return Finding("firmware", Verdict.FAILED, "there is no UEFI firmware, and no arm64 guest starts", remedy)
     return Finding("firmware", Verdict.WARNING, "there is no UEFI firmware, so the node gets no UEFI guests", remedy)
+
+
+def check_ksm(is_active: Callable[[str], bool], sysfs: Path = Path("/sys")) -> Finding:
+    """Never a failure: a host without KSM runs guests, and is the safer one for tenants who distrust each other."""
+    try:
+        is_merging = (sysfs / "kernel/mm/ksm/run").read_text().strip() == "1"
+    except OSError as error:
+        remedy = "use a kernel with KSM, or choose a RAM_OVERCOMMIT_RATIO that needs none"
+        return Finding("ksm", Verdict.WARNING, f"KSM is not available: {error}", remedy)
+    for unit in KSM_UNITS:
+        if is_active(unit):
+            now = "it is merging now" if is_merging else "it is idle now"
+            return Finding("ksm", Verdict.OK, f"KSM is set up: {unit} merges pages when memory runs short; {now}")
+    if is_merging:
+        return Finding("ksm", Verdict.OK, "KSM is set up: it is merging now")
+    remedy = "if RAM_OVERCOMMIT_RATIO is above 1, lower it, or set sf_ksm if the guests may learn about each other"
+    return Finding("ksm", Verdict.WARNING, "KSM is not set up, so identical pages of guests are not merged", remedy)
+
+
+def is_unit_active(unit: str) -> bool:
+    command = ["systemctl", "--quiet", "is-active", unit]
+    try:
+        return subprocess.run(command, capture_output=True, timeout=SYSTEMCTL_SECONDS, check=False).returncode == 0
+    except (OSError, subprocess.TimeoutExpired):
+        return False  # a host without a working systemd runs no unit
 
 
 def check_gpus(read: Callable[[], GpuReading | None]) -> Iterator[Finding]:

@@ -234,6 +234,7 @@ class Node(Record):
     metrics: dict[str, Any] = field(repr=False)
     failed_collectors: dict[str, str]
     capacity: dict[str, Any] | None
+    memory_shortfall_mb: int | None
 
 
 @dataclass(frozen=True, kw_only=True)

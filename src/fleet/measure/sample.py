@@ -73,6 +73,10 @@ def measure(
         available = _part(memory.available_bytes, share, sums.rss_kb * 1024)
         memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))
         metrics |= memory_fields(memory, reservations)
+    with sample.collector("swap"):
+        metrics["memory_swap_mb"] = _part(machine.swap_bytes(), share) // MIB_BYTES
+    with sample.collector("ksm"):
+        metrics["memory_ksm_saved_mb"] = _part(machine.ksm_saved_bytes(), share) // MIB_BYTES
     _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0)
     with sample.collector("disk_busy"):  # not divided by the share: a busy disk is busy for all nodes on it
         sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()

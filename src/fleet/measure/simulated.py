@@ -46,6 +46,12 @@ class SimulatedMachine:
         used = self._node.base_memory_mb + sum(one.memory_mb for one in self._known() if one.state.holds_capacity)
         return facts.MemoryFacts(self._node.memory_mb * MIB_BYTES, max(0, self._node.memory_mb - used) * MIB_BYTES)
 
+    def swap_bytes(self) -> int:
+        return 0
+
+    def ksm_saved_bytes(self) -> int:
+        return 0
+
     def filesystem(self, path: str) -> facts.FilesystemFacts:
         used = self._node.base_disk_gb + ceil(sum(one.disk_occupied_mb or 0 for one in self._known()) / 1024)
         return facts.FilesystemFacts("", self._node.disk_gb * GIB_BYTES, max(0, self._node.disk_gb - used) * GIB_BYTES)

@@ -57,6 +57,25 @@ class ThisMachine:
             pools.append(HugePages(size_kb * 1024, free, reserved))
         return MemoryFacts(memory.total, min(memory.total, available), tuple(pools))
 
+    def swap_bytes(self) -> int:
+        """Leave zram out: it keeps its pages in memory, so its size says nothing about what it can hold."""
+        swaps = self.proc / "swaps"
+        if not swaps.exists() and (self.proc / "meminfo").exists():
+            return 0  # the kernel was built without swap
+        areas = [line.split() for line in swaps.read_text().splitlines()[1:]]
+        return 1024 * sum(int(size_kb) for name, _, size_kb, *_ in areas if not name.startswith("/dev/zram"))
+
+    def ksm_saved_bytes(self) -> int:
+        ksm = self.sysfs / "kernel/mm/ksm"
+        if not ksm.exists() and ksm.parent.exists():
+            return 0  # the kernel was built without KSM
+        # pages_shared counts the copies that remain, and pages_sharing those that were freed.
+        pages = int((ksm / "pages_sharing").read_text())
+        # Pages merged with the kernel's zero page are not among those. Linux 6.1 does not count them yet.
+        with suppress(FileNotFoundError):
+            pages += max(0, int((ksm / "ksm_zero_pages").read_text()))
+        return pages * os.sysconf("SC_PAGE_SIZE")
+
     def filesystem(self, path: str) -> FilesystemFacts:
         usage = os.statvfs(path)
         return FilesystemFacts(device_of(path), usage.f_blocks * usage.f_frsize, usage.f_bavail * usage.f_frsize)

@@ -130,6 +130,22 @@ def wake_risk_mb(sleepy_mb: int, available_mb: int | None, reserved_mb: int | No
     return max(0, sleepy_mb - (available_mb - reserved_mb)) if sleepy_mb else 0
 
 
+def memory_shortfall_mb(
+    committed_mb: int, physical_mb: int | None, swap_mb: int | None, ksm_saved_mb: int | None
+) -> int | None:
+    """Return the memory that would be missing if all instances used all of theirs; None if unknown.
+
+    Swap and KSM matter only beyond the physical memory, so up to there they may be unknown.
+    """
+    if physical_mb is None:
+        return None
+    if committed_mb <= physical_mb:
+        return 0
+    if swap_mb is None or ksm_saved_mb is None:
+        return None
+    return max(0, committed_mb - physical_mb - swap_mb - ksm_saved_mb)
+
+
 def charged(measured: T, committed: T) -> T:
     """Return the larger of measured and committed use."""
     return measured + at_least_zero(committed - measured)

@@ -52,3 +52,12 @@ def measured_of(metrics: Mapping[str, Any], config: ClusterConfig) -> capacity.M
         memory_foreign_mb=whole_or_none(metrics.get("memory_foreign_mb")),
         disk_foreign_gb=whole_or_none(metrics.get("disk_foreign_gb")),
     )
+
+
+def memory_shortfall_of(metrics: Mapping[str, Any], committed_mb: int) -> int | None:
+    return capacity.memory_shortfall_mb(
+        committed_mb,
+        physical_mb=whole_or_none(metrics.get("memory_max")) or None,
+        swap_mb=whole_or_none(metrics.get("memory_swap_mb")),
+        ksm_saved_mb=whole_or_none(metrics.get("memory_ksm_saved_mb")),
+    )

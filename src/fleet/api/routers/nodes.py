@@ -18,6 +18,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict
+from fleet.model.figures import memory_shortfall_of
 from fleet.model.gpu_declaration import InventoryBody
 from fleet.model.gpu_report import Unit
 from fleet.model.input_errors import invalid
@@ -108,6 +109,9 @@ class NodeAnswer(ResponseModel):
     metrics: dict[str, Any] = Field(description="the latest sample")
     failed_collectors: dict[str, str] = source("failed")
     capacity: CapacityAnswer | None = source("row", description="null until the ledger has sized the node")
+    memory_shortfall_mb: int | None = Field(
+        description="by how much the committed memory exceeds physical memory, swap and KSM's savings; null: unknown"
+    )
 
 
 class NodeTokenAnswer(ResponseModel):
@@ -154,6 +158,7 @@ def node_answer(node: NodeView) -> NodeAnswer:
         mig_profiles_used={profile: pool.used for profile, pool in pools.items()},
         gpus=node.gpus.of(Unit.CARD),
         mig_instances=node.gpus.of(Unit.SLICE),
+        memory_shortfall_mb=None if node.row is None else memory_shortfall_of(node.metrics, node.row.used.memory_mb),
     )
 
 

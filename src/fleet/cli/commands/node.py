@@ -25,7 +25,10 @@ from fleet.client.routes import segment, without_none
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
 DIMENSIONS: Final = ("cpus", "memory_mb", "disk_gb", "instances")
-MEASURED: Final = ("metrics", "failed_collectors", "capacity", "gpus", "mig_instances", "worker", "ranks_last_until")
+MEASURED: Final = (
+    *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
+    *("gpus", "mig_instances", "worker", "ranks_last_until"),
+)
 GPU_TABLES: Final = {
     "gpus": ("uuid", "model", "memory_mb", "state", "bound_to"),
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
@@ -151,6 +154,11 @@ def show(cli: CliContext, name: Name) -> None:
             output.listing(node[key], columns)
     if worker and worker.get("emulated"):
         output.text("\nThis node has no KVM, so its guests are emulated and slow. `fleet node check` on it says why.")
+    if shortfall_mb := node.get("memory_shortfall_mb"):
+        output.text(
+            f"\nThe committed memory exceeds physical memory, swap and KSM's savings by {shortfall_mb} MiB."
+            " If the guests use all of theirs, the kernel kills some."
+        )
     if guests:
         output.text("\nThese guests lack free page reporting: they keep freed memory until they are recreated.")
         output.listing(guests, ("name", "uuid"))
@@ -158,7 +166,7 @@ def show(cli: CliContext, name: Name) -> None:
 
 @app.command()
 def check(cli: CliContext, config: Config = None) -> None:
-    """Check this hypervisor: KVM, firmware, IOMMU groups and storage. Run it as root; it needs no API."""
+    """Check this hypervisor: KVM, firmware, KSM, IOMMU groups and storage. Run it as root; it needs no API."""
     from fleet.agent.findings import Verdict
     from fleet.agent.host_check import check_host
 

@@ -53,6 +53,9 @@ class GaugedNode(NamedTuple):
     sample_age_seconds: float | None
     memory_available: int | None
     memory_reserved_mb: Any  # as the node has sent it; None without sleepy memory, which saves parsing the sample
+    memory_max: int | None
+    memory_swap_mb: Any  # this and the next as the node has sent them; None while the committed memory fits without
+    memory_ksm_saved_mb: Any
     certificate_expiry: Any  # as the node has sent it
     domain_differences: int | None
 
@@ -70,6 +73,9 @@ GAUGED = Sql(f"""
     SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
             c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
             CASE WHEN c.sleepy_memory_mb > 0 THEN JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') END,
+            m.memory_max,
+            CASE WHEN c.used_memory_mb > m.memory_max THEN JSON_EXTRACT(m.metrics, '$.memory_swap_mb') END,
+            CASE WHEN c.used_memory_mb > m.memory_max THEN JSON_EXTRACT(m.metrics, '$.memory_ksm_saved_mb') END,
             JSON_EXTRACT(m.metrics, '$.certificate_expiry')),
         {_COUNTERS}, n.domain_differences
     FROM {node_rows.TABLES} {_PAGE}

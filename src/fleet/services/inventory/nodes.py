@@ -41,7 +41,7 @@ _WHOLE = {
     *("cpu_threads", "cpu_cores", "cpu_max", "cpu_schedulable", "cpu_max_per_instance", "cpu_foreign_vcpus"),
     *("cpu_total_instance_vcpus", "memory_max", "memory_available", "memory_reserved_mb", "memory_foreign_mb"),
     *("memory_total_instance_actual", "disk_total_gb", "disk_free_gb", "disk_foreign_gb", "queue_waiting"),
-    *("instances_total", "instances_active"),
+    *("memory_swap_mb", "memory_ksm_saved_mb", "instances_total", "instances_active"),
 }
 
 

@@ -42,6 +42,7 @@ GAUGES = (
     GaugeSpec(CAPACITY + "node_counted", "Whether the cluster's totals include the node.", YES, _NODE),
     GaugeSpec("node_sleepy_memory_mb", "Memory of instances that sleep when idle.", "MiB", _NODE),
     GaugeSpec("node_wake_risk_mb", "Memory shortfall if all sleepy instances wake at once.", "MiB", _NODE),
+    GaugeSpec("node_memory_shortfall_mb", "Committed memory beyond physical, swap and KSM's savings.", "MiB", _NODE),
     GaugeSpec("node_domain_differences", "Unresolved differences between domains and ledger.", "domains", _NODE),
     GaugeSpec("node_sample_age_seconds", "Age of the last sample, by the database's clock.", "seconds", _NODE),
     GaugeSpec("node_resource_health", "0 while the node is in error, else 1.", YES, _NODE),

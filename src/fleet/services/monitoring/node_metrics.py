@@ -72,6 +72,7 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
     for name in ("counted", "cpu_load_1", "cpu_schedulable"):
         yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])
     yield Column("node_wake_risk_mb", {}, [_wake_risk_mb(node) for node in nodes])
+    yield Column("node_memory_shortfall_mb", {}, [_memory_shortfall_mb(node) for node in nodes])
     expiries = [whole_or_none(node.certificate_expiry) for node in nodes]
     yield Column("node_certificate_expiry_timestamp_seconds", {}, expiries)
     yield Column("node_sleepy_memory_mb", {}, _counter(nodes, "sleepy_memory_mb"))
@@ -99,3 +100,14 @@ def _wake_risk_mb(node: GaugedNode) -> int | None:
     sleepy_mb = node.counters.sleepy_memory_mb
     reserved_mb = whole_or_none(node.memory_reserved_mb) if sleepy_mb else 0
     return capacity.wake_risk_mb(sleepy_mb, node.memory_available, reserved_mb)
+
+
+def _memory_shortfall_mb(node: GaugedNode) -> int | None:
+    if node.counters is None:
+        return None
+    return capacity.memory_shortfall_mb(
+        node.counters.used_memory_mb,
+        physical_mb=node.memory_max or None,
+        swap_mb=whole_or_none(node.memory_swap_mb),
+        ksm_saved_mb=whole_or_none(node.memory_ksm_saved_mb),
+    )

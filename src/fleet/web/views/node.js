@@ -3,6 +3,7 @@
 import { nodeActions } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
+import { amount } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { loadChart } from "../ui/chart.js";
 import { eventList } from "../ui/events.js";
@@ -21,6 +22,9 @@ const details = (node) =>
     Architecture: node.arch,
     Backend: node.backend,
     Storage: node.capacity?.storage ?? "local",
+    Swap: amount(node.metrics.memory_swap_mb, "memory_mb"),
+    "Saved by KSM": amount(node.metrics.memory_ksm_saved_mb, "memory_mb"),
+    "Memory shortfall": amount(node.memory_shortfall_mb, "memory_mb"),
     Networks: node.worker?.networks.join(", "),
     Worker: node.worker?.version,
     Features: node.worker?.features.join(", "),
@@ -50,6 +54,13 @@ export const nodeView = (name) =>
           "This node has no KVM, so its guests are emulated and many times slower. ",
           el("code", "fleet node check"),
           " on it says why.",
+        ),
+      node.memory_shortfall_mb > 0 &&
+        notice(
+          "warn",
+          "The committed memory exceeds physical memory, swap and KSM's savings by ",
+          amount(node.memory_shortfall_mb, "memory_mb"),
+          ". If the guests use all of theirs, the kernel kills some.",
         ),
       el(
         "div.columns",
