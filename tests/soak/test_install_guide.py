@@ -38,6 +38,11 @@ def test_guide_leads_from_empty_machines_to_migrated_guest():
             if "site.yml" in step:
                 shell("(" + step.replace("site.yml", "site.yml --check --diff") + ")")
                 assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in lab.hosts.values()] == [""] * 3
+            if "node check" in step:
+                # Container hosts have no /dev/kvm, and the guide says that it works without.
+                report = shell(f"{step.rstrip()} || true")
+                assert re.findall(r"^failed +(\w+)", report, re.MULTILINE) == ["kvm", "kvm"], report
+                continue
             began = time.monotonic()
             # Only the first step downloads, so it runs outside the lab's network.
             output = shell(step, ("env", f"HOME={home}") if number == 1 else lab.enter)
