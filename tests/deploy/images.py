@@ -1,4 +1,4 @@
-"""What a lab installs from: Debian root file systems, Debian packages and wheels.
+"""What container hosts and lab machines install from: Debian root file systems, Debian packages and wheels.
 
 All are cached under a digest of their inputs. Only a cache miss needs a network.
 """
@@ -43,6 +43,7 @@ cd "$1/srv/packages"
 APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only -o Dir::Cache::archives="$PWD" \
     -o APT::Sandbox::User=root {PACKAGES} {OPTIONAL}
 {INDEX} > Packages
+cp "$1/etc/apt/sources.list" debian.list
 """
 # Every host shares this root, so only a role may start a database.
 PREINSTALL = f"""
@@ -65,6 +66,10 @@ def run(*command: str | Path, check: bool = True, stdin: str = "") -> str:
     return done.stdout.strip()
 
 
+def run_in_root(root: Path, script: str) -> None:
+    run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, *CLEAN, "sh", "-ec", script)
+
+
 def cached(kind: str, inputs: str, build: Callable[[Path], object]) -> Path:
     folder = cache(kind) / hashlib.sha256(f"{platform.machine()} {inputs}".encode()).hexdigest()[:16]
     with folder.with_suffix(".lock").open("w") as lock:
@@ -80,7 +85,7 @@ def cached(kind: str, inputs: str, build: Callable[[Path], object]) -> Path:
 def empty_root(release: int) -> Path:
     """Debian with SSH and Python. Its apt installs from a repository in /srv/packages."""
     if os.geteuid() != 0:
-        cannot_run("only root can boot test hosts")
+        cannot_run("only root can boot container hosts")
 
     def build(root: Path) -> None:
         options = ("--variant=apt", f"--include={BASE}", f"--customize-hook={DOWNLOAD}")
@@ -96,21 +101,22 @@ def preinstalled_root(release: int) -> Path:
 
     def build(root: Path) -> None:
         run("cp", "--archive", empty, root)
-        run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, *CLEAN, "sh", "-ec", PREINSTALL)
+        run_in_root(root, PREINSTALL)
 
     return cached("roots", f"{empty.name} {PREINSTALL}", build)
 
 
 def further_packages(release: int, names: str) -> Path:
-    """Packages that one test needs beside those of `preinstalled_root`, from this machine's own apt sources."""
-    if platform.freedesktop_os_release().get("VERSION_CODENAME") != SUITES[release]:
-        cannot_run(f"only Debian {release} can download {names} for a test host")
+    """Packages that few tests need beside those of `preinstalled_root`."""
     root = preinstalled_root(release)
 
     def build(folder: Path) -> None:
         (folder / "partial").mkdir(parents=True)
         (folder / "lists/partial").mkdir(parents=True)
         options = {
+            "Dir::Etc::SourceList": root / "srv/packages/debian.list",
+            "Dir::Etc::SourceParts": root / "etc/apt/sources.list.d",
+            "Dir::Etc::TrustedParts": root / "etc/apt/trusted.gpg.d",
             "Dir::State::status": root / "var/lib/dpkg/status",
             "Dir::State::lists": folder / "lists",
             "Dir::Cache": folder,

@@ -1,4 +1,4 @@
-"""One roll-out to three booted hosts, with a real guest. Each test leaves the fleet healthy."""
+"""One roll-out to three container hosts, with a real guest. Each test leaves the fleet healthy."""
 
 import json
 import re
@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.deploy.lab import Host, Lab, boot, qemu_pids, wait_until
+from tests.deploy.container_hosts import ContainerHost, boot, qemu_pids
+from tests.deploy.site import Site, wait_until
+from tests.deploy.wire import CAPTURE, CAPTURING
 
 # The first test's timeout includes the roll-out and, with an empty cache, building the root file system.
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3000)]
@@ -18,75 +20,59 @@ UNITS = [(host, unit) for host in ("c1", "h1") for unit in DAEMONS[host]]
 INSTANCES = "/srv/my 9%n"  # systemd expands %n and splits at spaces
 GPUS = {"gpus": [{"uuid": "GPU-1", "model": "NVIDIA A100", "compute_cap": "8.0", "memory_mb": 40960}]}
 H2 = {"sf_node_ram_reservation_gb": "0.5", "sf_node_labels": {"rack": "b"}, "sf_gpu_inventory": GPUS}
-# Counts the bytes on eth0, and the packets that show the guest's memory, until /run/capturing is removed.
-CAPTURE = """
-import contextlib, pathlib, socket
-wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-wire.bind(("eth0", 3))
-wire.settimeout(0.2)
-flag = pathlib.Path("/run/capturing")
-flag.touch()
-size = readable = 0
-while flag.exists():
-    with contextlib.suppress(TimeoutError):
-        packet = wire.recv(1 << 17)
-        size += len(packet)
-        readable += bytes(256) in packet or b"<domain " in packet
-print(size, readable)
-"""
 
 
-def fleet(lab: Lab, command: str, *, check: bool = True) -> str:
-    return lab.hosts["c1"].run(f". /etc/sf/admin.sh; fleet {command}", check=check)
+def fleet(site: Site, command: str, *, check: bool = True) -> str:
+    return site.hosts["c1"].run(f". /etc/sf/admin.sh; fleet {command}", check=check)
 
 
-def show(lab: Lab, kind: str, name: str):
+def show(site: Site, kind: str, name: str):
     """Return the object, or {} while the API is down."""
-    return json.loads(fleet(lab, f"--json {kind} show {name}", check=False) or "{}")
+    return json.loads(fleet(site, f"--json {kind} show {name}", check=False) or "{}")
 
 
-def roll_out(lab: Lab, *arguments: str) -> list[int]:
+def roll_out(site: Site, *arguments: str) -> list[int]:
     """Run site.yml and return each host's number of changes."""
-    done = lab.play("site.yml", "--diff", *arguments)
-    with (lab.folder / "ansible.log").open("a") as log:
+    done = site.play("site.yml", "--diff", *arguments)
+    with (site.folder / "ansible.log").open("a") as log:
         log.write(done.output)
     assert done.returncode == 0, done.output[-6000:]
-    return [done.counts(name)["changed"] for name in lab.hosts]
+    return [done.counts(name)["changed"] for name in site.hosts]
 
 
-def create(lab: Lab, name: str, options: str = "") -> None:
-    fleet(lab, f"instance create {name} --image tiny --memory 128M --disk 1G {options}")
+def create(site: Site, name: str, options: str = "") -> None:
+    fleet(site, f"instance create {name} --image tiny --memory 128M --disk 1G {options}")
 
 
-def wait_for_page(host: Host) -> None:
+def wait_for_page(host: ContainerHost) -> None:
     def served() -> bool:
-        address = show(host.lab, "instance", "web").get("ports", {}).get("80")
+        address = show(host.site, "instance", "web").get("ports", {}).get("80")
         get = f"from urllib.request import urlopen; print(urlopen('http://{address}', timeout=10).read())"
         return bool(address) and "<h1>web</h1>" in host.run("python3", stdin=get, check=False)
 
     wait_until(served, f"the guest serves its page on {host.name}")
 
 
-def daemon_pids(lab: Lab) -> dict[tuple[str, str], str]:
-    return {(name, unit): lab.hosts[name].unit(unit, "MainPID") for name, units in DAEMONS.items() for unit in units}
+def daemon_pids(site: Site) -> dict[tuple[str, str], str]:
+    return {(name, unit): site.hosts[name].unit(unit, "MainPID") for name, units in DAEMONS.items() for unit in units}
 
 
-def assert_recovers(host: Host) -> None:
+def assert_recovers(host: ContainerHost) -> None:
     """The guest serves its page, its host takes a new guest, and the ledger agrees with libvirt."""
-    lab = host.lab
+    site = host.site
     wait_for_page(host)
     probe = f"instance create probe --image tiny --memory 128M --disk 1G --node {host.name}"
-    wait_until(lambda: fleet(lab, f"{probe} --dry-run >&2 && echo fits", check=False), f"{host.name} has room")
-    fleet(lab, f"{probe} --wait")
-    fleet(lab, "instance delete probe --wait")
-    wait_until(lambda: fleet(lab, "ctl audit-domains >&2 && echo agree", check=False), "domains and charges agree")
-    fleet(lab, "ctl verify-ledger")
+    wait_until(lambda: fleet(site, f"{probe} --dry-run >&2 && echo fits", check=False), f"{host.name} has room")
+    fleet(site, f"{probe} --wait")
+    fleet(site, "instance delete probe --wait")
+    wait_until(lambda: fleet(site, "ctl audit-domains >&2 && echo agree", check=False), "domains and charges agree")
+    fleet(site, "ctl verify-ledger")
 
 
 @pytest.fixture(scope="module")
-def lab(wheel, host_packages):
-    with boot() as lab:
-        lab.write_inventory(
+def site(wheel, host_packages):
+    with boot() as site:
+        site.write_inventory(
             sf_fleet_wheel=str(wheel),
             sf_instances_path=INSTANCES,
             sf_node_networks="default=user",
@@ -98,40 +84,40 @@ def lab(wheel, host_packages):
             # The hosts report the load of the machine that runs the tests.
             sf_cluster_config={"SHOW_NODES_TO_TENANTS": False, "SCHEDULER_TARGET_LOAD": 0},
         )
-        (lab.inventory / "host_vars").mkdir(exist_ok=True)
-        (lab.inventory / "host_vars/h2.json").write_text(json.dumps(H2))
-        roll_out(lab)
+        (site.inventory / "host_vars").mkdir(exist_ok=True)
+        (site.inventory / "host_vars/h2.json").write_text(json.dumps(H2))
+        roll_out(site)
         for name in ("vmlinuz", "initramfs"):
-            shutil.copy(host_packages / name, lab.hosts["c1"].path("/root"))
-        fleet(lab, "image add tiny /root/vmlinuz --initrd /root/initramfs")
-        create(lab, "web", "--node h1 --wait")
-        wait_for_page(lab.hosts["h1"])
-        yield lab
+            shutil.copy(host_packages / name, site.hosts["c1"].path("/root"))
+        fleet(site, "image add tiny /root/vmlinuz --initrd /root/initramfs")
+        create(site, "web", "--node h1 --wait")
+        wait_for_page(site.hosts["h1"])
+        yield site
 
 
 @pytest.fixture
-def host(lab):
+def host(site):
     """The hypervisor that runs the guest."""
-    return next(host for host in lab.hosts.values() if qemu_pids(host))
+    return next(host for host in site.hosts.values() if qemu_pids(host))
 
 
-def test_hosts_run_daemons_of_their_groups(lab):
+def test_hosts_run_daemons_of_their_groups(site):
     for name, units in DAEMONS.items():
-        listed = lab.hosts[name].run("systemctl list-units --plain --no-legend --state=running 'sf-*.service'")
+        listed = site.hosts[name].run("systemctl list-units --plain --no-legend --state=running 'sf-*.service'")
         assert tuple(re.findall(r"^(\S+)\.service", listed, re.MULTILINE)) == units
 
 
-def test_inventory_values_reach_fleet(lab):
-    assert "NODE_RAM_RESERVATION_GB=0.25\n" in lab.hosts["h1"].path("/etc/sf/config").read_text()
-    assert "NODE_RAM_RESERVATION_GB=0.5\n" in lab.hosts["h2"].path("/etc/sf/config").read_text()
-    assert json.loads(lab.hosts["h2"].path("/etc/sf/gpus.json").read_text()) == GPUS
-    assert {host.run("id -u sf; id -g sf") for host in lab.hosts.values()} == {"64900\n64900"}
-    assert show(lab, "node", "h2")["labels"]["rack"] == "b"
-    assert "false" in fleet(lab, "ctl get-config SHOW_NODES_TO_TENANTS").lower()
+def test_inventory_values_reach_fleet(site):
+    assert "NODE_RAM_RESERVATION_GB=0.25\n" in site.hosts["h1"].path("/etc/sf/config").read_text()
+    assert "NODE_RAM_RESERVATION_GB=0.5\n" in site.hosts["h2"].path("/etc/sf/config").read_text()
+    assert json.loads(site.hosts["h2"].path("/etc/sf/gpus.json").read_text()) == GPUS
+    assert {host.run("id -u sf; id -g sf") for host in site.hosts.values()} == {"64900\n64900"}
+    assert show(site, "node", "h2")["labels"]["rack"] == "b"
+    assert "false" in fleet(site, "ctl get-config SHOW_NODES_TO_TENANTS").lower()
 
 
-def test_libvirtd_starts_all_its_threads(lab):
-    pool = lab.hosts["h1"].run("virt-admin -c libvirtd:///system server-threadpool-info libvirtd")
+def test_libvirtd_starts_all_its_threads(site):
+    pool = site.hosts["h1"].run("virt-admin -c libvirtd:///system server-threadpool-info libvirtd")
     assert re.findall(r"(?:min|max|n)Workers *: (\d+)", pool) == ["40", "40", "40"]
 
 
@@ -141,8 +127,8 @@ def test_daemons_cannot_change_their_code_or_configuration(host):
 
 
 @pytest.mark.parametrize(("name", "unit"), UNITS)
-def test_running_unit_is_sandboxed(lab, name, unit):
-    host = lab.hosts[name]
+def test_running_unit_is_sandboxed(site, name, unit):
+    host = site.hosts[name]
     host.run(f"systemd-analyze security --threshold={20 if unit in CONTROL else 35} {unit}")
     pid = host.unit(unit, "MainPID")
     status = dict(re.findall(r"(\w+):\t(\w+)", host.run(f"cat /proc/{pid}/status")))
@@ -152,23 +138,23 @@ def test_running_unit_is_sandboxed(lab, name, unit):
     assert host.run(f"findmnt --task {pid} --noheadings --output OPTIONS /").startswith("ro,")
 
 
-def test_guest_migrates_over_tls(lab, host):
-    target = lab.hosts["h2" if host.name == "h1" else "h1"]
+def test_guest_migrates_over_tls(site, host):
+    target = site.hosts["h2" if host.name == "h1" else "h1"]
     with ThreadPoolExecutor() as pool:
-        capture = pool.submit(target.run, "python3", stdin=CAPTURE)
-        wait_until(target.path("/run/capturing").exists, "the capture starts")
+        capture = pool.submit(target.run, "python3 - eth0", stdin=CAPTURE)
+        wait_until(target.path(CAPTURING).exists, "the capture starts")
         try:
-            fleet(lab, f"instance migrate web --to {target.name} --wait")
+            fleet(site, f"instance migrate web --to {target.name} --wait")
         finally:
-            target.path("/run/capturing").unlink()
+            target.path(CAPTURING).unlink()
     size, readable = map(int, capture.result().split())
 
     assert size > 1_000_000
     assert readable == 0
     wait_for_page(target)
-    assert fleet(lab, "instance console web").count("FLEET-UP") == 1
+    assert fleet(site, "instance console web").count("FLEET-UP") == 1
     assert host.run("virsh list --all --name") == ""
-    fleet(lab, "ctl verify-ledger")
+    fleet(site, "ctl verify-ledger")
 
 
 def test_guest_survives_restarts_of_fleet_and_libvirt(host):
@@ -185,7 +171,7 @@ def test_guest_survives_restarts_of_fleet_and_libvirt(host):
 
 def test_guest_starts_again_after_its_host_crashes(host):
     with host.crashed():
-        fleet(host.lab, "ctl verify-ledger")
+        fleet(host.site, "ctl verify-ledger")
 
     assert_recovers(host)
 
@@ -198,25 +184,25 @@ def test_guest_starts_again_after_its_host_reboots(host):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("fault", [Host.frozen, Host.disconnected])
-def test_silent_host_goes_missing_and_catches_up(lab, host, fault):
+@pytest.mark.parametrize("fault", [ContainerHost.frozen, ContainerHost.disconnected])
+def test_silent_host_goes_missing_and_catches_up(site, host, fault):
     before = qemu_pids(host)
     with fault(host):
-        create(lab, "queued", f"--node {host.name}")
-        wait_until(lambda: show(lab, "node", host.name)["state"] == "missing", "the node is missing")
-        create(lab, "elsewhere", "--wait")
-        assert show(lab, "instance", "elsewhere")["node"] != host.name
-    wait_until(lambda: show(lab, "instance", "queued")["state"] != "creating", "the queued create ends")
-    fleet(lab, "instance delete queued elsewhere --wait")
+        create(site, "queued", f"--node {host.name}")
+        wait_until(lambda: show(site, "node", host.name)["state"] == "missing", "the node is missing")
+        create(site, "elsewhere", "--wait")
+        assert show(site, "instance", "elsewhere")["node"] != host.name
+    wait_until(lambda: show(site, "instance", "queued")["state"] != "creating", "the queued create ends")
+    fleet(site, "instance delete queued elsewhere --wait")
 
     assert_recovers(host)
     assert qemu_pids(host) == before
 
 
 @pytest.mark.soak
-def test_fleet_recovers_after_control_host_crashes(lab, host):
+def test_fleet_recovers_after_control_host_crashes(site, host):
     before = qemu_pids(host)
-    with lab.hosts["c1"].crashed():
+    with site.hosts["c1"].crashed():
         host.run("systemctl restart --no-block sf-worker")
 
     assert_recovers(host)
@@ -224,9 +210,9 @@ def test_fleet_recovers_after_control_host_crashes(lab, host):
 
 
 @pytest.mark.soak
-def test_daemons_that_start_without_database_wait_for_it(lab, host):
+def test_daemons_that_start_without_database_wait_for_it(site, host):
     """The daemons recover without an operator and without a restart storm."""
-    control = lab.hosts["c1"]
+    control = site.hosts["c1"]
     control.run("systemctl stop mariadb sf-api sf-reconciler; systemctl start --no-block sf-api sf-reconciler")
     journal = "journalctl -q _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID sf-api)"
     wait_until(lambda: "database" in control.run(journal).lower(), "the API misses the database")
@@ -247,22 +233,22 @@ def test_watchdog_restarts_hung_daemon(host):
 
 @pytest.mark.soak
 @pytest.mark.parametrize("arguments", [(), ("--check",)], ids=["run", "check"])
-def test_second_run_changes_and_restarts_nothing(lab, arguments):
-    before = daemon_pids(lab)
+def test_second_run_changes_and_restarts_nothing(site, arguments):
+    before = daemon_pids(site)
 
-    assert roll_out(lab, *arguments) == [0, 0, 0]
-    assert daemon_pids(lab) == before
+    assert roll_out(site, *arguments) == [0, 0, 0]
+    assert daemon_pids(site) == before
 
 
 @pytest.mark.soak
-def test_next_run_performs_missed_restart(lab):
+def test_next_run_performs_missed_restart(site):
     """A run ended between writing the file and the restart, so the next one finds no file to change."""
-    before = daemon_pids(lab)
-    lab.hosts["h2"].run("sed -i s/RAM_RESERVATION_GB=0.5/RAM_RESERVATION_GB=0.75/ /etc/sf/config")
-    (lab.inventory / "host_vars/h2.json").write_text(json.dumps(H2 | {"sf_node_ram_reservation_gb": 0.75}))
-    roll_out(lab)
+    before = daemon_pids(site)
+    site.hosts["h2"].run("sed -i s/RAM_RESERVATION_GB=0.5/RAM_RESERVATION_GB=0.75/ /etc/sf/config")
+    (site.inventory / "host_vars/h2.json").write_text(json.dumps(H2 | {"sf_node_ram_reservation_gb": 0.75}))
+    roll_out(site)
 
-    assert {key for key, pid in daemon_pids(lab).items() if pid != before[key]} == {("h2", unit) for unit in NODE}
+    assert {key for key, pid in daemon_pids(site).items() if pid != before[key]} == {("h2", unit) for unit in NODE}
 
 
 def test_node_has_no_database_url(host):
@@ -272,38 +258,38 @@ def test_node_has_no_database_url(host):
     assert host.run(f"grep -rl DATABASE_URL /etc/sf /etc/systemd/system {environments}", check=False) == ""
 
 
-def test_no_secret_in_arguments_logs_or_world_readable_files(lab):
-    secrets = {(lab.inventory / "secrets/accounts.seed").read_text().strip()}
-    secrets |= set(lab.hosts["c1"].run("awk 1 /var/lib/sf/admin.key /etc/redis/admin.password").split())
-    secrets |= {lab.hosts[name].run("cat /etc/sf/node.token") for name in ("h1", "h2")}
-    for host in lab.hosts.values():
+def test_no_secret_in_arguments_logs_or_world_readable_files(site):
+    secrets = {(site.inventory / "secrets/accounts.seed").read_text().strip()}
+    secrets |= set(site.hosts["c1"].run("awk 1 /var/lib/sf/admin.key /etc/redis/admin.password").split())
+    secrets |= {site.hosts[name].run("cat /etc/sf/node.token") for name in ("h1", "h2")}
+    for host in site.hosts.values():
         secrets |= set(re.findall(r"(?:://[^:/]+:|SECRET=')([^@']+)", host.run("cat /etc/sf/secrets/*")))
         secrets |= set(host.run("find /etc -name '*key.pem' -exec sed -sn 3p {} +").split())
     assert len(secrets) >= 20
     patterns = "\n".join(secrets)
-    ansible = (lab.folder / "ansible.log").read_text()
+    ansible = (site.folder / "ansible.log").read_text()
 
-    for host in lab.hosts.values():
+    for host in site.hosts.values():
         visible = ansible + host.run("ps -eww -o args; journalctl --all -o verbose; systemctl show '*.service'")
         assert [line for secret in secrets if secret in visible for line in visible.split("\n") if secret in line] == []
         assert host.run("grep -rlFf - /var/log", stdin=patterns, check=False) == ""
         search = f"runuser -u nobody -- grep -rlsFf - /etc /run /tmp /var /root /opt/sf/wheels '{INSTANCES}'"
         assert host.run(search, stdin=patterns, check=False) == ""
-    assert lab.run("find", lab.inventory / "secrets", "-maxdepth", "0", "-perm", "/077") == ""
+    assert site.run("find", site.inventory / "secrets", "-maxdepth", "0", "-perm", "/077") == ""
 
 
 @pytest.mark.soak
 def test_machine_image_has_enabled_units_and_starts_nothing(wheel):
-    with boot({"h1": 12}) as lab:
-        lab.write_inventory(
+    with boot({"h1": 12}) as site:
+        site.write_inventory(
             sf_fleet_wheel=str(wheel),
             sf_manage_services=False,
             sf_node_backend="simulated",
             sf_database_url="mysql+pymysql://fleet:p#ss$word@127.0.0.1/fleet",
             sf_redis_url="redis://127.0.0.1:6379/0",
         )
-        roll_out(lab)
-        host = lab.hosts["h1"]
+        roll_out(site)
+        host = site.hosts["h1"]
 
         for unit in NODE:
             assert (host.unit(unit, "UnitFileState"), host.unit(unit, "ActiveState")) == ("enabled", "inactive")

@@ -1,4 +1,4 @@
-"""Debian's fence_ipmilan under the reconciler's systemd unit, against ipmi_sim on the loopback of a booted host."""
+"""Debian's fence_ipmilan under the reconciler's systemd unit, against ipmi_sim on the loopback of a container host."""
 
 import json
 import shutil
@@ -7,7 +7,8 @@ import pytest
 import yaml
 
 from tests.deploy import images
-from tests.deploy.lab import boot, wait_until
+from tests.deploy.container_hosts import boot
+from tests.deploy.site import wait_until
 
 pytestmark = pytest.mark.timeout(3000)
 
@@ -58,8 +59,8 @@ DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends openi
 """
 
 
-def install(lab):
-    host = lab.hosts["c1"]
+def install(site):
+    host = site.hosts["c1"]
     shutil.copytree(images.further_packages(12, "fence-agents ipmitool openipmi"), host.path("/root/debs"))
     host.run("echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast")
     host.run(ADD_PACKAGES)
@@ -68,19 +69,19 @@ def install(lab):
         host.path(f"/root/bmc/{name}").write_text(content)
     host.run("chmod +x /root/bmc/chassis")
     host.run("systemd-run --unit=bmc ipmi_sim -n -c /root/bmc/lan.conf -f /root/bmc/commands -s /root/bmc")
-    lab.write_inventory(sf_fleet_wheel=str(images.build_wheel(lab.folder)), sf_api_workers=1, sf_fence=FENCE)
-    with (lab.inventory / "hosts.yml").open("a") as hosts:
+    site.write_inventory(sf_fleet_wheel=str(images.build_wheel(site.folder)), sf_api_workers=1, sf_fence=FENCE)
+    with (site.inventory / "hosts.yml").open("a") as hosts:
         yaml.safe_dump({"database_nodes": {"hosts": {"c1": {}}}}, hosts)  # which makes it a node
-    done = lab.play("site.yml", "--diff")
+    done = site.play("site.yml", "--diff")
     assert done.returncode == 0, done.output[-6000:]
     assert PASSWORD not in done.output
 
 
 @pytest.fixture(scope="module")
 def host():
-    with boot({"c1": 12}) as lab:
-        install(lab)
-        yield lab.hosts["c1"]
+    with boot({"c1": 12}) as site:
+        install(site)
+        yield site.hosts["c1"]
 
 
 def fleet(host, command):

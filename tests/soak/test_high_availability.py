@@ -1,4 +1,4 @@
-"""Two control hosts and replicated servers on three booted hosts. A guest runs through failover.md and backup.md."""
+"""Two control hosts and replicated servers on three container hosts. A guest runs through failover.md and backup.md."""
 
 import re
 import shutil
@@ -6,9 +6,10 @@ import shutil
 import pytest
 import yaml
 
+from tests.deploy.container_hosts import boot, qemu_pids
 from tests.deploy.images import build_wheel
-from tests.deploy.lab import boot, qemu_pids, wait_until
 from tests.deploy.roots import REPOSITORY
+from tests.deploy.site import wait_until
 from tests.soak.runbooks import blocks
 
 GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3", "hypervisors": "c2 c3"}
@@ -30,8 +31,8 @@ def sql(host, statement):
     return host.run("mariadb -BN", stdin=statement)
 
 
-def play(lab, *arguments):
-    done = lab.play("site.yml", *arguments)
+def play(site, *arguments):
+    done = site.play("site.yml", *arguments)
     assert done.returncode == 0, done.output[-6000:]
 
 
@@ -39,7 +40,7 @@ def follow(host, *steps):
     """Run a page's Ansible commands on the controller, and its other commands on `host`."""
     for step in steps:
         if step.startswith("ansible"):
-            host.lab.run("sh", "-ec", step.replace("INVENTORY", f"{host.lab.inventory}/hosts.yml"))
+            host.site.run("sh", "-ec", step.replace("INVENTORY", f"{host.site.inventory}/hosts.yml"))
         else:
             host.run(f". /etc/sf/admin.sh; cd; {step}")
 
@@ -70,8 +71,8 @@ def assert_replicates(primary, *replicas):
         assert sql(replica, f"SELECT @@read_only, MASTER_GTID_WAIT('{position}', 100)") == "1\t0"
 
 
-def install(lab, wheel):
-    lab.write_inventory(
+def install(site, wheel):
+    site.write_inventory(
         sf_fleet_wheel=str(wheel),
         sf_node_ram_reservation_gb=0.25,
         sf_node_cpu_reservation_threads=0,
@@ -80,12 +81,12 @@ def install(lab, wheel):
         sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
     )
     groups = {
-        group: {"hosts": {name: {"ansible_host": lab.hosts[name].address} for name in names.split()}}
+        group: {"hosts": {name: {"ansible_host": site.hosts[name].address} for name in names.split()}}
         for group, names in GROUPS.items()
     }
-    (lab.inventory / "hosts.yml").write_text(yaml.safe_dump(groups))
-    play(lab)
-    assert_replicates(*lab.hosts.values())
+    (site.inventory / "hosts.yml").write_text(yaml.safe_dump(groups))
+    play(site)
+    assert_replicates(*site.hosts.values())
 
 
 def wait_for_leader(host):
@@ -98,7 +99,7 @@ def fail_over(c1, c2, c3):
         follow(c2, *blocks("failover.md", "Promote a replica"))
         wait_for_leader(c2)
         assert_works(c2, "c3")
-        play(c2.lab, "--limit", "!c1")
+        play(c2.site, "--limit", "!c1")
         assert_replicates(c2, c3)
         c2.run("systemctl restart mariadb")
         page = (REPOSITORY / "docs/operator/failover.md").read_text()
@@ -137,9 +138,9 @@ def lose_database(c1, c2, c3, packages):
 
 @pytest.mark.timeout(3600)
 def test_guest_survives_failover_restore_and_database_loss(host_packages):
-    with boot(dict.fromkeys(("c1", "c2", "c3"), 12)) as lab:
-        c1, c2, c3 = lab.hosts.values()
-        install(lab, build_wheel(lab.folder))
+    with boot(dict.fromkeys(("c1", "c2", "c3"), 12)) as site:
+        c1, c2, c3 = site.hosts.values()
+        install(site, build_wheel(site.folder))
         c1.run("python3", stdin=LOG_IN)  # each API accepts the other's key and tokens
         add_image(c1, host_packages)
         create(c2, "web", "c3")

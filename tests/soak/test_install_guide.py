@@ -7,12 +7,13 @@ import time
 
 import pytest
 
+from tests.deploy.container_hosts import boot
 from tests.deploy.images import run
-from tests.deploy.lab import boot, wait_until
 from tests.deploy.roots import REPOSITORY
+from tests.deploy.site import wait_until
 from tests.soak.debian_image import debian_image
 
-# The lab has no package index, and its hosts may be smaller than the guide requires.
+# The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 
 
@@ -20,36 +21,36 @@ LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_thr
 def test_guide_leads_from_empty_machines_to_migrated_guest():
     guide = (REPOSITORY / "docs/operator/install.md").read_text()
     steps = re.findall(r"^```sh\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)
-    with boot({"c1": 12, "h1": 12, "h2": 13}, empty=True) as lab:
-        home = lab.folder
-        lab.inventory = home / "fleet-site"
-        (lab.inventory / "group_vars").mkdir(parents=True)
-        (lab.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES))
+    with boot({"c1": 12, "h1": 12, "h2": 13}, empty=True) as site:
+        home = site.folder
+        site.inventory = home / "fleet-site"
+        (site.inventory / "group_vars").mkdir(parents=True)
+        (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES))
         (home / "debian-12.img").symlink_to(debian_image(12))
         (home / ".ssh").mkdir()
         shutil.copy(home / "key.pub", home / ".ssh/id_ed25519.pub")
         (home / "shell").write_text(f"PWD='{REPOSITORY}'")
 
-        def shell(script, enter=lab.enter):
+        def shell(script, enter=site.enter):
             save = "declare -p PWD PATH ${!FLEET_@} > ~/shell"
             return run(*enter, "bash", "-ec", f'. ~/shell; cd "$PWD"\n{script}\n{save}')
 
         for number, step in enumerate(steps, 1):
             if "site.yml" in step:
                 shell("(" + step.replace("site.yml", "site.yml --check --diff") + ")")
-                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in lab.hosts.values()] == [""] * 3
+                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in site.hosts.values()] == [""] * 3
             if "node check" in step:
                 # Container hosts have no /dev/kvm, and the guide says that it works without.
                 report = shell(f"{step.rstrip()} || true")
                 assert re.findall(r"^failed +(\w+)", report, re.MULTILINE) == ["kvm", "kvm"], report
                 continue
             began = time.monotonic()
-            # Only the first step downloads, so it runs outside the lab's network.
-            output = shell(step, ("env", f"HOME={home}") if number == 1 else lab.enter)
+            # Only the first step downloads, so it runs outside the site's network.
+            output = shell(step, ("env", f"HOME={home}") if number == 1 else site.enter)
             print(f"{output[-1500:]}\nstep {number}: {time.monotonic() - began:.0f} s", flush=True)
 
         login = r"ssh -J root@192.0.2.12 root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
         wait_until(lambda: shell(f"{login} || true") == "web", "the guest accepts the SSH key", 900)
-        again = lab.play("site.yml")
+        again = site.play("site.yml")
         assert again.returncode == 0, again.output[-6000:]
-        assert [again.counts(name)["changed"] for name in lab.hosts] == [0, 0, 0], again.output
+        assert [again.counts(name)["changed"] for name in site.hosts] == [0, 0, 0], again.output

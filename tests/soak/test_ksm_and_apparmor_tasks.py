@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.deploy.lab import boot
+from tests.deploy.container_hosts import boot
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -1,4 +1,4 @@
-"""The playbooks for a running fleet, on booted hosts."""
+"""The playbooks for a running fleet, on container hosts."""
 
 import json
 import shutil
@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.deploy.container_hosts import boot, qemu_pids
 from tests.deploy.images import PIP, build_wheel, run
-from tests.deploy.lab import Lab, boot, qemu_pids
 from tests.deploy.roots import REPOSITORY, Run
+from tests.deploy.site import Site
 from tests.hypervisor.conftest import host_packages
 
 __all__ = ["host_packages"]
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
 
 RELEASE = "readlink /opt/sf/venv; cat /etc/sf/config /etc/systemd/system/sf-*.service{,.d/*}"
 PIDS = "systemctl show --value --property=MainPID sf-api sf-reconciler sf-resources sf-worker"
-# Uses the secrets in /root/old against the lab's own servers, and prints those that work.
+# Uses the secrets in /root/old against the site's own servers, and prints those that work.
 TRY_OLD_SECRETS = """
 . /etc/sf/admin.sh; cd /root/old; . ./sf-api
 FLEET_DATABASE_URL=$FLEET_DATABASE_URL fleet ctl get-config >&2 && echo database
@@ -31,25 +32,25 @@ urlopen(Request('$FLEET_URL/operations', headers={'Authorization': 'Bearer ' + o
 """
 
 
-def fleet(lab: Lab, command: str):
-    return json.loads(lab.hosts["c1"].run(f"/opt/sf/sf-deploy fleet --json {command}") or "{}")
+def fleet(site: Site, command: str):
+    return json.loads(site.hosts["c1"].run(f"/opt/sf/sf-deploy fleet --json {command}") or "{}")
 
 
-def play(lab: Lab, playbook: str | Path, *arguments: str, fails: bool = False, **values: object) -> Run:
-    done = lab.play(playbook, "--diff", *arguments, "-e", json.dumps(values, default=str))
+def play(site: Site, playbook: str | Path, *arguments: str, fails: bool = False, **values: object) -> Run:
+    done = site.play(playbook, "--diff", *arguments, "-e", json.dumps(values, default=str))
     assert bool(done.returncode) is fails, done.output[-6000:]
     return done
 
 
-def everywhere(lab: Lab, script: str) -> dict[str, str]:
-    return {name: host.run(script) for name, host in lab.hosts.items()}
+def everywhere(site: Site, script: str) -> dict[str, str]:
+    return {name: host.run(script) for name, host in site.hosts.items()}
 
 
-def add_guest(lab: Lab, host_packages: Path) -> None:
+def add_guest(site: Site, host_packages: Path) -> None:
     for name in ("vmlinuz", "initramfs"):
-        shutil.copy(host_packages / name, lab.hosts["c1"].path("/root"))
-    fleet(lab, "image add tiny /root/vmlinuz --initrd /root/initramfs")
-    fleet(lab, "instance create web --image tiny --memory 128M --disk 1G --wait")
+        shutil.copy(host_packages / name, site.hosts["c1"].path("/root"))
+    fleet(site, "image add tiny /root/vmlinuz --initrd /root/initramfs")
+    fleet(site, "instance create web --image tiny --memory 128M --disk 1G --wait")
 
 
 @pytest.fixture(scope="module")
@@ -58,22 +59,22 @@ def wheel(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def lab(wheel, host_packages):
-    with boot() as lab:
-        lab.write_inventory(
+def site(wheel, host_packages):
+    with boot() as site:
+        site.write_inventory(
             sf_fleet_wheel=str(wheel),
             sf_node_networks="default=user",
             sf_node_cpu_reservation_threads=0,
             sf_node_disk_reservation_gb=1,
             sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
         )
-        play(lab, "site.yml")
-        add_guest(lab, host_packages)
-        yield lab
+        play(site, "site.yml")
+        add_guest(site, host_packages)
+        yield site
 
 
-def test_reconciler_cannot_read_other_credentials(lab):
-    host = lab.hosts["c1"]
+def test_reconciler_cannot_read_other_credentials(site):
+    host = site.hosts["c1"]
     api, reconciler = host.unit("sf-api", "MainPID"), host.unit("sf-reconciler", "MainPID")
     files = f"/etc/sf/config /etc/sf/secrets/* /etc/sf/tls/key.pem /var/lib/sf/admin.key /proc/{api}/environ"
     read = f"nsenter --target {reconciler} --mount setpriv --reuid sf --regid sf --init-groups head -c0"
@@ -81,135 +82,135 @@ def test_reconciler_cannot_read_other_credentials(lab):
     assert host.run(f"for file in {files}; do ! {read} $file || echo $file; done") == "/etc/sf/config"
 
 
-def test_unhealthy_canary_stops_rollout_and_rollback_restores_it(lab, wheel, tmp_path):
+def test_unhealthy_canary_stops_rollout_and_rollback_restores_it(site, wheel, tmp_path):
     """This release's worker starts and reports that it is ready, but answers no question."""
     broken = tmp_path / wheel.name
     with zipfile.ZipFile(wheel) as source, zipfile.ZipFile(broken, "w") as target:
         for name in source.namelist():
             fault = b"answer_questions = lambda *_, **__: None\n" if name == "fleet/queue/questions.py" else b""
             target.writestr(name, source.read(name) + fault)
-    before, pids = everywhere(lab, RELEASE), everywhere(lab, PIDS)
+    before, pids = everywhere(site, RELEASE), everywhere(site, PIDS)
 
     values = {"sf_fleet_wheel": broken, "sf_canary": "h2", "sf_log_level": "warning", "sf_health_seconds": 60}
-    done = play(lab, "rollout.yml", fails=True, **values)
+    done = play(site, "rollout.yml", fails=True, **values)
     assert "the worker lists its guests" in done.output.rpartition("TASK")[2]
-    assert [name for name, now in everywhere(lab, RELEASE).items() if now != before[name]] == ["c1", "h2"]
+    assert [name for name, now in everywhere(site, RELEASE).items() if now != before[name]] == ["c1", "h2"]
 
-    play(lab, "rollback.yml")
-    assert everywhere(lab, RELEASE) == before
-    assert everywhere(lab, PIDS)["h1"] == pids["h1"]
-    fleet(lab, "ctl audit-domains")
+    play(site, "rollback.yml")
+    assert everywhere(site, RELEASE) == before
+    assert everywhere(site, PIDS)["h1"] == pids["h1"]
+    fleet(site, "ctl audit-domains")
 
 
-def test_check_mode_previews_a_new_release_and_changes_nothing(lab, wheel, tmp_path):
+def test_check_mode_previews_a_new_release_and_changes_nothing(site, wheel, tmp_path):
     newer = Path(shutil.copy(wheel, tmp_path))
     with zipfile.ZipFile(newer, "a") as archive:
         archive.comment = b"another release"
     state = f"{RELEASE}; {PIDS}; ls /opt/sf/*/"
-    before = everywhere(lab, state)
+    before = everywhere(site, state)
 
     assert (
-        "+LOG_LEVEL='error'" in play(lab, "rollout.yml", "--check", sf_fleet_wheel=newer, sf_log_level="error").output
+        "+LOG_LEVEL='error'" in play(site, "rollout.yml", "--check", sf_fleet_wheel=newer, sf_log_level="error").output
     )
-    assert everywhere(lab, state) == before
+    assert everywhere(site, state) == before
 
 
 @pytest.mark.parametrize("playbook", ["rollback.yml", "drain.yml", "rotate-secrets.yml"])
-def test_check_mode_of_the_other_playbooks_changes_nothing(lab, playbook):
+def test_check_mode_of_the_other_playbooks_changes_nothing(site, playbook):
     def state():
         files = "find /etc/sf /etc/pki /opt/sf/releases -type f -exec sha256sum {} + | sort"
-        secrets = {path.name: path.read_bytes() for path in (lab.inventory / "secrets").iterdir()}
-        return everywhere(lab, f"{RELEASE}; {PIDS}; {files}"), secrets, fleet(lab, "instance show web")["node"]
+        secrets = {path.name: path.read_bytes() for path in (site.inventory / "secrets").iterdir()}
+        return everywhere(site, f"{RELEASE}; {PIDS}; {files}"), secrets, fleet(site, "instance show web")["node"]
 
     before = state()
-    play(lab, playbook, "--check", sf_drain=before[-1])
+    play(site, playbook, "--check", sf_drain=before[-1])
 
     assert state() == before
 
 
-def test_unknown_option_of_mariadb_is_not_installed(lab):
+def test_unknown_option_of_mariadb_is_not_installed(site):
     state = "cat /etc/mysql/mariadb.conf.d/90-fleet.cnf /run/mysqld/mysqld.pid"
-    before = lab.hosts["c1"].run(state)
+    before = site.hosts["c1"].run(state)
 
-    assert "max_conections" in play(lab, "site.yml", fails=True, sf_mariadb_options={"max_conections": 9}).output
-    assert lab.hosts["c1"].run(state) == before
+    assert "max_conections" in play(site, "site.yml", fails=True, sf_mariadb_options={"max_conections": 9}).output
+    assert site.hosts["c1"].run(state) == before
 
 
-def test_configuration_that_the_daemon_refuses_is_not_installed(lab):
-    before = everywhere(lab, f"{RELEASE}; {PIDS}")
-    done = play(lab, "rollout.yml", "--limit=h1", fails=True, sf_gpu_inventory_file="/etc/passwd")
+def test_configuration_that_the_daemon_refuses_is_not_installed(site):
+    before = everywhere(site, f"{RELEASE}; {PIDS}")
+    done = play(site, "rollout.yml", "--limit=h1", fails=True, sf_gpu_inventory_file="/etc/passwd")
 
     assert "Write the configuration" in done.output.rpartition("TASK")[2]
-    assert everywhere(lab, f"{RELEASE}; {PIDS}") == before
+    assert everywhere(site, f"{RELEASE}; {PIDS}") == before
 
 
-def test_finished_rollout_is_undone_once(lab):
-    before = everywhere(lab, RELEASE)
-    play(lab, "rollout.yml", sf_log_level="warning")
-    assert all("LOG_LEVEL='warning'" in text for text in everywhere(lab, RELEASE).values())
-    again = play(lab, "rollout.yml", sf_log_level="warning")
-    assert not any(again.counts(name)["changed"] for name in lab.hosts)
+def test_finished_rollout_is_undone_once(site):
+    before = everywhere(site, RELEASE)
+    play(site, "rollout.yml", sf_log_level="warning")
+    assert all("LOG_LEVEL='warning'" in text for text in everywhere(site, RELEASE).values())
+    again = play(site, "rollout.yml", sf_log_level="warning")
+    assert not any(again.counts(name)["changed"] for name in site.hosts)
 
-    play(lab, "rollback.yml")
-    assert everywhere(lab, RELEASE) == before
-    again = play(lab, "rollback.yml")
-    assert not any(again.counts(name)["changed"] for name in lab.hosts)
+    play(site, "rollback.yml")
+    assert everywhere(site, RELEASE) == before
+    again = play(site, "rollback.yml")
+    assert not any(again.counts(name)["changed"] for name in site.hosts)
 
 
-def test_interrupted_rotation_can_be_repeated_and_ends_old_secrets(lab):
-    control = lab.hosts["c1"]
+def test_interrupted_rotation_can_be_repeated_and_ends_old_secrets(site):
+    control = site.hosts["c1"]
     control.run("rm -rf ~/.cache/fleet; install -d -m 700 /root/old")
-    fleet(lab, "node list")
+    fleet(site, "node list")
     control.run("cd /root/old; cp /etc/sf/secrets/sf-api /etc/sf/tls/cert.pem .; cp ~/.cache/fleet/tokens/* login")
-    control.run("cat > /root/old/node", stdin=lab.hosts["h1"].run("cat /etc/sf/node.token"))
+    control.run("cat > /root/old/node", stdin=site.hosts["h1"].run("cat /etc/sf/node.token"))
     assert control.run(TRY_OLD_SECRETS).split() == ["database", "redis", "certificate", "login", "node"]
 
     # The run stops after the API has its new secrets, and before the nodes have theirs.
     fault = "/etc/systemd/system/sf-reconciler.service.d/fault.conf"
     control.run(f"printf '[Service]\\nExecStartPre=/bin/false\\n' > {fault}")
-    assert "sf-reconciler did not start" in play(lab, "rotate-secrets.yml", fails=True).output
+    assert "sf-reconciler did not start" in play(site, "rotate-secrets.yml", fails=True).output
     control.run(f"rm {fault}")
-    fleet(lab, "ctl audit-domains")
+    fleet(site, "ctl audit-domains")
 
-    done = play(lab, "rotate-secrets.yml")
+    done = play(site, "rotate-secrets.yml")
     assert control.run(TRY_OLD_SECRETS) == ""
-    assert lab.hosts["h1"].run("cat /etc/sf/node.token") not in done.output
+    assert site.hosts["h1"].run("cat /etc/sf/node.token") not in done.output
     assert "FLEET_DATABASE_URL" not in done.output
-    fleet(lab, "instance migrate web --wait")
+    fleet(site, "instance migrate web --wait")
 
 
-def test_drain_reboots_only_an_empty_node_and_restores_its_scheduling(lab):
-    name = fleet(lab, "instance show web")["node"]
-    host, boot_id = lab.hosts[name], "cat /proc/sys/kernel/random/boot_id"
+def test_drain_reboots_only_an_empty_node_and_restores_its_scheduling(site):
+    name = fleet(site, "instance show web")["node"]
+    host, boot_id = site.hosts[name], "cat /proc/sys/kernel/random/boot_id"
     before = host.run(boot_id)
-    fleet(lab, f"instance create pinned --image tiny --memory 128M --disk 1G --node {name} --wait")
+    fleet(site, f"instance create pinned --image tiny --memory 128M --disk 1G --node {name} --wait")
 
-    assert "pinned" in play(lab, "drain.yml", fails=True, sf_drain=name).output
+    assert "pinned" in play(site, "drain.yml", fails=True, sf_drain=name).output
     assert host.run(boot_id) == before
 
-    fleet(lab, "instance delete pinned --wait")
-    play(lab, "drain.yml", sf_drain=name)
-    web = fleet(lab, "instance show web")
+    fleet(site, "instance delete pinned --wait")
+    play(site, "drain.yml", sf_drain=name)
+    web = fleet(site, "instance show web")
     assert host.run(boot_id) != before
     assert (web["state"], web["node"] == name) == ("running", False)
-    assert fleet(lab, f"node show {name}")["scheduling"] == "enabled"
+    assert fleet(site, f"node show {name}")["scheduling"] == "enabled"
 
-    fleet(lab, f"node cordon {name}")
-    play(lab, "drain.yml", sf_drain=name)
-    assert fleet(lab, f"node show {name}")["scheduling"] == "cordoned"
-    fleet(lab, f"node uncordon {name}")
+    fleet(site, f"node cordon {name}")
+    play(site, "drain.yml", sf_drain=name)
+    assert fleet(site, f"node show {name}")["scheduling"] == "cordoned"
+    fleet(site, f"node uncordon {name}")
 
 
-def test_unreachable_host_stops_the_run(lab):
-    with lab.hosts["h2"].disconnected():
-        done = play(lab, "site.yml", fails=True, sf_log_level="error")
+def test_unreachable_host_stops_the_run(site):
+    with site.hosts["h2"].disconnected():
+        done = play(site, "site.yml", fails=True, sf_log_level="error")
 
     assert done.counts("h2")["unreachable"] == 1
     assert done.output.count("PLAY [") == 1
 
 
-def test_unsupported_release_and_lost_secrets_stop_the_run(lab, tmp_path):
-    done = play(lab, "site.yml", fails=True, sf_supported_releases=["Debian 13"], sf_secrets_dir=tmp_path)
+def test_unsupported_release_and_lost_secrets_stop_the_run(site, tmp_path):
+    done = play(site, "site.yml", fails=True, sf_supported_releases=["Debian 13"], sf_secrets_dir=tmp_path)
 
     assert "h1: Debian 12" in done.output
     for name in ("ca.key", "libvirt-ca.key", "qemu-ca.key", "accounts.seed", "auth.secret"):
@@ -230,59 +231,59 @@ def check_out(commit: str, requirements: str, folder: Path) -> Path:
 
 def test_installation_of_5c5a996_is_upgraded_and_rolled_back(wheel, host_packages, tmp_path):
     old = check_out("5c5a996", "requirements/run.txt", tmp_path)
-    with boot({"c1": 12, "h1": 12}) as lab:
-        lab.write_inventory(
+    with boot({"c1": 12, "h1": 12}) as site:
+        site.write_inventory(
             sf_node_networks="default=user", sf_node_cpu_reservation_threads=0, sf_node_disk_reservation_gb=1
         )
-        for host in lab.hosts.values():
+        for host in site.hosts.values():
             shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
-        play(lab, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
-        add_guest(lab, host_packages)
-        before = everywhere(lab, RELEASE)
-        [guest_pid] = qemu_pids(lab.hosts["h1"])
+        play(site, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
+        add_guest(site, host_packages)
+        before = everywhere(site, RELEASE)
+        [guest_pid] = qemu_pids(site.hosts["h1"])
 
-        play(lab, "rollout.yml", sf_fleet_wheel=wheel)
-        assert all(now != before[name] for name, now in everywhere(lab, RELEASE).items())
-        fleet(lab, "ctl audit-domains")
+        play(site, "rollout.yml", sf_fleet_wheel=wheel)
+        assert all(now != before[name] for name, now in everywhere(site, RELEASE).items())
+        fleet(site, "ctl audit-domains")
 
-        play(lab, "rollback.yml")
-        assert everywhere(lab, RELEASE) == before
-        fleet(lab, "ctl audit-domains")
-        assert qemu_pids(lab.hosts["h1"]) == [guest_pid]
+        play(site, "rollback.yml")
+        assert everywhere(site, RELEASE) == before
+        fleet(site, "ctl audit-domains")
+        assert qemu_pids(site.hosts["h1"]) == [guest_pid]
 
 
 def test_installation_of_3580f2e_is_upgraded_and_rolled_back(wheel, tmp_path):
     old = check_out("3580f2e", "requirements.txt", tmp_path)
-    with boot({"c1": 12}) as lab:
-        host = lab.hosts["c1"]
+    with boot({"c1": 12}) as site:
+        host = site.hosts["c1"]
         host.run("systemctl start redis-server")
-        lab.write_inventory(
+        site.write_inventory(
             sf_database_url="sqlite:////var/lib/sf/fleet.db",
             sf_redis_url="redis://127.0.0.1:6379/0",
             sf_node_backend="simulated",
         )
         groups = {group: {"hosts": {"c1": {}}} for group in ("control", "hypervisors")}
-        (lab.inventory / "hosts.yml").write_text(yaml.safe_dump(groups))
+        (site.inventory / "hosts.yml").write_text(yaml.safe_dump(groups))
         shutil.copytree(tmp_path / "wheels", host.path("/srv/old"))
-        play(lab, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
+        play(site, tmp_path / "deploy/ansible/site.yml", sf_fleet_wheel=old, sf_fleet_find_links="/srv/old")
         host.run("/opt/sf/venv/bin/fleet --key-file /var/lib/sf/admin.key node register")
         before = host.run(RELEASE)
 
-        assert "redis://" not in play(lab, "site.yml", sf_fleet_wheel=wheel).output
+        assert "redis://" not in play(site, "site.yml", sf_fleet_wheel=wheel).output
         assert host.run(RELEASE) != before
-        fleet(lab, "ctl audit-domains")
+        fleet(site, "ctl audit-domains")
 
-        play(lab, "rollback.yml")
+        play(site, "rollback.yml")
         assert host.run(RELEASE) == before
 
         # Away from its old roles, the old playbook is an operator's own that applies today's.
         own = shutil.copy(tmp_path / "deploy/ansible/site.yml", tmp_path)
-        play(lab, own, sf_fleet_wheel=wheel)
+        play(site, own, sf_fleet_wheel=wheel)
         assert host.run(RELEASE) != before
-        fleet(lab, "ctl audit-domains")
-        assert play(lab, own, sf_fleet_wheel=wheel).counts("c1")["changed"] == 0
+        fleet(site, "ctl audit-domains")
+        assert play(site, own, sf_fleet_wheel=wheel).counts("c1")["changed"] == 0
 
-        play(lab, "site.yml", sf_fleet_wheel=wheel, sf_api_tls=True)
+        play(site, "site.yml", sf_fleet_wheel=wheel, sf_api_tls=True)
         environments = " ".join(f"/proc/{host.unit(unit, 'MainPID')}/environ" for unit in ("sf-worker", "sf-resources"))
         assert host.run(f"grep -l DATABASE_URL /etc/sf/config {environments}", check=False) == ""
-        fleet(lab, "ctl audit-domains")
+        fleet(site, "ctl audit-domains")
