@@ -56,10 +56,6 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LayerTimes(), "layer-times")
     if MARK in config.option.markexpr:
         config.pluginmanager.register(VectorCount(Path(__file__).parent), "vector-count")
-    # Ignore the machine's FLEET_* variables, except those that configure the test run.
-    own = ("FLEET_TEST_", "FLEET_TRACES")
-    for name in [name for name in os.environ if name.startswith("FLEET_") and not name.startswith(own)]:
-        del os.environ[name]
     # Without bytecode every daemon that a test starts compiles its libraries again.
     sys.dont_write_bytecode = False
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -200,10 +200,10 @@ def _growth(normal: dict[int, float]) -> Figure:
 
 def gpu_stage() -> list[Figure]:
     """The GPU stage alone, on the openb nodes where the trace is available: the slowest of four kinds of request."""
-    path = Path(os.environ.get("FLEET_TRACES", "traces")) / TRACE
+    path = Path(os.environ.get("FLEET_TEST_TRACES", "traces")) / TRACE
     from_trace = path.is_file()
     cards = [(node.gpus, node.gpu_model) for node in read_nodes(path)] if from_trace else list(MADE_UP)
-    named = "openb" if from_trace else "made up after openb: FLEET_TRACES names no folder with the trace"
+    named = "openb" if from_trace else "made up after openb: FLEET_TEST_TRACES names no folder with the trace"
     nodes = [replace(node, gpu=inventory(number, *cards[number])) for number, node in enumerate(records(len(cards)))]
     snapshot = Snapshot.from_records(nodes, ClusterConfig(), NOW_US)
     figures = []

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from tests.deploy.roots import REPOSITORY, cache
 from tests.provision import MMDEBSTRAP, cannot_run, required
+from tests.user_shell import download_environment
 
 SUITES = {12: "bookworm", 13: "trixie"}
 PYTHONS = {12: "3.11", 13: "3.13"}
@@ -60,14 +61,19 @@ CLEAN = ("env", "-i", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
 
 
-def run(*command: str | Path, check: bool = True, stdin: str = "") -> str:
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=1800, check=False)
+def run(*command: str | Path, check: bool = True, stdin: str = "", env: dict[str, str] | None = None) -> str:
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=1800, env=env, check=False)
     assert not check or done.returncode == 0, f"{command}\n{done.stdout[-6000:]}\n{done.stderr[-3000:]}"
     return done.stdout.strip()
 
 
 def run_in_root(root: Path, script: str) -> None:
     run("unshare", "--mount", "--net", "--pid", "--fork", "chroot", root, *CLEAN, "sh", "-ec", script)
+
+
+def download(*command: str | Path) -> str:
+    """Run a program that needs the network, and so the user's proxy."""
+    return run(*command, env=download_environment())
 
 
 def cached(kind: str, inputs: str, build: Callable[[Path], object]) -> Path:
@@ -89,7 +95,7 @@ def empty_root(release: int) -> Path:
 
     def build(root: Path) -> None:
         options = ("--variant=apt", f"--include={BASE}", f"--customize-hook={DOWNLOAD}")
-        run("unshare", "--mount", required(MMDEBSTRAP).path, *options, SUITES[release], root)
+        download("unshare", "--mount", required(MMDEBSTRAP).path, *options, SUITES[release], root)
         (root / "etc/apt/sources.list").write_text("deb [trusted=yes] file:/srv/packages ./\n")
         (root / "etc/resolv.conf").write_text("")
 
@@ -124,8 +130,8 @@ def further_packages(release: int, names: str) -> Path:
             "APT::Sandbox::User": "root",
         }
         apt = ("apt-get", "-qq", *(f"-o{name}={value}" for name, value in options.items()))
-        run(*apt, "update")
-        run(*apt, "install", "--download-only", "--no-install-recommends", *names.split())
+        download(*apt, "update")
+        download(*apt, "install", "--download-only", "--no-install-recommends", *names.split())
         shutil.rmtree(folder / "lists")
 
     return cached("packages", f"{root.name} {names}", build)
@@ -135,8 +141,8 @@ def wheelhouse(release: int) -> Path:
     # Drop the markers: pip evaluates them for its own Python, not for --python-version.
     pinned = (REPOSITORY / "requirements/run.txt").read_text().splitlines()
     pins = [line.split(";")[0].rstrip(" \\") for line in pinned if "==" in line]
-    download = ("download", "--no-deps", "--only-binary=:all:", "--python-version", PYTHONS[release], *pins)
-    return cached("wheels", " ".join(download), lambda folder: run(*PIP, *download, "--dest", folder))
+    arguments = ("download", "--no-deps", "--only-binary=:all:", "--python-version", PYTHONS[release], *pins)
+    return cached("wheels", " ".join(arguments), lambda folder: download(*PIP, *arguments, "--dest", folder))
 
 
 def build_wheel(folder: Path) -> Path:

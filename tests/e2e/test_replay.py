@@ -234,10 +234,10 @@ def test_wrong_file_format_fails_before_startup(tmp_path: Path) -> None:
 @pytest.mark.timeout(TRACE_SECONDS_MAX + 60)
 @pytest.mark.soak
 def test_whole_openb_trace(tmp_path: Path, database_url: str) -> None:
-    folder = Path(os.environ.get("FLEET_TRACES", "traces"))
+    folder = Path(os.environ.get("FLEET_TEST_TRACES", "traces"))
     if not all((folder / name).exists() for name in OPENB):
         pytest.skip(
-            f"the openb trace is not in {folder}; FLEET_TRACES names the folder that holds {' and '.join(OPENB)}"
+            f"the openb trace is not in {folder}; FLEET_TEST_TRACES names the folder that holds {' and '.join(OPENB)}"
         )
     words = [str(folder / name) for name in OPENB]
 

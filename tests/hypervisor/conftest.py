@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -22,6 +23,7 @@ from fleet.trial.embedded_hosts.nodes import packages_folder
 from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
 from tests.provision import UNPACKED, cannot_run
 from tests.servers import wait_until
+from tests.user_shell import download_environment
 
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 20
@@ -142,7 +144,8 @@ def _children(pid: int) -> list[int]:
 def host_packages() -> Path:
     """The unpacked packages that hosts run with; downloaded by the first run."""
     try:
-        return fetch(packages_folder(UNPACKED), print)
+        with patch.dict(os.environ, download_environment()):
+            return fetch(packages_folder(UNPACKED), print)
     except CannotRunHosts as reason:
         cannot_run(f"embedded hosts: {reason}")
 

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from tests.deploy.roots import cache
 from tests.provision import MMDEBSTRAP, cannot_run, required
+from tests.user_shell import download_environment
 
 MAKE_SECONDS_MAX = 1200
 SUITES = {12: "bookworm", 13: "trixie"}
@@ -123,7 +124,9 @@ def debian_image(release: int) -> Path:
             "--customize-hook=" + shlex.join(make).replace("'$1'", '"$1"'),
             SUITES[release],
         ]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=MAKE_SECONDS_MAX, check=False)
+        done = subprocess.run(
+            command, capture_output=True, text=True, timeout=MAKE_SECONDS_MAX, env=download_environment(), check=False
+        )
         assert done.returncode == 0, f"no Debian image could be made: {done.stderr.strip()[-2000:]}"
         disk = Path(folder, "disk")
         write_bios_boot_loader(disk, Path(folder, "boot.img").read_bytes(), Path(folder, "core.img").read_bytes())

@@ -1,9 +1,11 @@
 """fleet's definition for arm64, booted under emulation with Debian's firmware and kernel."""
 
+import os
 import re
 import shutil
 from dataclasses import replace
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -16,6 +18,7 @@ from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny
 from tests.servers import wait_until
+from tests.user_shell import download_environment
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -34,7 +37,8 @@ def apt(folder, arch, program, *words):
         "APT::Architectures::": arch,
     }
     flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
-    return output([program, *flags, *words], DOWNLOAD_SECONDS_MAX, folder)
+    with patch.dict(os.environ, download_environment()):
+        return output([program, *flags, *words], DOWNLOAD_SECONDS_MAX, folder)
 
 
 @pytest.fixture

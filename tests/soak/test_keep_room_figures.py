@@ -20,10 +20,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(3600)]
 
 def openb(tasks, shares, fill):
     """A smaller `fill` only ends the same sequence of requests earlier."""
-    folder = Path(os.environ.get("FLEET_TRACES", "traces"))
+    folder = Path(os.environ.get("FLEET_TEST_TRACES", "traces"))
     files = (folder / "openb_node_list_all_node.csv", folder / f"openb_pod_list_{tasks}.csv")
     if not all(file.exists() for file in files):
-        pytest.skip(f"the openb trace is not in {folder}; FLEET_TRACES names the folder that holds {files[1].name}")
+        pytest.skip(
+            f"the openb trace is not in {folder}; FLEET_TEST_TRACES names the folder that holds {files[1].name}"
+        )
     inputs = SimulationInputs(SimulateOptions(trace=files, fill=fill, fill_of="gpus", shares=shares, cpu_ratio="1.0"))
     return [inputs.scenario(seed) for seed in SEEDS]
 

@@ -35,9 +35,11 @@ def packed(folder: Path) -> World:
 
 @pytest.mark.timeout(900)
 def test_imbalance_decreases_and_a_second_run_plans_no_moves() -> None:
-    folder = Path(os.environ.get("FLEET_TRACES", "traces"))
+    folder = Path(os.environ.get("FLEET_TEST_TRACES", "traces"))
     if not all((folder / name).exists() for name in OPENB):
-        pytest.skip(f"the openb trace is not in {folder}; FLEET_TRACES names the folder with {' and '.join(OPENB)}")
+        pytest.skip(
+            f"the openb trace is not in {folder}; FLEET_TEST_TRACES names the folder with {' and '.join(OPENB)}"
+        )
     world = before = packed(folder)
 
     plan = plan_rebalance(world.layout(), min_gain_percent=20, max_moves=10_000)

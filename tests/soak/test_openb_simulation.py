@@ -18,10 +18,10 @@ pytestmark = pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("strategy", sorted(all_strategies()))
 def test_gpus_are_filled_and_never_bound_twice(strategy: str) -> None:
-    folder = Path(os.environ.get("FLEET_TRACES", "traces"))
+    folder = Path(os.environ.get("FLEET_TEST_TRACES", "traces"))
     if not all((folder / name).exists() for name in OPENB):
         pytest.skip(
-            f"the openb trace is not in {folder}; FLEET_TRACES names the folder that holds {' and '.join(OPENB)}"
+            f"the openb trace is not in {folder}; FLEET_TEST_TRACES names the folder that holds {' and '.join(OPENB)}"
         )
     files = (folder / OPENB[0], folder / OPENB[1])
     inputs = SimulationInputs(SimulateOptions(trace=files, fill=130, fill_of="gpus", shares="card", cpu_ratio="1.0"))

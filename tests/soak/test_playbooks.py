@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.deploy.container_hosts import boot, qemu_pids
-from tests.deploy.images import PIP, build_wheel, run
+from tests.deploy.images import PIP, build_wheel, download, run
 from tests.deploy.roots import REPOSITORY, Run
 from tests.deploy.site import Site
 from tests.hypervisor.conftest import host_packages
@@ -224,7 +224,7 @@ def check_out(commit: str, requirements: str, folder: Path) -> Path:
     run(*PIP, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, folder)
     lines = (folder / requirements).read_text().splitlines()
     pins = [line.split(";")[0].rstrip(" \\") for line in lines if "==" in line]
-    run(*PIP, "download", "--no-deps", "--python-version=3.11", "--dest", folder / "wheels", *pins)
+    download(*PIP, "download", "--no-deps", "--python-version=3.11", "--dest", folder / "wheels", *pins)
     (wheel,) = folder.glob("*.whl")
     return wheel
 

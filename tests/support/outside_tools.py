@@ -11,6 +11,7 @@ import venv
 from pathlib import Path
 
 from tests.provision import ROOT, UNPACKED, Missing, cannot_run
+from tests.user_shell import download_environment
 
 REQUIREMENTS = ROOT / "requirements"
 ENVIRONMENTS = UNPACKED / "tools"
@@ -58,7 +59,14 @@ def _pip_install(folder: Path, pins: Path) -> str | None:
     pip = (sys.executable, "-m", "pip", "--python", folder / "bin/python", "--disable-pip-version-check", "--no-input")
     command = (*pip, "install", "--quiet", "--no-compile", "--require-hashes", "--requirement", pins)
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_SECONDS_MAX, check=False)
+        done = subprocess.run(
+            command,
+            capture_output=True,
+            text=True,
+            timeout=INSTALL_SECONDS_MAX,
+            env=download_environment(),
+            check=False,
+        )
     except subprocess.TimeoutExpired:
         return f"pip did not end within {INSTALL_SECONDS_MAX} s"
     if done.returncode == 0:

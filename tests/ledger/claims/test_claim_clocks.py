@@ -397,10 +397,9 @@ def test_process_time_zone_has_no_effect(db: Database, monkeypatch: pytest.Monke
         monkeypatch.setenv("TZ", zone)
         time.tzset()
         seen.append(now_us(db))
-    monkeypatch.delenv("TZ")
+    monkeypatch.undo()
     time.tzset()
 
     assert seen == sorted(seen)
     assert seen[-1] - seen[0] < 60_000_000
     assert abs(seen[0] / 1e6 - time.time()) < 60
-    assert os.environ.get("TZ") is None
