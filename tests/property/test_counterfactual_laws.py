@@ -25,6 +25,11 @@ MANY = settings(LAWS, max_examples=200)
 AMOUNTS = {"cpus", "memory_mb", "disk_gb", "gpus"}
 
 
+def awaits_sample(remedy: Remedy) -> bool:
+    """Only the node's next sample says whether the request fits."""
+    return remedy.node is None and remedy.change[0].get("action") in {"publish", "retry", "check"}
+
+
 def is_waiting(remedy: Remedy) -> bool:
     return remedy.change[0].get("action") == "wait"
 
@@ -37,7 +42,7 @@ def test_every_remedy_works_when_applied(document: dict[str, Any], request: Plac
 
     for remedy in remedies(request, snapshot, seed):
         body, changed = body_of(request), document
-        if remedy.node is None and remedy.change[0].get("action") == "publish":  # its first sample says if it fits
+        if awaits_sample(remedy):
             continue
         if is_waiting(remedy):
             frame, at = snapshot.frame, snapshot.index_of(remedy.change[0]["node"])
@@ -56,7 +61,7 @@ def test_suggested_amount_is_largest_that_fits(document: dict[str, Any], request
     for remedy in remedies(request, Snapshot.from_json(document), seed):
         lowered = [change for change in remedy.change if change.get("field") in AMOUNTS and change["to"]]
         body, changed = body_of(request), document
-        for change in remedy.change if not is_waiting(remedy) else ():
+        for change in remedy.change if lowered else ():
             body, changed = apply(change, body, changed)
         for change in lowered:
             assert change["to"] < change["from"]
@@ -73,7 +78,7 @@ def test_ranking_has_no_remedies_and_refusal_has_few(
     found = remedies(request, snapshot, seed)
 
     assert not (decide(request, snapshot, seed).ranked and found)
-    assert len(found) <= REMEDIES_MAX + 2
+    assert len(found) <= REMEDIES_MAX + 4
     assert len({remedy.text for remedy in found}) == len(found)
     assert KIND_MAX < DECISIONS_MAX
 

@@ -17,6 +17,7 @@ from fleet.placement.explain import counterfactuals
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.stage import Example, all_stages
 from tests.benchmarks.decisions import NOW_US, records
 from tests.documents import a_node
 from tests.unit.placement.decisions import request_of, snapshot_of
@@ -263,17 +264,42 @@ def test_smaller_request_is_not_suggested_for_unknown_figure() -> None:
     assert remedy_texts(a_node(memory_available=None), memory_mb=4096) == []
 
 
-def test_resize_may_keep_current_amount_when_figure_is_unknown() -> None:
-    held = {"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 1024, "disk_gb": 10}
-    asked: dict[str, Any] = {"reason": "resize", "instance": "i1", "cpus": 4, "config": {"INSTANCE_OVERHEAD_MB": 24}}
+# A resize needs neither an image nor a slot.
+UNKNOWN_FIGURES = [
+    pytest.param(example, reason, id=f"{example.reason.code}: {example.text}: {reason}")
+    for named in all_stages()
+    for example in named.stage.examples
+    if example.reason is not None and example.reason.code.startswith("unknown_")
+    for reason in ("create", "resize")
+    if reason == "create" or example.reason.code not in {"unknown_blobs_free_gb", "unknown_used_instances"}
+]
 
-    def of(**node: Any) -> list[str]:
-        return remedy_texts(a_node(**node), instances=[held], **{"memory_mb": 1000, **asked})
 
-    assert of(cpu_total_instance_vcpus=None) == ["Ask for 2 vCPUs instead of 4: then n1 fits."]
-    assert of(memory_available=None, used_cpus=38) == []
-    asked |= {"cpus": 2, "memory_mb": 1001}
-    assert of(memory_available=None) == ["Ask for 1000 MiB of memory instead of 1001: then n1 fits."]
+@pytest.mark.parametrize(("example", "reason"), UNKNOWN_FIGURES)
+def test_unknown_figure_says_to_try_again_and_to_check_the_node(example: Example, reason: str) -> None:
+    held = {"uuid": "i1", "node": "n1", "cpus": 1, "memory_mb": 512, "disk_gb": 1}
+    asked: dict[str, Any] = {"cpus": 2, "memory_mb": 1024, "disk_gb": 2, **example.request}
+    if reason == "resize":
+        asked |= {"reason": "resize", "instance": "i1"}
+    snapshot = snapshot_of(a_node(**example.node), config=example.config, instances=[held])
+
+    found = remedies(request_of(**asked), snapshot, 0)
+
+    assert [(remedy.text, remedy.by) for remedy in found[:2]] == [
+        ("Try again in 60 s: a node that may fit is not fully measured.", "time"),
+        ("Check the node if that lasts: run `fleet node check` on n1.", "operator"),
+    ]
+    assert [remedy.change[0]["action"] for remedy in found[2:]] in ([], ["register"])
+    assert "ask for less" not in decide(request_of(**asked), snapshot, 0).remedy
+
+
+@pytest.mark.parametrize("other_cause", [{"scheduling": "cordoned"}, {"limit_memory_mb": 512}])
+def test_no_retry_is_advised_for_an_unmeasured_node_that_would_not_fit_anyway(other_cause: dict[str, Any]) -> None:
+    snapshot = snapshot_of(a_node(memory_available=None, **other_cause))
+
+    found = remedies(request_of(memory_mb=1024), snapshot, 0)
+
+    assert [remedy.change[0]["action"] for remedy in found] == ["register"]
 
 
 HELD = {"uuid": "i1", "node": "n1", "tags": {"role": "db"}, "cpus": 2, "memory_mb": 1024, "disk_gb": 10}

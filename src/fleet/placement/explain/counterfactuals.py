@@ -15,7 +15,15 @@ import numpy as np
 from fleet.model.decision import Decision
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.placement.explain import what_if
-from fleet.placement.explain.explanation import amounts_text, cheapest, counted, names_of, nearest, never_sampled
+from fleet.placement.explain.explanation import (
+    amounts_text,
+    cheapest,
+    counted,
+    names_of,
+    nearest,
+    never_sampled,
+    such_as,
+)
 from fleet.placement.explain.relaxations import (
     AMOUNTS,
     Edit,
@@ -33,10 +41,11 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import failure_reserve
 
-REMEDIES_MAX: Final = 8  # not counting waiting and a new node
+REMEDIES_MAX: Final = 8  # not counting waiting, a new node and the two for a missing figure
 KIND_MAX: Final = 3  # remedies of one kind
 DECISIONS_MAX: Final = 32  # for one refusal
 PAIRED_MAX: Final = 24  # relaxations that are tried in pairs
+RETRY_SECONDS: Final = 60  # by then a node has sent its next sample
 Note = Mapping[str, Any]
 
 
@@ -44,7 +53,7 @@ Note = Mapping[str, Any]
 class Remedy:
     change: tuple[Mapping[str, Any], ...]
     text: str
-    node: str | None  # ranks first after the change; None: a new node, or one without a sample
+    node: str | None  # ranks first after the change; None: a new node, or one that lacks a sample or a figure
     nodes: int  # how many fit after the change
     by: str  # caller, operator or time
     advice: str  # `text` without the node that would then fit
@@ -80,7 +89,10 @@ def remedies(
     # Only a simulated node would take an unknown image, and it would boot nothing.
     if not decision.refused or decision.code == "unknown_image":
         return ()
-    found = _RemedySearch(Relaxations(request, frame), decision).run() if len(frame) else []
+    found = []
+    if len(frame):
+        options = Relaxations(request, frame)
+        found = [*_next_sample(options), *_RemedySearch(options, decision).run()]
     if not any(change.get("action") == "publish" for remedy in found for change in remedy.change):
         found = [*_first_sample(request, frame, decision), *found]
     # If the request names nodes, a new one is the last resort. A move to a named node omits the instance's
@@ -90,6 +102,22 @@ def remedies(
     if not (unpin and found) and not is_named_move and (edit := register_node(request, frame, seed)):
         found.append(Remedy.of([*unpin, edit], None))
     return tuple(found)
+
+
+def _next_sample(options: Relaxations) -> list[Remedy]:
+    """No decision can verify these remedies, because the missing figure says whether the request fits."""
+    names = names_of(options.frame, options.unmeasured())
+    if not names:
+        return []
+    retry = Edit(
+        f"try again in {RETRY_SECONDS} s: a node that may fit is not fully measured",
+        [{"action": "retry", "seconds": RETRY_SECONDS}],
+    )
+    check = Edit(
+        f"check the node if that lasts: run `fleet node check` on {such_as(names[0], len(names))}",
+        [{"action": "check", "node": names[0]}],
+    )
+    return [Remedy.of([retry], None), Remedy.of([check], None)]
 
 
 def _first_sample(request: PlacementRequest, frame: FleetColumns, refusal: Decision) -> list[Remedy]:

@@ -147,6 +147,15 @@ class Relaxations:
             fit &= ~relaxation.still_failing
         return fit
 
+    def unmeasured(self) -> Mask:
+        """Return the nodes that might fit as they are: each stage that drops them lacks a figure."""
+        stages = {drop.stage for drop in self.drops}
+        found = self._unknown(stages)
+        for stage in stages:
+            found &= self._passing_except(stages - {stage}) | self._unknown({stage})
+        has_limits = (self.frame.limits > 0).all(axis=0)  # a missing figure makes a limit 0
+        return found & ~(has_limits & explanation.too_small(self.query, self.frame))
+
     def _asks_for_real_guest(self) -> bool:
         """Whether the request has an image, and its pin or labels select only real nodes."""
         request = self.request
@@ -275,7 +284,9 @@ class Relaxations:
             return Edit(text, [change_of(name, wanted, amount)], {name: amount})
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
-        return Relaxation("amount", stages, most < least_usable(self.request, self.frame, name), edit, given_up)
+        # A resize that grows nothing passes without the figures, but that is no reason to ask for less.
+        still_failing = self._unknown(stages) | (most < least_usable(self.request, self.frame, name))
+        return Relaxation("amount", stages, still_failing, edit, given_up)
 
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
         text = f"ask for {counted(min_disk_gb, 'disk_gb', '')}, the least that holds the image"
