@@ -5,13 +5,15 @@ import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
 from fleet.hypervisor import qemu_img
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress
-from fleet.hypervisor.disk_export import DiskExport
+from fleet.hypervisor.disk_copy import DiskCopy
+from fleet.hypervisor.disk_export import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.domain import DomainState
 from tests.hypervisor.conftest import LibvirtHost
@@ -42,6 +44,10 @@ def leftovers(driver: LibvirtHypervisor) -> list[str]:
     found += ["job" for domain in domains if domain.jobInfo()[0] != libvirt.VIR_DOMAIN_JOB_NONE]
     found += ["drafts" for path in (driver.folder / UUID).iterdir() if path.is_dir()]
     return found
+
+
+def sockets(driver: LibvirtHypervisor) -> set[Path]:
+    return set(sockets_folder(driver.uri, driver.images.folder.parent).glob("libvirt-*"))
 
 
 def before_compressing(monkeypatch: pytest.MonkeyPatch, action) -> None:
@@ -137,6 +143,65 @@ def test_restarted_worker_ends_what_a_killed_one_has_left(
         assert leftovers(driver) == []
         driver.stop(UUID, force=True)
     driver.start(UUID)
+
+
+def test_copies_of_a_stopped_guest_leave_no_socket_and_reuse_their_readers(
+    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """libvirt keeps a log for each name, and an AppArmor profile for each uuid."""
+    driver.stop(UUID, force=True)
+    before = sockets(driver)
+    connection_class = import_libvirt()[0].virConnect
+    create = connection_class.createXML
+    readers = []
+
+    def note_reader(*arguments):
+        reader = create(*arguments)
+        readers.append((reader.name(), reader.UUIDString()))
+        return reader
+
+    monkeypatch.setattr(connection_class, "createXML", note_reader)
+    for _ in range(2):
+        driver.copy_out(UUID, no_progress, never)
+        driver.discard_copy(UUID)
+        DiskCopy(driver._link, driver.folder / str(uuid4())).run(UUID, 0, no_progress, never)
+
+    assert sockets(driver) == before
+    assert leftovers(driver) == []
+    assert (len(readers), len(set(readers))) == (4, 2)
+
+
+def test_abandoned_fork_does_not_end_the_reader_of_another(driver: LibvirtHypervisor) -> None:
+    driver.stop(UUID, force=True)
+    abandoned = DiskCopy(driver._link, driver.folder / str(uuid4()))
+    abandoned.folder.mkdir()
+    (abandoned.folder / f"{UUID}.{uuid4().hex}.draft").touch()
+    running = DiskCopy(driver._link, driver.folder / str(uuid4()))
+    advance = DiskCopy._advance
+
+    def abandon_first(*arguments, **named):
+        abandoned.abandon()
+        return advance(*arguments, **named)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(DiskCopy, "_advance", abandon_first)
+        running.run(UUID, 0, no_progress, never)
+
+    assert [path.name for path in running.folder.iterdir()] == ["disk.qcow2"]
+    assert list(abandoned.folder.iterdir()) == []
+
+
+def test_restarted_worker_removes_the_sockets_of_ended_domains(driver: LibvirtHypervisor) -> None:
+    folder = sockets_folder(driver.uri, driver.images.folder.parent)
+    in_use = folder / f"libvirt-{UUID}"
+    in_use.touch()
+    kept = sockets(driver)
+    (folder / f"libvirt-{uuid4()}").touch()
+
+    driver.thaw_guests()
+
+    assert sockets(driver) == kept
+    in_use.unlink()
 
 
 def test_backup_of_another_program_is_left_alone(driver: LibvirtHypervisor, libvirt_host: LibvirtHost) -> None:

@@ -16,17 +16,15 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress, file_errors, refused
+from fleet.hypervisor.disk_reader import DISK, DISK_ELEMENT, READER_PREFIX, start_reader, title_of
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.host import newer_flag
 from fleet.model.progress import ProgressReport
 
 T = TypeVar("T")
 
-READER_PREFIX: Final = "fleet-fork-"  # names the paused domain through which a disk is read while its guest is off
-DISK: Final = "vda"
 POLL_SECONDS: Final = 0.25
 CALL_SECONDS: Final = 90.0
-DISK_ELEMENT: Final = f"devices/disk/target[@dev='{DISK}']/.."
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +82,7 @@ class DiskCopy:
         lib = self.link.libvirt
         domain = connection.lookupByUUIDString(source)
         if not domain.isActive():
-            domain = start_reader(lib, domain, _reader_name(draft))
+            domain = start_reader(lib, domain, _reader_name(source), title=draft.name)
         target = ET.Element("disk", type="file")
         ET.SubElement(target, "driver", type=disk_format)
         ET.SubElement(target, "source", file=str(draft))
@@ -111,11 +109,16 @@ class DiskCopy:
         raise HypervisorError(Fault.REFUSED, f"the copy of the disk ended early: {cause}", transient=True)
 
     def _release(self, draft: Path) -> None:
-        source = draft.name.split(".")[0]
+        source, attempt, _ = draft.name.split(".")
+
+        def is_own_reader(domain: Any) -> bool:
+            if domain.name() == _reader_name(source):
+                return title_of(domain) == draft.name  # another fork may have started it
+            return bool(domain.name() == READER_PREFIX + attempt)  # as release 0.2.0 named it
 
         def end_mirror(connection: Any) -> None:
             for domain in connection.listAllDomains(self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
-                if domain.name() == _reader_name(draft):
+                if is_own_reader(domain):
                     domain.destroy()
                 elif domain.UUIDString() == source and _mirror(domain, draft) is not None:
                     domain.blockJobAbort(DISK)
@@ -123,31 +126,10 @@ class DiskCopy:
         self.link.call(end_mirror, CALL_SECONDS, lane=Lane.STEER, uuid=source)
 
 
-def start_reader(lib: Any, domain: Any, name: str) -> Any:
-    """Start a paused domain with the disk of one that is off. It ends with the connection.
-
-    The worker may lack permission to read the disk, and starting the guest would consume its saved memory.
-    """
-    flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY
-    return domain.connect().createXML(_reader_xml(name, domain.XMLDesc(0)), flags)
-
-
 def _mirror(domain: Any, draft: Path) -> ET.Element | None:
     mirror = ET.fromstring(domain.XMLDesc(0)).find(f"{DISK_ELEMENT}/mirror")  # noqa: S314 - libvirt wrote it
     return mirror if mirror is not None and mirror.get("file") == str(draft) else None
 
 
-def _reader_name(draft: Path) -> str:
-    return READER_PREFIX + draft.name.split(".")[1]
-
-
-def _reader_xml(name: str, source_xml: str) -> str:
-    source = ET.fromstring(source_xml)  # noqa: S314 - libvirt wrote it
-    reader = ET.Element("domain", type="qemu")
-    ET.SubElement(reader, "name").text = name
-    ET.SubElement(reader, "memory", unit="MiB").text = "16"
-    ET.SubElement(reader, "os").extend(source.findall("os/type"))
-    [disk] = source.findall(DISK_ELEMENT)
-    disk[:] = [part for part in disk if part.tag != "address"]
-    ET.SubElement(reader, "devices").append(disk)
-    return ET.tostring(reader, encoding="unicode")
+def _reader_name(source: str) -> str:
+    return f"{READER_PREFIX}from-{source}"

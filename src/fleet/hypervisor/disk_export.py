@@ -5,7 +5,7 @@ A backup job of libvirt makes QEMU serve the disk of one moment on a socket, fro
 | step | a killed worker leaves | `discard` |
 |---|---|---|
 | make the folder for drafts | that folder, by which the next worker finds the rest | removes it, last |
-| start a paused reader, if the guest is off | the reader, if libvirtd restarted meanwhile | destroys it |
+| start a paused reader, if the guest is off | its socket; the reader too, if libvirtd restarted | removes both |
 | freeze, begin the job, thaw | a frozen guest | thaws it, first |
 | compress | the job, which blocks migrations and fills its scratch file | aborts it |
 """
@@ -35,7 +35,8 @@ from fleet.hypervisor.contract import (
     refused,
     unfit_request,
 )
-from fleet.hypervisor.disk_copy import CALL_SECONDS, DISK, READER_PREFIX, start_reader
+from fleet.hypervisor.disk_copy import CALL_SECONDS
+from fleet.hypervisor.disk_reader import DISK, READER_PREFIX, reader_uuid, start_reader
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.guest_freeze import GuestFreeze
 from fleet.hypervisor.image_file import read_facts
@@ -44,6 +45,7 @@ from fleet.model.progress import ProgressReport
 from fleet.telemetry import get_logger, logged_errors
 
 SOCKETS_FOLDER: Final = "snapshot-sockets"  # in BLOBS_PATH
+SOCKET_PREFIX: Final = "libvirt-"
 HEADROOM_BYTES: Final = 256 * 2**20  # for what qemu-img and the guest write between two looks at the free space
 ABORT_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.05
@@ -108,8 +110,9 @@ class DiskExport:
     def remove_job_and_drafts(self) -> None:
         if self.drafts.folder.exists():
             self._end_job()
-            with suppress(OSError):  # a QEMU that was killed leaves it
-                self._socket_of(self.uuid).unlink()
+            for uuid in (self.uuid, reader_uuid(self._reader_name)):
+                with suppress(OSError):  # a QEMU that ends during its job leaves it, as every reader does
+                    self._socket_of(uuid).unlink()
             self.drafts.remove()
 
     def _require_disk(self) -> None:
@@ -205,7 +208,7 @@ class DiskExport:
 
     def _socket_of(self, uuid: str) -> Path:
         """It has the name of the domain's AppArmor profile, so that one rule gives each QEMU only its own socket."""
-        return self.sockets / f"libvirt-{uuid}"
+        return self.sockets / (SOCKET_PREFIX + uuid)
 
     @property
     def _freeze(self) -> GuestFreeze:
@@ -222,3 +225,17 @@ def discard_all(exports: Sequence[DiskExport]) -> None:
         for export in exports:
             with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=export.uuid):
                 step(export)
+
+
+def remove_stale_sockets(link: LibvirtConnection, sockets: Path) -> None:
+    """Remove the sockets of domains that have no process. No copy may begin meanwhile."""
+
+    def active_uuids(connection: Any) -> set[str]:
+        active = connection.listAllDomains(link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+        return {domain.UUIDString() for domain in active}
+
+    in_use = link.call(active_uuids)
+    for socket in sockets.glob(f"{SOCKET_PREFIX}????????-????-????-????-????????????"):
+        if socket.name.removeprefix(SOCKET_PREFIX) not in in_use:
+            with suppress(OSError):
+                socket.unlink()

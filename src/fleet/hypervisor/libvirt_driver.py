@@ -47,9 +47,10 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.cpu import CpuFeatures
-from fleet.hypervisor.disk_copy import READER_PREFIX, DiskCopy
-from fleet.hypervisor.disk_export import DiskExport, discard_all, sockets_folder
+from fleet.hypervisor.disk_copy import DiskCopy
+from fleet.hypervisor.disk_export import DiskExport, discard_all, remove_stale_sockets, sockets_folder
 from fleet.hypervisor.disk_install import DiskInstall
+from fleet.hypervisor.disk_reader import READER_PREFIX
 from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.guest_addresses import read_guest
@@ -312,6 +313,7 @@ class LibvirtHypervisor(Hypervisor):
     def thaw_guests(self) -> None:
         uuids = self._link.call(lambda connection: [domain.UUIDString() for domain in connection.listAllDomains()])
         discard_all([self._export(uuid) for uuid in uuids])
+        remove_stale_sockets(self._link, self._sockets)
 
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
@@ -519,7 +521,11 @@ class LibvirtHypervisor(Hypervisor):
         return self._link.on_domain(uuid, lambda _domain: True) is not None
 
     def _export(self, uuid: str) -> DiskExport:
-        return DiskExport(self._link, uuid, self._drafts(uuid), sockets_folder(self.uri, self.images.folder.parent))
+        return DiskExport(self._link, uuid, self._drafts(uuid), self._sockets)
+
+    @property
+    def _sockets(self) -> Path:
+        return sockets_folder(self.uri, self.images.folder.parent)
 
     def _drafts(self, uuid: str) -> SnapshotDrafts:
         return SnapshotDrafts(self._folder_of(uuid), self.migration_uri)

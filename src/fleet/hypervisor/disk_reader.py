@@ -1,0 +1,40 @@
+"""The paused domain through which a disk is read while its guest is off.
+
+The worker may lack permission to read the disk, and starting the guest would consume its saved memory.
+
+libvirt keeps a log for each name and an AppArmor profile for each uuid that it has ever started, and only root can
+remove them. So the readers of a guest always have the same names, and the uuid follows from the name.
+"""
+
+from typing import Any, Final
+from uuid import UUID, uuid5
+from xml.etree import ElementTree as ET
+
+READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed
+DISK: Final = "vda"
+DISK_ELEMENT: Final = f"devices/disk/target[@dev='{DISK}']/.."
+_UUID_NAMESPACE: Final = UUID("7c1f0b0e-5a43-4f0c-9d55-3e6f1a8b2c47")
+
+
+def start_reader(lib: Any, guest: Any, name: str, title: str = "") -> Any:
+    """The reader ends with the connection. A `title` tells it from earlier and later ones of that name."""
+    source = ET.fromstring(guest.XMLDesc(0))  # noqa: S314 - libvirt wrote it
+    reader = ET.Element("domain", type="qemu")
+    ET.SubElement(reader, "name").text = name
+    ET.SubElement(reader, "uuid").text = reader_uuid(name)
+    ET.SubElement(reader, "title").text = title
+    ET.SubElement(reader, "memory", unit="MiB").text = "16"
+    ET.SubElement(reader, "os").extend(source.findall("os/type"))
+    [disk] = source.findall(DISK_ELEMENT)
+    disk[:] = [part for part in disk if part.tag != "address"]
+    ET.SubElement(reader, "devices").append(disk)
+    flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY
+    return guest.connect().createXML(ET.tostring(reader, encoding="unicode"), flags)
+
+
+def reader_uuid(name: str) -> str:
+    return str(uuid5(_UUID_NAMESPACE, name))
+
+
+def title_of(reader: Any) -> str | None:
+    return ET.fromstring(reader.XMLDesc(0)).findtext("title")  # noqa: S314 - libvirt wrote it
