@@ -118,6 +118,10 @@
   ansible.builtin.import_tasks: snapshot_sockets.yml
   when: sf_has_libvirt
 
+- name: Clean up after libvirt
+  ansible.builtin.import_tasks: tidy_libvirt.yml
+  when: sf_has_libvirt
+
 - name: Copy the wheel and its installer
   ansible.builtin.copy:
     src: "{{ item.src }}"
