@@ -62,15 +62,25 @@ def test_shared_disk_survives_round_trip_until_delete(rig: Rig, uris: dict[str, 
     assert list((rig.folder / "guests").iterdir()) == []
 
 
-def test_failed_evacuation_keeps_shared_disk_and_the_next_one_uses_it(rig: Outage, uris: dict[str, str]) -> None:
+def test_evacuation_waits_for_the_lock_and_keeps_the_disk_at_its_deadline(rig: Outage, uris: dict[str, str]) -> None:
     uuid = guest_on_n1(rig, uris)
     before = disks(rig)
     rig.elect()
 
-    unfenced = rig.run(rig.evacuate())  # the guest still runs, and QEMU's lock protects its disk
-    assert (unfenced.state, "lock" in unfenced.moves[0].why, rig.homes(uuid)) == ("failed", True, ["n1"])
+    overdue = rig.run(rig.evacuate(), rounds=3)  # the guest still runs, and QEMU's lock protects its disk
+    for table in ("tasks", "operations"):
+        execute(rig.db, f"UPDATE {table} SET deadline_at = 1")
+    overdue = rig.step(overdue)
+    rig.work()  # ends the operation
+    rig.work()  # cleans up
+    assert (overdue.state, rig.homes(uuid), disks(rig)) == ("failed", ["n1"], before)
+    assert overdue.reason.endswith('has locked disk.raw (QEMU: Failed to get "write" lock)')
+
+    task = rig.run(rig.evacuate(), rounds=3)
+    (move,) = task.moves
+    assert (move.state, move.attempts, rig.operation(move.operation_id or "").attempts) == ("moving", 1, 0)
     rig.driver("n1").stop(uuid, force=True)
-    assert rig.run(rig.evacuate()).state == "done"
+    assert rig.run(task).state == "done"
     rig.revive(storage="nfs")
 
     assert (rig.states("n1"), rig.states("n2"), disks(rig)) == ({}, {"i": "running"}, before)

@@ -2,13 +2,15 @@
 
 The instance stays lost and charged on both nodes until its new domain exists. The move is aborted only if that domain
 is known to be absent, because the old node may start the guest again afterwards.
+
+Shared storage keeps the dead host's locks until its lease ends. The start is repeated until QEMU gets them.
 """
 
 from fleet.agent import resize, restore, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
-from fleet.services.operations import evacuate, held_operation
+from fleet.services.operations import disk_waits, evacuate, held_operation
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -33,6 +35,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
         is_unknown = has_begun and (error.fault is Fault.TIMED_OUT or attempt.domain_exists() is not False)
+        if error.fault is Fault.DISK_LOCKED and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
+            return waits
         if is_unknown or (error.transient and attempt.may_retry):
             return attempt.retry(error.detail)
         return attempt.call(evacuate.abort, error.detail, has_begun=has_begun)

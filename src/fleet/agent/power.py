@@ -4,11 +4,11 @@ from contextlib import suppress
 
 from fleet.agent import resize, sleep
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.services.operations import power
+from fleet.services.operations import disk_waits, power
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -43,6 +43,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         else:
             attempt.driver.reboot(uuid, attempt.cancelled)
     except HypervisorError as error:
+        may_wait = leased.kind is OperationKind.START and error.fault is Fault.DISK_LOCKED
+        if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
+            return waits
         if (error.transient or leased.step == AFTER_RESTART) and attempt.may_retry:
             return attempt.retry(error.detail)
         return attempt.call(power.failed, error.detail)

@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from fleet.hypervisor.contract import Cancelled, Fault, HypervisorError, never, raise_if_cancelled, refused
+from fleet.hypervisor.disk_locks import lock_conflict
 from fleet.hypervisor.domain_xml import ParsedDomain, read_definition
 from fleet.hypervisor.host import TEST, Host, read_host
 
@@ -292,6 +293,8 @@ class LibvirtConnection:
         except lib.libvirtError as error:
             if connection is None or not connection.isAlive():
                 raise HypervisorError(Fault.UNREACHABLE, f"the connection to libvirt was lost: {error}") from error
+            if conflict := lock_conflict(str(error)):
+                raise conflict from error
             faults = {lib.VIR_ERR_NO_DOMAIN: Fault.NO_SUCH_DOMAIN, lib.VIR_ERR_OPERATION_TIMEOUT: Fault.TIMED_OUT}
             raise HypervisorError(faults.get(error.get_error_code(), Fault.REFUSED), f"libvirt: {error}") from error
         finally:

@@ -43,6 +43,7 @@ class Fault(StrEnum):
     NO_SUCH_DOMAIN = "no_such_domain"
     DOMAIN_DIFFERS = "domain_differs"
     STATE_UNREADABLE = "state_unreadable"
+    DISK_LOCKED = "disk_locked"  # by another process, or by a dead host until its lease on the storage ends
     CANCELLED = "cancelled"
 
 

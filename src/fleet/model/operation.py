@@ -22,6 +22,14 @@ RESTART = "restart"  # a parameter of the start after a crash: its number among 
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
 CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
+# How the `error` of an operation begins while it waits for its disk.
+WAITS_FOR_LOCK: Final = "waits for the lock on its disk"
+WAITS_FOR_STORAGE: Final = "waits for its node's storage"
+
+
+def disk_wait(error: str | None) -> str:
+    """Return an operation's error if it says that the operation waits for its disk."""
+    return error if error and error.startswith((WAITS_FOR_LOCK, WAITS_FOR_STORAGE)) else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

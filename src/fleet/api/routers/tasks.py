@@ -65,7 +65,7 @@ START_RESPONSES: Final[dict[int | str, Any]] = {
 
 
 def move_answer(move: Move) -> MoveAnswer:
-    return MoveAnswer.of(move).model_copy(update=move.details)
+    return MoveAnswer.of(move, why=move.disk_wait or move.why).model_copy(update=move.details)
 
 
 def task_answer(task: Task) -> TaskAnswer:

@@ -14,6 +14,7 @@ from fleet.cli.output import Output, echo, note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.client import ClientError, WaitFailed
+from fleet.model.operation import disk_wait
 from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
@@ -127,6 +128,7 @@ def _summary(task: Mapping[str, Any]) -> str:
 
 def _move_line(move: Mapping[str, Any]) -> str:
     route = f"{move['from']} -> {move['to']}" if move["to"] else move["from"]
-    why = f": {move.get('refusal') or move['why']}" if move["why"] and move["state"] not in {"moving", "done"} else ""
+    is_held_up = move["state"] not in {"moving", "done"} or disk_wait(move["why"])
+    why = f": {move.get('refusal') or move['why']}" if move["why"] and is_held_up else ""
     state = "stays lost" if move.get("action") == "lost" else move["state"]
     return f"{move['name']} ({route}) {state}{why}"

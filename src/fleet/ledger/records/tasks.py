@@ -17,6 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.records import events
 from fleet.model.errors import Conflict
+from fleet.model.operation import disk_wait
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
@@ -192,7 +193,7 @@ def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
 
 def _move(row: Record) -> Move:
     if row["finished_at"] is None:
-        move = from_row(Move, row)
+        move = from_row(Move, row, disk_wait=disk_wait(row["error"]))
         if SKIPPED_MARK not in move.details:
             return move
         details = {name: value for name, value in move.details.items() if name != SKIPPED_MARK}

@@ -12,8 +12,9 @@ from fleet.ledger.records.migration import Reservation
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, LeasedOperation, WorkResult
-from fleet.services.operations import clean
+from fleet.services.operations import clean, disk_waits
 from fleet.services.operations.held_operation import (
+    OVERDUE,
     Definition,
     HeldOperation,
     Text,
@@ -110,6 +111,8 @@ def abort(operation: HeldOperation, error: Text, *, has_begun: bool) -> WorkResu
     if reservation is None:
         raise FencedOff
     state, why = operation.ending(error)
+    if why == OVERDUE and (wait := disk_waits.current_wait(operation)):
+        why = f"{why}; it still {wait}"
     leftovers = Leftovers.DELETED if has_begun else Leftovers.UNTOUCHED
     operation.commit(abort_move(reservation, why, leftovers), state, error=why)
     return WorkResult(state)

@@ -97,4 +97,6 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             if task.kind is TaskKind.REBALANCE and rebalance.end_at_deadline(ctx, task):
                 return
             reason = "the deadline passed after {done} of {total} moves".format_map(task.progress)
+            if waiting := [move for move in task.moves if move.disk_wait]:
+                reason += f"; {waiting[0].name} still {waiting[0].disk_wait}"
             steps.finish(ctx, task, TaskState.FAILED, reason)

@@ -1,0 +1,84 @@
+"""Evacuations and starts that meet a lock on their disk."""
+
+from fleet.api.routers.tasks import task_answer
+from fleet.ledger.records import events
+from fleet.model.lifecycle import OperationKind
+from fleet.model.task import Task
+from fleet.services.operations.disk_waits import START_WAIT_SECONDS_MAX
+from fleet.services.operations.power import change_power
+from fleet.services.tasks import steps
+from tests.faults import sites
+from tests.faults.domains import ledger_state
+from tests.faults.sites import Outage
+from tests.support.fleet_setup import execute, rows
+
+site = sites.site
+LOCKED = {"failures": {call: {"probability": 1.0, "fault": "disk_locked"} for call in ("create", "start")}}
+WAITS = "waits for the lock on its disk: "
+
+
+def locked_evacuation(site: Outage) -> tuple[str, Task]:
+    """Try more often than operation and move have attempts."""
+    site.publish("n1", "n2", storage="nfs")
+    (uuid,) = site.fill(1)
+    site.set_faults("n2", LOCKED)
+    return uuid, site.run(site.evacuate(), rounds=20)
+
+
+def test_restart_waits_visibly_without_using_attempts_until_the_lock_ends(site: Outage) -> None:
+    uuid, task = locked_evacuation(site)
+    execute(site.db, "UPDATE task_moves SET retry_at = 0")  # a move that no worker takes would be withdrawn now
+    task = site.step(task)
+
+    (move,) = task.moves
+    operation = site.operation(move.operation_id or "")
+    assert (task.state, move.state, move.attempts, operation.attempts) == ("running", "moving", 1, 0)
+    assert task_answer(task).moves[0].why.startswith(WAITS)
+    messages = [event.message for event in events.listing(site.db, "instance", uuid)]
+    assert (messages.count("operation waits"), messages.count("operation attempt failed")) == (1, 0)
+    assert rows(site.db, "SELECT name FROM nodes WHERE ranks_last_until > 0") == []
+
+    site.set_faults("n2", {})
+    task = site.run(task)
+    assert (task.state, ledger_state(site, uuid)) == ("done", ("running", "n2", 1))
+    assert "waits" not in (task_answer(task).moves[0].why or "")
+
+
+def test_deadline_ends_the_wait_and_names_the_lock(site: Outage) -> None:
+    uuid, task = locked_evacuation(site)
+    for table in ("tasks", "operations"):
+        execute(site.db, f"UPDATE {table} SET deadline_at = 1")
+
+    site.step(task)
+    site.work()
+
+    task = steps.get(site.context, task.id)
+    assert (task.state, task.moves[0].state, ledger_state(site, uuid)) == ("failed", "failed", ("lost", "n1", 1))
+    assert task.reason.startswith(f"the deadline passed after 0 of 1 moves; i0 still {WAITS}")
+    assert task.moves[0].why.startswith(f"it was not done by its deadline; it still {WAITS}")
+
+
+def test_cancel_ends_the_wait(site: Outage) -> None:
+    uuid, task = locked_evacuation(site)
+
+    steps.cancel(site.context, task.id)
+    site.work()
+
+    assert steps.get(site.context, task.id).moves[0].state == "cancelled"
+    assert ledger_state(site, uuid) == ("lost", "n1", 1)
+
+
+def test_start_waits_for_a_limited_time(site: Outage) -> None:
+    (uuid,) = site.fill(1)
+    site.stop(uuid)
+    site.work()
+    site.set_faults("n1", LOCKED)
+    start = change_power(site.context, uuid, None, OperationKind.START).operation_id
+
+    for _ in range(8):
+        site.work()
+    assert (site.operation(start).state, site.operation(start).attempts) == ("pending", 0)
+
+    execute(site.db, f"UPDATE operations SET created_at = created_at - {START_WAIT_SECONDS_MAX * 1_000_000}")
+    site.work()
+    assert (site.operation(start).state, site.instance(uuid).state) == ("failed", "stopped")
