@@ -21,6 +21,7 @@ from fleet.agent.questions import answer_question
 from fleet.agent.reporter import Hint, Reporter
 from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import store_access
+from fleet.agent.storage import WorkerStorage
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
@@ -36,6 +37,7 @@ from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
+from fleet.storage_folder import StorageFolder
 from fleet.telemetry import get_logger, logged_errors
 
 SLOTS_OF_A_NODE = 4
@@ -84,9 +86,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     drivers = daemon.prepared
     node = "" if given.nodes or given.all_simulated else settings.node_name
     slots = SLOTS_OF_A_NODE if node else SLOTS_OF_MANY
-    if node:  # first, because a guest that a killed worker has left frozen must not wait for the API
-        with logged_errors(_log, "guests.not_thawed", node=node):
-            drivers(node).thaw_guests()
+    # First, because a guest that a killed worker has left frozen must not wait for the API.
+    storage = _watch_storage(settings, drivers(node), daemon.stop) if node else None
     client = connect(settings.redis_url, blocking=True)
     control = _reach_control_plane(settings, daemon, node, slots)
     if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):
@@ -101,6 +102,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             stop=daemon.stop,
             alive=daemon.notifier.alive,
             slots=slots,
+            restart_helps=lambda: storage is None or storage.is_online(),
             groups_of=lambda uuids: control.call(backlog.groups, uuids),
         )
         worker = WorkerContext(
@@ -115,6 +117,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             machine=ThisMachine() if node and settings.node_backend == LIBVIRT else None,
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
+            require_storage=storage.require_online if storage else lambda: None,
             fault=bootstrap.faults(daemon.environ),
         )
         threads = _watch_own_node(worker, loop) if node else _watch_many_nodes(worker, loop, given)
@@ -132,6 +135,15 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         daemon.notifier.ready()
         _work(loop, control, node)
     return DONE
+
+
+def _watch_storage(settings: Settings, driver: Hypervisor, stop: Event) -> WorkerStorage:
+    """Thaw the guests now, or as soon as the storage answers."""
+    folder = StorageFolder(settings.instances_path, shared_as=settings.node_storage, notes=settings.blobs_path)
+    storage = WorkerStorage(folder, driver)
+    if not storage.is_online():
+        Thread(target=storage.thaw_when_online, args=(stop,), name="thaw", daemon=True).start()
+    return storage
 
 
 def _watch_own_node(worker: WorkerContext, loop: Worker) -> Threads:

@@ -36,6 +36,7 @@ tests:
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
+      - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
@@ -261,6 +262,7 @@ tests:
       - {series: 'node_state{node="n2", state="missing"}', values: '0x10 1x50'}
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
+      - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
       - {series: 'node_emulated{node="n5"}', values: '0x10 1x50'}
       - {series: 'scheduler_capacity_node_used{node="n4", dimension="memory_mb"}', values: '101x60'}
       - {series: 'scheduler_capacity_node_limit{node="n4", dimension="memory_mb"}', values: '100x60'}
@@ -274,6 +276,7 @@ tests:
           - {labels: '{alertname="FleetSampleOld", node="n3"}', value: 1}
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
           - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
+          - {labels: '{alertname="FleetStorageOffline", node="n6"}', value: 1}
 
   - name: certificates near their expiry, and are renewed
     interval: 1m

@@ -146,6 +146,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
           runbook: docs/operator/monitoring.md#fleetnodeinerror
+      - alert: FleetStorageOffline
+        expr: max by (node) (node_storage_offline) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The storage of {{ $labels.node }} hangs or is not mounted, so its guests cannot use their disks."
+          runbook: docs/operator/monitoring.md#fleetstorageoffline
       - alert: FleetNodeEmulated
         expr: max by (node) (node_emulated) == 1
         for: 5m

@@ -219,7 +219,7 @@ def loop_device(site, monkeypatch):
 def network_file_system(site, monkeypatch):
     mounts = f"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:50 / {site.folder} rw shared:1 - nfs4 files:/guests rw\n"
     (site.folder / "mountinfo").write_text(mounts)
-    monkeypatch.setattr(file_users, "MOUNTS", site.folder / "mountinfo")
+    monkeypatch.setattr("fleet.storage_folder.MOUNTS", site.folder / "mountinfo")
     return "it is on nfs4"
 
 

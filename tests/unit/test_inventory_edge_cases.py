@@ -4,6 +4,7 @@ import errno
 import os
 import threading
 from decimal import Decimal
+from functools import partial
 from unittest.mock import MagicMock, Mock
 
 import pytest
@@ -11,13 +12,13 @@ import pytest
 from fleet.agent import sampler
 from fleet.config import ConfigError
 from fleet.measure import Paths, Reservations, ThisMachine, read_gpu_file
-from fleet.measure.probes import TimedCall
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
 from fleet.services.inventory.nodes import SampleBody
+from fleet.time_limit import TimeLimit
 
 
 def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
-    probe = TimedCall(lambda: "read", 60)
+    probe = partial(TimeLimit(60).run, lambda: "read")
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
         with pytest.raises(RuntimeError):
@@ -28,6 +29,7 @@ def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
 
 def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):
     monkeypatch.setattr(sampler, "PROBE_TIMEOUT_SECONDS", 60)
+    monkeypatch.setattr("fleet.storage_folder.ANSWER_SECONDS", 60)
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
     full, absent = str(tmp_path), str(tmp_path / "absent")
     reservations = Reservations(Decimal(0), 0, Decimal(0))

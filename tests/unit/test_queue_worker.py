@@ -187,6 +187,20 @@ def test_stuck_operation_makes_worker_exit() -> None:
     assert "stuck" in str(running.error)
 
 
+def test_worker_stays_while_a_restart_would_not_free_its_operation() -> None:
+    storage_returns = threading.Event()
+    asked: list[None] = []
+    inbox = Waiting()
+    running = Running(inbox, lambda _uuid: storage_returns.wait(2 * SECONDS_MAX), stuck_seconds=0.05)
+    running.worker.restart_helps = lambda: bool(asked.append(None))
+    running.worker._accept("stuck")
+
+    wait_until(lambda: len(asked) > 1, seconds=SECONDS_MAX, what="the operation is overdue twice")
+    storage_returns.set()
+    running.end()
+    assert running.error is None
+
+
 def test_worker_without_nodes_waits_for_some() -> None:
     stop = threading.Event()
     inbox = Waiting("o")

@@ -76,6 +76,7 @@ class WorkerContext:
     measuring: threading.Lock = field(default_factory=threading.Lock)  # held by the thread that measures `machine`
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
+    require_storage: Callable[[], None] = lambda: None  # raises StorageOffline, after which the operation waits
     fault: Callable[[str], None] = lambda _point: None
     monotonic: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
@@ -124,8 +125,11 @@ class OperationAttempt:
                     raise
             self.worker.sleep(REPEAT_SECONDS)
 
-    def begin(self, call: NodeCall[[LeasedOperation], R]) -> R:
-        """Return the result of the kind's first call. Unless that has ended the attempt, the lease is held."""
+    def begin(self, call: NodeCall[[LeasedOperation], R], *, needs_storage: bool = True) -> R:
+        """Return the result of the kind's first call. Unless that has ended the attempt, the lease is held.
+
+        A handler that has something to do without the storage calls `require_storage` itself, afterwards.
+        """
         try:
             result = call.result.validate_python(self._results[call.name])
             # A worker that has stalled for longer may have lost its lease, and must not touch the guest.
@@ -135,6 +139,8 @@ class OperationAttempt:
             is_held = False
         if not is_held and not isinstance(result, WorkResult):
             self.renew_lease()
+        if needs_storage and not isinstance(result, WorkResult):
+            self.worker.require_storage()
         return result
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:

@@ -18,7 +18,7 @@ _log = get_logger(__name__)
 
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
-    job = attempt.begin(create.begin)
+    job = attempt.begin(create.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
     if leased.attempts > leased.attempts_max:
@@ -35,6 +35,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
         attempt.call(held_operation.mark_creating, attempt.lease_seconds)
+    attempt.worker.require_storage()
     attempt.fault("worker_before_hypervisor_create")
     try:
         attempt.fetch_image(spec)

@@ -12,7 +12,9 @@ from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.services.operations.begin import lease_and_begin
+from fleet.services.operations.disk_waits import wait_for_storage
 from fleet.services.operations.held_operation import current_kind
+from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger
 
 _log = get_logger(__name__)
@@ -42,10 +44,9 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
         return WorkResult.NOT_TAKEN
     leased = begun.leased
     worker.remote_fault("worker_after_lease")
-    handler = _HANDLERS[current_kind(leased)]
     worker.heartbeat.held.add(leased)
     try:
-        result = handler(OperationAttempt(worker, leased, begun.results, leased_at))
+        result = _run(OperationAttempt(worker, leased, begun.results, leased_at))
     except FencedOff:
         result = WorkResult.LEASE_LOST
     finally:
@@ -60,6 +61,13 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
         outcome=str(result),
     )
     return result
+
+
+def _run(attempt: OperationAttempt) -> WorkResult:
+    try:
+        return _HANDLERS[current_kind(attempt.leased)](attempt)
+    except StorageOffline as offline:
+        return attempt.call(wait_for_storage, str(offline))
 
 
 _HANDLERS: Final = {

@@ -15,12 +15,13 @@ from fleet.services.operations import disk_waits, evacuate, held_operation
 
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
-    job = attempt.begin(evacuate.begin)
+    job = attempt.begin(evacuate.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
     has_begun = leased.step == CREATING_STEP
     if job.interruption and (not has_begun or attempt.domain_exists() is False):
         return attempt.call(evacuate.abort, job.interruption, has_begun=has_begun)
+    attempt.worker.require_storage()
     try:
         spec = job.definition.require()
         if not has_begun:

@@ -23,6 +23,7 @@ from fleet.measure.memory import memory_fields
 from fleet.model.network import parse_networks
 from fleet.services.operations.create import CreateJob
 from fleet.services.operations.preflight import Networks, Room, Space, Unfit, check_ledger, check_networks, check_space
+from fleet.storage_folder import StorageOffline
 
 MEASURE_SECONDS: Final = 0.1
 
@@ -42,7 +43,8 @@ def measure_room(worker: WorkerContext) -> Room | None:
     def measure() -> None:
         room = None
         try:
-            with suppress(OSError, HypervisorError):  # `preflight` meets the error again, and reports it
+            with suppress(OSError, HypervisorError, StorageOffline):  # `preflight` meets the error again
+                worker.require_storage()
                 space = _space(worker.settings, machine, downloads=True)
                 networks = _networks(worker.settings, worker.hypervisor_of(worker.node))
                 room = Room(space=space, networks=networks)
@@ -65,6 +67,8 @@ def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
         return unfit
     try:
         return _check_machine(attempt, machine, job)
+    except StorageOffline as offline:
+        return Unfit("storage_offline", {"problem": str(offline)})
     except OSError as error:
         return Unfit("node_unreadable", {"error": str(error)})
     except HypervisorError as error:
@@ -74,6 +78,7 @@ def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
 
 def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) -> Unfit | None:
     """A new check needs its counterpart in `would_proceed`. Otherwise most creates skip it."""
+    attempt.worker.require_storage()
     settings = attempt.worker.settings
     spec = job.definition.require()
     images = Path(settings.blobs_path, IMAGES_FOLDER)

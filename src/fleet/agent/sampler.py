@@ -7,13 +7,14 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from fleet.backoff import Backoff, phase
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
 from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
-from fleet.measure.probes import TimedCall, write_and_read_back
+from fleet.measure.probes import write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
@@ -21,15 +22,18 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
-from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn
+from fleet.model.sample import GOOD_PROBES_TO_RECOVER, STORAGE_OFFLINE, SampleIn
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
+from fleet.storage_folder import StorageFolder, StorageOffline
 from fleet.telemetry import get_logger
+from fleet.time_limit import TimeLimit
 
 PUBLISH_SECONDS = 60.0  # less than the time for which the API keeps an idle connection
 POLL_SECONDS = 5.0
 PROBE_SECONDS = 15.0
-PROBE_TIMEOUT_SECONDS = 5.0
+PROBE_TIMEOUT_SECONDS = 5.0  # for BLOBS_PATH
+SCAN_SECONDS = 30.0  # to add up all disks of a shared storage; well within systemd's watchdog
 TURN_SECONDS = 0.5
 PAUSE_SECONDS_FIRST = 2.0
 PAUSE_SECONDS_MAX = 8.0
@@ -55,8 +59,15 @@ class RealNode:
 
     def __post_init__(self) -> None:
         MACHINE_KEYS["NODE_NAME"].parse(self.name)  # the default, the host name, may be one that registration refuses
-        folders = (self.paths.instances, self.paths.blobs)
-        self._probes = {path: TimedCall(partial(write_and_read_back, path), PROBE_TIMEOUT_SECONDS) for path in folders}
+        self._storage = StorageFolder(self.paths.instances, shared_as=self.paths.storage, notes=self.paths.blobs)
+        self._storage_problem: str | None = None  # why it is offline
+        self._scan_limit = TimeLimit(SCAN_SECONDS)
+        self._probes = {
+            self.paths.blobs: partial(
+                TimeLimit(PROBE_TIMEOUT_SECONDS).run, partial(write_and_read_back, self.paths.blobs)
+            ),
+            self.paths.instances: partial(self._storage.probe, write_and_read_back),
+        }
         self._probed_at = float("-inf")
         self._unwritable: dict[str, str] = {}
         self._rounds_to_report = 0
@@ -68,6 +79,10 @@ class RealNode:
 
     def measure(self, name: str) -> NodeSample:
         self._probe_if_due()
+        try:
+            self._storage.require_online()  # the last probe can be some seconds old
+        except StorageOffline as offline:
+            self._storage_problem = str(offline)
         sample = measure(
             self.machine,
             self.hypervisor,
@@ -78,9 +93,13 @@ class RealNode:
             share=self.share,
             previous=self._previous,
             gpus=self.gpus.read if self.gpus else None,
+            on_storage=self._on_storage,
         )
         self._previous = sample
         sample.unwritable = self._unwritable
+        if self._storage_problem:
+            sample.metrics[STORAGE_OFFLINE] = self._storage_problem
+            sample.unwritable = self._unwritable or None  # a node in error has not proved that it can write again
         with sample.collector("certificates"):
             if (expiry := earliest_expiry(self.certificates)) is not None:
                 sample.metrics["certificate_expiry"] = expiry
@@ -94,19 +113,28 @@ class RealNode:
     def fingerprint(self, name: str) -> object:
         """Return a value whose change calls for a new sample."""
         self._probe_if_due()
-        health = self._probed_at if self._rounds_to_report > 0 else None
+        health = (self._probed_at if self._rounds_to_report > 0 else None, self._storage_problem)
         if not self.is_hypervisor:
             return health
         return health, self.gpus and self.gpus.units(), _domain_set(self.hypervisor)
+
+    def _on_storage(self, action: Callable[[], Any]) -> Any:
+        if self._storage_problem:
+            raise StorageOffline(self._storage_problem)
+        return self._scan_limit.run(action)
 
     def _probe_if_due(self) -> None:
         if self.monotonic() - self._probed_at < PROBE_SECONDS:
             return
         self._unwritable = {}
+        self._storage_problem = None
         self._rounds_to_report -= 1
         for path, probe in self._probes.items():
             try:
                 probe()
+            except StorageOffline as offline:
+                self._storage_problem = str(offline)
+                _log.error("storage.offline", node=self.name, reason=self._storage_problem)
             except OSError as error:
                 self._unwritable[path] = f"{error.strerror or error} ({path})"
                 # The ledger must see this round and each good one that the node needs to recover.

@@ -17,6 +17,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import Fault, HypervisorError, Progress, file_errors, refused
 from fleet.hypervisor.disk_reader import DISK, DISK_ELEMENT, READER_PREFIX, start_reader, title_of
+from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.host import newer_flag
 from fleet.model.progress import ProgressReport
@@ -36,7 +37,7 @@ class DiskCopy:
         """Write the fork's disk, unless an earlier attempt completed it."""
         with file_errors("the disk cannot be copied"):
             self.abandon()
-            if any(self.folder.glob("disk.*")):
+            if files_in(self.folder, "disk.*"):
                 return
             definition = self.link.on_domain(source, self.link.definition)
             if definition is None:
@@ -66,11 +67,11 @@ class DiskCopy:
 
     def abandon(self) -> None:
         """End the mirror of a worker that died. It would prevent migrations and other forks of the source."""
-        for draft in self.folder.glob("*.draft"):
+        for draft in files_in(self.folder, "*.draft"):
             self._discard(draft)
 
     def _discard(self, draft: Path) -> None:
-        if draft.exists():
+        if is_present(draft):
             self._release(draft)
             draft.unlink(missing_ok=True)
 

@@ -23,12 +23,9 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.domain_xml import read_definition
 from fleet.hypervisor.image_links import HEADER_BYTES_MAX, SELF_CONTAINED, UnknownLinks, read_links
+from fleet.storage_folder import network_file_system
 
 BLOCK_DEVICES: Final = Path("/sys/block")
-MOUNTS: Final = Path("/proc/self/mountinfo")
-NETWORK_FILE_SYSTEMS: Final = frozenset(
-    {"nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.ceph-fuse", "fuse.glusterfs", "gfs2", "ocfs2", "lustre", "gpfs"}
-)
 _QEMU_ARGUMENT: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}arg"
 _IMAGE_ELEMENTS: Final = frozenset({"disk", "backingStore", "mirror"})
 _PROTOCOL: Final = re.compile(r"[^/]*:")  # how QEMU tells json:{...} and nbd://... from a path
@@ -69,7 +66,7 @@ class FileUsers:
             for key in _keys(str(folder)):
                 if key in self._folder_users:
                     return f"{self._folder_users[key]} has access to the folder {folder}"
-        if file_system := _network_file_system(path):
+        if file_system := network_file_system(path):
             return f"it is on {file_system}, where a domain of another host may use it"
         return self._doubts[0] if self._doubts else None
 
@@ -215,14 +212,3 @@ def _keys(path: str) -> list[FileKey]:
         found = Path(path).stat()
         keys.append((found.st_dev, found.st_ino))
     return keys
-
-
-def _network_file_system(path: str) -> str | None:
-    real_path = Path(os.path.realpath(path))
-    kinds = {}
-    for line in os.fsdecode(MOUNTS.read_bytes()).splitlines():
-        mount, _, file_system = line.partition(" - ")
-        folder = re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), mount.split(" ")[4])
-        kinds[Path(folder)] = file_system.split(" ")[0]
-    kind = next((kinds[folder] for folder in (real_path, *real_path.parents) if folder in kinds), None)
-    return kind if kind in NETWORK_FILE_SYSTEMS else None

@@ -25,6 +25,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, file_errors, refused
 from fleet.hypervisor.domain_xml import UefiFiles
+from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.host import AARCH64, Host
 from fleet.model.image import Firmware
 
@@ -80,10 +81,10 @@ def prepare_uefi(folder: Path, spec: DomainSpec, host: Host, descriptors: Sequen
     variables = folder / VARIABLES
     is_required = spec.firmware is Firmware.UEFI or host.arch == AARCH64  # arm64 has no BIOS
     with file_errors(f"the UEFI variables of {spec.name} cannot be written"):
-        if not is_required and not variables.exists():  # a rebuilt ledger may not know the guest's image
+        if not is_required and not is_present(variables):  # a rebuilt ledger may not know the guest's image
             return None
         firmware = require_firmware(host, descriptors)
-        if not variables.exists():
+        if not is_present(variables):
             write_variables(folder, firmware.template.read_bytes(), replace=False)
         require_layout(variables.stat().st_size, firmware)
         with suppress(PermissionError):  # it belongs to QEMU, so it got its mode before an earlier start
@@ -108,7 +109,7 @@ def read_variables(folder: Path) -> bytes | None:
     """
     path = folder / VARIABLES
     with file_errors("the guest's UEFI variables cannot be read"):
-        if not path.exists():
+        if not is_present(path):
             return None
         for _ in range(READS_MAX):
             content = path.read_bytes()

@@ -22,6 +22,7 @@ from fleet.hypervisor.console_log import CONSOLE_LOG
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
 from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 from fleet.hypervisor.network_config import interface_settings, macs_of
@@ -102,7 +103,7 @@ def for_present_disk(folder: Path, spec: DomainSpec) -> DomainSpec:
     Only a restore that was killed leaves both kinds of disk. The ledger then knows which of them the guest has used.
     """
     with file_errors("the guest's folder cannot be used"):
-        names = {path.name for path in folder.glob("disk.*")}
+        names = {path.name for path in files_in(folder, "disk.*")}
     if spec.own_disk and OWN_DISK not in names:
         raise refused(f"the disk of {spec.name} comes from a snapshot and is not on this node")
     if names == {OWN_DISK}:
@@ -130,7 +131,7 @@ def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: st
 
 def _write_once(path: Path, write: Callable[[Path], object]) -> None:
     """Create a file atomically, unless it exists."""
-    if not path.exists():
+    if not is_present(path):
         draft = path.with_name(f"{uuid4()}.new")
         draft.touch()
         write(draft)
@@ -241,14 +242,14 @@ class DiskMarks:
     def _files(self) -> set[str]:
         # Listing makes an NFS client ask its server; the look-up of one name may be answered from its cache.
         with file_errors("the guest's folder cannot be used"):
-            return {path.name for path in self.folder.iterdir()} if self.folder.exists() else set()
+            return {path.name for path in files_in(self.folder)}
 
     def _set(self, kind: str | None) -> None:
         """Replace all marks by this node's mark of that kind, if any."""
         kept = None if kind is None else self.folder / _mark_name(kind, self.node)
         with file_errors("the guest's folder cannot be used"):
             self.folder.mkdir(parents=True, exist_ok=True)
-            for mark in set(self.folder.glob("*.mark")) - {kept}:
+            for mark in set(files_in(self.folder, "*.mark")) - {kept}:
                 mark.unlink(missing_ok=True)
             if kept is not None:
                 kept.touch()

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 
 from fleet.hypervisor import (
@@ -53,6 +53,7 @@ from fleet.hypervisor.disk_install import DiskInstall
 from fleet.hypervisor.disk_reader import READER_PREFIX
 from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
+from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.guest_addresses import read_guest
 from fleet.hypervisor.guest_files import (
     SEED_FILE,
@@ -77,6 +78,10 @@ from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
+from fleet.storage_folder import ANSWER_SECONDS
+from fleet.time_limit import TimeLimit
+
+T = TypeVar("T")
 
 
 @dataclass(eq=False)
@@ -96,8 +101,11 @@ class LibvirtHypervisor(Hypervisor):
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
         self._cpu_features = CpuFeatures(self._link)
+        self._file_limit = TimeLimit(ANSWER_SECONDS)
 
     def domains(self) -> Sequence[Domain]:
+        disks: dict[str, Sequence[str]] = {}  # by uuid
+
         def read(connection: Any) -> list[Domain]:
             lib = self._libvirt
             self._link.host(connection)
@@ -109,13 +117,28 @@ class LibvirtHypervisor(Hypervisor):
                 if domain.name().startswith((READER_PREFIX, PROBE_PREFIX)):
                     continue
                 try:
+                    disks[domain.UUIDString()] = self._link.definition(domain).disks
                     found.append(self._describe(domain, stats))
                 except lib.libvirtError as error:
                     if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:  # removed since the list was made
                         raise
             return found
 
-        return self._link.call(read)
+        listed = self._link.call(read)
+        with suppress(HypervisorError):  # while the storage hangs, only the use of the disks is unknown
+            return self._read_files(lambda: [self._with_disk_use(domain, disks[domain.uuid]) for domain in listed])
+        return listed
+
+    def _with_disk_use(self, domain: Domain, disks: Sequence[str]) -> Domain:
+        blocks = None
+        if domain.adopted:
+            blocks = sum(adoption.local_disks(self.folder, disks).values())
+        elif domain.owned:
+            folder = self._folder_of(domain.uuid)
+            cut_log(folder)
+            with suppress(OSError):
+                blocks = sum(entry.stat().st_blocks for entry in os.scandir(folder))
+        return replace(domain, disk_occupied_mb=None if blocks is None else blocks * 512 // 1024**2)
 
     def _describe(self, domain: Any, stats: dict[str, int]) -> Domain:
         definition = self._link.definition(domain)
@@ -130,20 +153,11 @@ class LibvirtHypervisor(Hypervisor):
         is_sleepy = definition.domain.is_sleepy
         if state is DomainState.SHUT_OFF and (is_sleepy or reason == SAVED) and domain.hasManagedSaveImage():
             cause = StopCause.SAVED
-        blocks = None
-        if definition.domain.adopted:
-            blocks = sum(adoption.local_disks(self.folder, definition.disks).values())
-        elif definition.domain.owned:
-            folder = self._folder_of(domain.UUIDString())
-            cut_log(folder)
-            with suppress(OSError):
-                blocks = sum(entry.stat().st_blocks for entry in os.scandir(folder))
         return replace(
             definition.domain,
             state=state,
             vcpus=min(cpus, definition.next_cpus or cpus),
             memory_mb=memory_kb // 1024,
-            disk_occupied_mb=None if blocks is None else blocks * 512 // 1024**2,
             rss_kb=stats.get("balloon.rss"),
             stopped_by=cause if state is DomainState.SHUT_OFF else None,
             is_defined=bool(domain.isPersistent()) if state is DomainState.PAUSED else None,
@@ -373,6 +387,7 @@ class LibvirtHypervisor(Hypervisor):
             self._link.changed(uuid)
 
     def sizes(self, uuid: str) -> GuestSizes:
+        self._require_answer()
         sizes = self._link.on_domain(uuid, partial(resizing.read_sizes, self._link), lane=self._lane_to_read(uuid))
         if sizes is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
@@ -421,11 +436,12 @@ class LibvirtHypervisor(Hypervisor):
         self._link.call(remove, DESTROY_SECONDS)
         self._host_names.pop(uuid, None)
         self._link.changed(uuid)
-        self.discard_copy(uuid)
-        if not keep_disks:
-            with file_errors(f"the disks of {uuid} cannot be removed", transient=True), suppress(FileNotFoundError):
-                DiskCopy(self._link, self._folder_of(uuid)).abandon()
-                shutil.rmtree(self._folder_of(uuid))
+        with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
+            self.discard_copy(uuid)
+            if not keep_disks:
+                with suppress(FileNotFoundError):
+                    DiskCopy(self._link, self._folder_of(uuid)).abandon()
+                    shutil.rmtree(self._folder_of(uuid))
 
     def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         if self._exists(spec.uuid):
@@ -438,7 +454,7 @@ class LibvirtHypervisor(Hypervisor):
             firmware.prepare_uefi(self._folder_of(spec.uuid), spec, self._host(), self.firmware_descriptors)
 
     def hand_out_variables(self, uuid: str) -> bytes:
-        return travelling_variables.hand_out(self._folder_of(uuid))
+        return self._read_files(partial(travelling_variables.hand_out, self._folder_of(uuid)))
 
     def take_in_variables(self, uuid: str, packed: bytes) -> None:
         if packed:
@@ -449,9 +465,9 @@ class LibvirtHypervisor(Hypervisor):
         folder = self._folder_of(uuid)
         kept = folder.with_name(f"{folder.name}.{suffix}")
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
-            if folder.exists() and not kept.exists():
+            if is_present(folder) and not is_present(kept):
                 folder.rename(kept)
-            return str(kept) if kept.exists() else None
+            return str(kept) if is_present(kept) else None
 
     def has_own_copy(self, uuid: str) -> bool:
         return self._marks(uuid).is_own_copy()
@@ -484,9 +500,12 @@ class LibvirtHypervisor(Hypervisor):
                 panic_device=known.has_panic_device,
             )
 
+        if uuid not in self._host_names:
+            self._require_answer()
         return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._lane_to_read(uuid)) or GuestInfo()
 
     def user_data(self, uuid: str) -> str | None:
+        self._require_answer()
         seed = self._link.on_domain(uuid, self._read_seed, GUEST_SECONDS)
         return None if seed is None else seed.user_data
 
@@ -494,15 +513,32 @@ class LibvirtHypervisor(Hypervisor):
         return read_seed(self._libvirt, domain, self._folder_of(domain.UUIDString()) / SEED_FILE)
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
-        if not self._folder_of(uuid).is_dir():
+        if not self._read_files(partial(is_present, self._folder_of(uuid))):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        return read_log(self._folder_of(uuid), offset, limit)
+        return self._read_files(partial(read_log, self._folder_of(uuid), offset, limit))
 
     def open_serial_port(self, uuid: str) -> SerialPort:
         return LibvirtSerialPort(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
         put_before(self._folder_of(uuid), part)
+
+    def _read_files(self, action: Callable[[], T]) -> T:
+        """For the calls between operations, which go on while the storage hangs. An operation waits for it first."""
+        with file_errors("the guest's files cannot be read", transient=True):
+            try:
+                return self._file_limit.run(action)
+            except TimeoutError as error:
+                raise HypervisorError(Fault.TIMED_OUT, f"the storage at {self.folder} does not answer") from error
+
+    def _require_answer(self) -> None:
+        """Call this before libvirt reads a guest's file. A blocked call would keep one of libvirtd's few threads."""
+
+        def ask() -> None:
+            with suppress(FileNotFoundError):  # the first guest makes the folder
+                os.statvfs(self.folder)
+
+        self._read_files(ask)
 
     def _lane_to_read(self, uuid: str) -> Lane:
         """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""

@@ -7,14 +7,14 @@ import importlib
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpu_file import read_gpu_file
 from fleet.measure.nvml import pci_link, read_driver
-from fleet.measure.probes import TimedCall
 from fleet.model.gpu_report import HELD_BY, ReportedUnit
+from fleet.time_limit import TimeLimit
 
 READ_SECONDS = 15.0
 TIMEOUT_SECONDS = 20.0  # opening eight cards without a persistence daemon takes most of this
@@ -22,7 +22,7 @@ LISTED_MAX = 8
 
 
 def this_driver() -> Callable[[], GpuReading | None]:
-    return TimedCall(lambda: read_driver(importlib.import_module("pynvml")), TIMEOUT_SECONDS)
+    return partial(TimeLimit(TIMEOUT_SECONDS).run, lambda: read_driver(importlib.import_module("pynvml")))
 
 
 @dataclass

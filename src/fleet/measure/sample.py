@@ -1,5 +1,6 @@
 """Taking one sample. Collectors run independently: one that fails is named in `failed` and adds no metrics."""
 
+import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -15,6 +16,8 @@ from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 
 REASON_CHARACTERS_MAX = 1000
+
+OnStorage = Callable[[Callable[[], Any]], Any]  # makes a call that reads the folder of the instances
 
 
 @dataclass
@@ -49,6 +52,7 @@ def measure(
     share: Decimal = Decimal(1),
     previous: NodeSample | None = None,
     gpus: Callable[[], GpuReading | None] | None = None,
+    on_storage: OnStorage = operator.call,
 ) -> NodeSample:
     """Measure the node's `share` of the machine. Rates need the `previous` sample."""
     sample = NodeSample(machine.monotonic(), {"is_hypervisor": is_hypervisor})
@@ -62,7 +66,7 @@ def measure(
         metrics["storage"] = paths.storage
         own_disk_mb = None
         with sample.collector("storage"):
-            own_disk_mb = guests_occupied_mb(paths.instances)
+            own_disk_mb = on_storage(lambda: guests_occupied_mb(paths.instances))
 
     _measure_cpu(sample, machine, share, reservations.cpu_threads)
     with sample.collector("memory"):
@@ -77,7 +81,7 @@ def measure(
         metrics["memory_swap_mb"] = _part(machine.swap_bytes(), share) // MIB_BYTES
     with sample.collector("ksm"):
         metrics["memory_ksm_saved_mb"] = _part(machine.ksm_saved_bytes(), share) // MIB_BYTES
-    _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0)
+    _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0, on_storage=on_storage)
     with sample.collector("disk_busy"):  # not divided by the share: a busy disk is busy for all nodes on it
         sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()
         then, before = previous.busy if previous and previous.busy else sample.busy
@@ -124,7 +128,14 @@ def _measure_cpu(sample: NodeSample, machine: Machine, share: Decimal, reserved_
 
 
 def _measure_disks(
-    sample: NodeSample, machine: Machine, share: Decimal, paths: Paths, kept_gb: Decimal, own_mb: int
+    sample: NodeSample,
+    machine: Machine,
+    share: Decimal,
+    paths: Paths,
+    kept_gb: Decimal,
+    own_mb: int,
+    *,
+    on_storage: OnStorage,
 ) -> None:
     """Add `disk_*` for the instances' file system, and `blobs_*` if the blobs are on another one."""
 
@@ -134,7 +145,7 @@ def _measure_disks(
         sample.metrics[f"{prefix}_reservation_gb"] = float(kept_gb) if kept_gb % 1 else int(kept_gb)
 
     with sample.collector("disk"):
-        instances = machine.filesystem(paths.instances)
+        instances = on_storage(lambda: machine.filesystem(paths.instances))
         add("disk", instances.total_bytes, instances.available_bytes, own_mb * MIB_BYTES)
         with sample.collector("blobs"):
             blobs = machine.filesystem(paths.blobs)

@@ -92,8 +92,10 @@ class ThisMachine:
 def guests_occupied_mb(folder: str) -> int:
     """Return the space that all guests' files in a folder occupy, whichever node runs them."""
     blocks = 0
-    for guest in Path(folder).glob("????????-????-????-????-????????????/"):
-        with suppress(FileNotFoundError):  # the guest was deleted meanwhile
+    # Not `glob`, which may take a storage that fails for an empty one.
+    guests = [path for path in Path(folder).iterdir() if path.match("????????-????-????-????-????????????")]
+    for guest in guests:
+        with suppress(FileNotFoundError, NotADirectoryError):  # the guest was deleted meanwhile, or it is none
             for file in guest.iterdir():
                 with suppress(FileNotFoundError):
                     blocks += file.stat().st_blocks

@@ -8,6 +8,12 @@ from typing import Any
 from fleet.model.gpu_report import ReportedUnit
 
 GOOD_PROBES_TO_RECOVER = 3
+STORAGE_OFFLINE = "storage_offline"  # a metric that has the cause, and is absent while the storage is online
+
+
+def storage_problem(metrics: Mapping[str, Any]) -> str | None:
+    problem = metrics.get(STORAGE_OFFLINE)
+    return problem if problem and isinstance(problem, str) else None
 
 
 @dataclass(frozen=True, slots=True)

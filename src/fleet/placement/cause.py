@@ -123,6 +123,8 @@ def _pin_problem(stage: str, trace: DecisionTrace) -> str | None:
         return f"it is not in the region {query.request.region}"
     if stage == "node_state" and explanation.never_sampled(trace.frame)[query.pin]:
         return "it has sent no sample; start sf-resources on it"
+    if stage == "node_state" and not (trace.frame.inactive() | trace.frame.stale())[query.pin]:
+        return trace.frame.nodes.attributes[query.pin].storage_problem
     return None
 
 

@@ -21,6 +21,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeRecord, Offer
+from fleet.model.sample import storage_problem
 from fleet.placement import columns
 from fleet.placement.columns import (
     ACTIVE,
@@ -55,6 +56,7 @@ class NodeAttributes:
     sleepy_pool: bool = False
     offer: Offer | None = None
     storage: str = ""
+    storage_problem: str | None = None  # why its storage is offline, by its last sample
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
@@ -66,6 +68,7 @@ class NodeAttributes:
             sleepy_pool=node.sleepy_pool,
             offer=node.offer,
             storage=node.storage,
+            storage_problem=storage_problem(node.metrics),
         )
 
     def awaits_worker(self) -> bool:
@@ -173,6 +176,12 @@ class NodeIndex:
         """The libvirt nodes whose worker has never reported; None if there are none."""
         coded = self._encoded("awaiting_worker", NodeAttributes.awaits_worker)
         return coded.equal(True) if True in coded.values else None
+
+    @property
+    def storage_offline(self) -> Mask | None:
+        """The nodes whose storage is offline; None if there are none."""
+        coded = self.coded("storage_problem")
+        return coded.has_value() if coded.values else None
 
     @property
     def simulated(self) -> Mask:
@@ -453,7 +462,9 @@ class FleetColumns:
         return self.counter("sample_at_us") <= self.now_us - self.config.node_metrics_max_age_seconds * 1_000_000
 
     def responding(self) -> Mask:
-        return ~(self.inactive() | self.stale())
+        responding = ~(self.inactive() | self.stale())
+        offline = self.nodes.storage_offline
+        return responding if offline is None else responding & ~offline
 
     def headroom(self, dimension: str) -> Ints:
         """Return the smaller of the ledger headroom and the measured headroom."""

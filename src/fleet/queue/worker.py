@@ -46,6 +46,7 @@ class Worker:
     alive: Callable[[], None] = lambda: None
     slots: int = 4
     stuck_seconds: float = 900.0
+    restart_helps: Callable[[], bool] = lambda: True  # asked when an operation is stuck; False: it gets more time
     groups_of: Callable[[list[str]], Mapping[str, OperationGroup]] = lambda _uuids: {}  # asked only when it is busy
     noticed: Callable[[], None] = lambda: None  # must be fast; a notice waits for no slot
     ended: Callable[[], None] = lambda: None  # called after each wake-up that had a slot
@@ -132,8 +133,10 @@ class Worker:
         oldest = time.monotonic() - self.stuck_seconds
         with self._changed:
             stuck = [delivery.uuid for delivery in self._slots.begun() if delivery.progressed_at < oldest]
-        if stuck:
+        if stuck and self.restart_helps():
             raise WorkerStuck(f"no progress for {self.stuck_seconds:.0f} s: operations {', '.join(stuck)}")
+        for uuid in stuck:
+            self.progressed(uuid)
 
     def _accept(self, uuid: str) -> None:
         if uuid == NOTICE:

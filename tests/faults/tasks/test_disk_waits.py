@@ -1,12 +1,16 @@
-"""Evacuations and starts that meet a lock on their disk."""
+"""Operations that meet a lock on their disk, or a storage that is offline."""
 
 from fleet.api.routers.tasks import task_answer
+from fleet.ledger.nodes import node_figures, node_registry
 from fleet.ledger.records import events
+from fleet.measure import ThisMachine
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import WorkResult
 from fleet.model.task import Task
 from fleet.services.operations.disk_waits import START_WAIT_SECONDS_MAX
 from fleet.services.operations.power import change_power
 from fleet.services.tasks import steps
+from fleet.storage_folder import StorageOffline
 from tests.faults import sites
 from tests.faults.domains import ledger_state
 from tests.faults.sites import Outage
@@ -14,6 +18,7 @@ from tests.support.fleet_setup import execute, rows
 
 site = sites.site
 LOCKED = {"failures": {call: {"probability": 1.0, "fault": "disk_locked"} for call in ("create", "start")}}
+PROBLEM = "storage nfs at /mnt does not answer"
 WAITS = "waits for the lock on its disk: "
 
 
@@ -36,7 +41,7 @@ def test_restart_waits_visibly_without_using_attempts_until_the_lock_ends(site: 
     assert task_answer(task).moves[0].why.startswith(WAITS)
     messages = [event.message for event in events.listing(site.db, "instance", uuid)]
     assert (messages.count("operation waits"), messages.count("operation attempt failed")) == (1, 0)
-    assert rows(site.db, "SELECT name FROM nodes WHERE ranks_last_until > 0") == []
+    assert not node_registry.failing(site.db)
 
     site.set_faults("n2", {})
     task = site.run(task)
@@ -82,3 +87,43 @@ def test_start_waits_for_a_limited_time(site: Outage) -> None:
     execute(site.db, f"UPDATE operations SET created_at = created_at - {START_WAIT_SECONDS_MAX * 1_000_000}")
     site.work()
     assert (site.operation(start).state, site.instance(uuid).state) == ("failed", "stopped")
+
+
+def offline() -> None:
+    raise StorageOffline(PROBLEM)
+
+
+def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site: Outage) -> None:
+    site.publish("n1", "n2", storage="nfs")
+    site.fill(1)
+    site.publish("n2", storage="nfs", storage_offline=PROBLEM, disk_total_gb=None)
+    site.context.snapshots.refresh()
+
+    task = site.run(site.evacuate(), rounds=2)
+
+    assert (task.moves[0].state, task.moves[0].attempts) == ("waiting", 0)
+    assert "storage does not answer" in task.moves[0].why
+    assert [node.name for node in node_figures.gauged(site.db, 10, "") if node.storage_offline] == ["n2"]
+    site.publish("n2", storage="nfs")
+    site.context.snapshots.refresh()
+    assert site.run(task).state == "done"
+
+
+def test_create_leaves_a_node_whose_storage_has_just_gone_offline(site: Outage) -> None:
+    created = site.create()
+
+    site.carry_out(created.operation_id, machine=ThisMachine(), require_storage=offline)
+
+    assert site.instance(created.uuid).node != created.node
+    assert not node_registry.failing(site.db)
+
+
+def test_clean_up_ends_a_stale_guest_at_once_and_waits_with_the_rest(site: Outage) -> None:
+    site.publish("n1", "n2", storage="nfs")
+    site.fill(1)
+    site.run(site.evacuate())
+    (clean_up,) = rows(site.db, "SELECT uuid FROM operations WHERE kind = 'clean'")
+
+    assert site.carry_out(clean_up["uuid"], require_storage=offline) is WorkResult.WAITS
+
+    assert (site.states("n1"), site.states("n2")) == ({"i0": "shut_off"}, {"i0": "running"})

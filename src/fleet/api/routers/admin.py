@@ -57,7 +57,8 @@ class NodeResources(ResponseModel):
     scheduling: Scheduling
     takes_instances: bool
     takes_none_because: str | None = Field(
-        description="its state, cordoned, draining, stale (its sample), unsized (no ledger row), or busy (its queue)"
+        description="its state, cordoned, draining, stale (its sample), storage_offline, unsized (no ledger row), "
+        "or busy (its queue)"
     )
     sample_age_seconds: float | None
     cpu_max_per_instance: int | None

@@ -46,6 +46,7 @@ class GaugedNode(NamedTuple):
     scheduling: str
     failing: int
     emulated: int
+    storage_offline: int
     counters: Counters | None
     counted: int | None
     cpu_load_1: float | None
@@ -71,6 +72,7 @@ SAMPLED = Sql(f"{_SAMPLED}, {_COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
 SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
 GAUGED = Sql(f"""
     SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
+            CASE WHEN m.disk_total_gb IS NULL THEN JSON_EXTRACT(m.metrics, '$.storage_offline') END,
             c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
             CASE WHEN c.sleepy_memory_mb > 0 THEN JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') END,
             m.memory_max,
@@ -98,9 +100,9 @@ def gauged(db: Database, limit: int, after: str) -> list[GaugedNode]:
         rows: Sequence[Any] = GAUGED.run(conn, limit=limit, after=after).all()
     nodes = []
     for array, counters, differences in rows:
-        name, state, scheduling, failing, emulated, *figures = json.loads(array)
+        name, state, scheduling, failing, emulated, offline, *figures = json.loads(array)
         unresolved = len(json.loads(differences)) if differences else 0
-        status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)))
+        status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)), int(bool(offline)))
         nodes.append(GaugedNode._make([*status, _counters(counters), *figures, unresolved if counters else None]))
     return nodes
 

@@ -25,7 +25,7 @@ from fleet.model.figures import measured_of, real_or_none, whole_or_none
 from fleet.model.labels import is_label
 from fleet.model.node import LEGAL_STATES, NodeState
 from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn
+from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn, storage_problem
 from fleet.telemetry import get_logger
 
 REASON_CHARACTERS_MAX = 1000
@@ -198,6 +198,11 @@ def _record_new_problems(conn: Connection, node: Record, sample: SampleIn) -> No
         warn("empty metrics from database for node", {"failed": dict(sample.failed)})
     if sample.failed.keys() - old_failed.keys():
         warn("refreshing metrics for node failed", {"failed": dict(sample.failed)})
+    problem = storage_problem(sample.metrics)
+    if problem and problem != storage_problem(old_metrics):
+        events.record(conn, "node", node["name"], "node storage offline", {"reason": problem}, "error")
+    elif not problem and storage_problem(old_metrics):
+        events.record(conn, "node", node["name"], "node storage online", {}, "info")
     flags = [name for name, value in sample.metrics.items() if name.endswith("_clamped") and value]
     if clamped := [flag.removesuffix("_clamped") for flag in flags if not old_metrics.get(flag)]:
         warn(RESERVATION_CLAMPED, {name: sample.metrics.get(name) for name in clamped})

@@ -91,6 +91,7 @@ class _Json(BaseModel):
 class _FlagsJson(_Json, extra="ignore"):
     is_hypervisor: bool | None = None
     blobs_share_instances_disk: bool | None = None
+    storage_offline: str | None = None
 
 
 _MetricsJson: Any = create_model("metrics", __base__=_FlagsJson, **{name: _column_field(name) for name in METRICS})
@@ -349,8 +350,9 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     attributes = frame.nodes.attributes[at]
     row = dict(zip(LEDGER + SAMPLE, frame.ledger[:, at].tolist() + frame.sample.matrix[:, at].tolist(), strict=True))
     shown = {name: columns.json_value(name, value) for name, value in row.items()}
-    metrics = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
+    metrics: dict[str, Any] = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
     metrics["blobs_share_instances_disk"] = True if row["blobs_free_gb"] == UNLIMITED else None
+    metrics["storage_offline"] = attributes.storage_problem
     form = {
         "name": frame.nodes.names[at],
         "state": "error" if row["state"] == UNKNOWN else columns.STATES[row["state"]],

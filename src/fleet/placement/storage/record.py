@@ -140,6 +140,9 @@ def encode_base(snapshot: Snapshot) -> bytes:
         "user_networks": user_networks,
         "cpu_features": cpu_features,
         "offering": [[at, node_index.offers[one.offer]] for at, one in enumerate(node_index.attributes) if one.offer],
+        "storage_problems": [
+            [at, text] for at, one in enumerate(node_index.attributes) if (text := one.storage_problem)
+        ],
         "instances": [document.instance_form(instance) for instance in frame.instances.values()],
         "gpus": [[at, document.inventory_form(one)] for at, one in frame.gpus.inventories().items()],
         "node_ids": writer.column(np.array(node_index.node_ids, dtype=np.int64)),
@@ -250,6 +253,8 @@ def decode_base(base: bytes) -> DecodedBase:
         offers[code] = replace(offers[code], cpu_features=tuple(features))
     for at, code in header.get("offering", []):
         attributes[at] = replace(attributes[at], offer=offers[code])
+    for at, problem in header.get("storage_problems", []):
+        attributes[at] = replace(attributes[at], storage_problem=problem)
     node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
     return DecodedBase(FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus)))

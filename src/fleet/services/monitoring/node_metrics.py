@@ -67,7 +67,7 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
             yield Column("node_state", {"state": state}, [node.state == state for node in nodes])
     for scheduling in Scheduling:
         yield Column("node_scheduling", {"scheduling": scheduling}, [node.scheduling == scheduling for node in nodes])
-    for name in ("failing", "emulated", "sample_age_seconds", "domain_differences"):
+    for name in ("failing", "emulated", "storage_offline", "sample_age_seconds", "domain_differences"):
         yield Column(f"node_{name}", {}, [getattr(node, name) for node in nodes])
     for name in ("counted", "cpu_load_1", "cpu_schedulable"):
         yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])

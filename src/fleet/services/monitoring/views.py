@@ -20,6 +20,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.sample import storage_problem
 from fleet.model.timestamps import iso
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.services.monitoring import verification
@@ -178,6 +179,8 @@ def _ineligible_reason(node: SampledNode, config: ClusterConfig, *, degraded: bo
         return node.scheduling
     if node.sample_age_seconds is None or node.sample_age_seconds >= config.node_metrics_max_age_seconds:
         return "stale"
+    if storage_problem(node.metrics):
+        return "storage_offline"
     if node.counters is None and not degraded and not config.admit_unsized_nodes:
         return "unsized"
     waiting = whole_or_none(node.metrics.get("queue_waiting"))
