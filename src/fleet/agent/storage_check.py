@@ -15,6 +15,8 @@ from typing import Final
 from fleet.agent.findings import Finding, Verdict
 from fleet.hypervisor.host import QemuUser
 from fleet.measure.this_machine import mount_of
+from fleet.storage_folder import ANSWER_SECONDS
+from fleet.time_limit import TimeLimit
 
 PROBE_PREFIX: Final = ".fleet-check-"
 # With these options, an NFS client keeps the locks that QEMU takes to itself.
@@ -25,7 +27,10 @@ _ACL: Final = "system.posix_acl_access"
 
 def check_storage(folder: Path, qemu: QemuUser | None, *, is_shared: bool) -> Iterator[Finding]:
     try:
-        folder.stat()
+        TimeLimit(ANSWER_SECONDS).run(lambda: os.statvfs(folder))
+    except TimeoutError as error:
+        yield Finding("ownership", Verdict.FAILED, f"{folder}: {error}", "repair the storage's server or network")
+        return
     except OSError as error:
         remedy = "mount or create INSTANCES_PATH, and run this as root"
         yield Finding("ownership", Verdict.FAILED, f"{folder}: {error.strerror}", remedy)
