@@ -272,6 +272,8 @@ table(
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`
     column("shakenfist_request", JSON, null=True, since=17),  # as it was sent, if it was created through `/sf`
+    column("descent", JSON, null=True, since=18),  # of its disk (`model/descent.py`); NULL: unknown
+    column("descent_at", Moment, "0", since=18),  # `descent` includes the operations that were requested until then
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -340,6 +342,7 @@ table(
     column("variables_sha256", String(64)),
     column("taken_at", Moment, null=True),
     column("created_at", Moment),
+    column("descent", JSON, null=True, since=18),  # of the disk that it was taken of; NULL: unknown
     index("namespace", "name"),
     index("instance_uuid", "created_at"),
     index("state", "created_at"),
