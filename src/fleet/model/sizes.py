@@ -30,6 +30,11 @@ class GuestSizes(NamedTuple):
         return self.current != self.target
 
     @property
+    def of_new_domain(self) -> Size:
+        """The size of a domain that is made for this disk, or for its copy. Only a resize grows a disk."""
+        return self.target._replace(disk_gb=self.current.disk_gb)
+
+    @property
     def charged(self) -> Size:
         """The target, plus what the guest has not given back. Surplus vCPUs are throttled instead of charged."""
         return larger(self.current, self.target)._replace(cpus=self.target.cpus)
@@ -37,6 +42,10 @@ class GuestSizes(NamedTuple):
 
 def larger(one: Size, other: Size) -> Size:
     return Size(*map(max, one, other))
+
+
+def smaller(one: Size, other: Size) -> Size:
+    return Size(*map(min, one, other))
 
 
 def live_size(current: Size, target: Size, request: Mapping[str, Any], *, simulated: bool = False) -> Size:

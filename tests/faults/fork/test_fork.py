@@ -8,12 +8,13 @@ import pytest
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
+from fleet.model.sizes import Size
 from fleet.services.operations.cancel import cancel, end_overdue
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.resize import resize_instance
-from tests.faults.operation_steps import begin, carry_on, forked, running
+from tests.faults.operation_steps import assert_sizes, begin, carry_on, forked, running
 from tests.faults.rig import Rig, assert_made_once
 from tests.support.fleet_setup import execute
 from tests.support.operation_requests import retry_operation
@@ -83,6 +84,37 @@ def test_fork_copies_no_larger_disk_than_it_is_charged_for(rig: Rig) -> None:
 
     assert results == [WorkResult.DONE, WorkResult.DONE, WorkResult.FAILED]
     assert_undone(rig, late, "failed")
+
+
+@pytest.mark.parametrize("ending", ["done", "cancelled", "failed"])
+@pytest.mark.parametrize("change", [{"cpus": 3, "memory_mb": 512, "disk_gb": 3}, {"cpus": 1, "memory_mb": 128}])
+def test_fork_gets_the_size_that_an_earlier_resize_leaves(rig: Rig, change: dict[str, int], ending: str) -> None:
+    before = Size(cpus=2, memory_mb=256, disk_gb=2)
+    source = running(rig, "n1", **before._asdict())
+    resize = resize_instance(rig.context, source, change).operation_id
+    copy = forked(rig, source)
+
+    if ending == "done":
+        rig.carry_out(resize)
+    elif ending == "cancelled":
+        cancel(rig.context, rig.operation(resize))
+    else:
+        execute(rig.db, "UPDATE operations SET deadline_at = 1 WHERE kind = 'resize'")
+        end_overdue(rig.db)
+
+    assert rig.operation(resize).state == ending
+    assert rig.carry_out(copy.operation_id) is WorkResult.DONE
+    assert_sizes(rig, copy.uuid, before._replace(**change) if ending == "done" else before)
+
+
+def test_fork_ignores_a_later_resize(rig: Rig) -> None:
+    size = Size(cpus=2, memory_mb=256, disk_gb=2)
+    source = running(rig, "n1", **size._asdict())
+    copy = forked(rig, source)
+    resize_instance(rig.context, source, {"cpus": 1, "disk_gb": 3})
+
+    assert rig.carry_out(copy.operation_id) is WorkResult.DONE
+    assert_sizes(rig, copy.uuid, size)
 
 
 def test_node_with_an_older_worker_is_refused(rig: Rig) -> None:

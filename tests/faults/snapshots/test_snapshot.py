@@ -16,10 +16,11 @@ from fleet.services.operations import snapshot
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
+from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.recovery.adopt import adopt
 from tests.faults import sites
-from tests.faults.disk_snapshots import listed, set_limit, store_of, taken, with_settings
+from tests.faults.disk_snapshots import listed, set_limit, stop, store_of, taken, with_settings
 from tests.faults.domains import foreign, put
 from tests.faults.operation_steps import halt
 from tests.faults.sites import Outage
@@ -151,3 +152,21 @@ def test_pause_and_crash_are_shown_during_a_snapshot(site: Outage) -> None:
     assert site.carry_out(requested.operation_id) == "done"
     site.work()
     assert site.states("n1") == {"i0": "running"}
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_snapshot_records_the_size_that_an_earlier_resize_leaves(site: Outage, is_cancelled: bool) -> None:
+    (uuid,) = site.fill(1, cpus=1, memory_mb=128, disk_gb=1)
+    stop(site, uuid)
+    resize = resize_instance(site.context, uuid, {"cpus": 2, "memory_mb": 256, "disk_gb": 2}).operation_id
+    requested = take_snapshot(site.context, uuid, None, None)
+    assert [(one.cpus, one.memory_mb, one.disk_gb) for one in listed(site)] == [(1, 128, 1)]
+
+    if is_cancelled:
+        cancel(site.context, site.operation(resize))
+    else:
+        site.carry_out(resize)
+
+    assert site.carry_out(requested.operation_id) == "done"
+    expected = (1, 128, 1) if is_cancelled else (2, 256, 2)
+    assert [(one.cpus, one.memory_mb, one.disk_gb) for one in listed(site)] == [expected]

@@ -329,7 +329,8 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     watcher.poll()
     watcher.poll()
     carry_out(worker, operations.unfinished(db, made.uuid)[0].uuid)
-    carry_out(worker, fork(ctx, made.uuid, fork_request(source), force=True).operation_id)
+    larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
+    carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
 
 

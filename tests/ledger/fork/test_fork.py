@@ -70,21 +70,21 @@ def test_oversized_fork_is_refused_and_forced_fork_is_recorded(db: Database, ctx
     source = running(ctx, {"cpus": 2})
     placement_setup.node(db, ctx, "b")
 
-    refusal = refused(fork(ctx, source.uuid, body()))
+    refusal = refused(fork(ctx, source.uuid, body(cpus=2)))
     assert (refusal.code, refusal.stage) == ("out_of_capacity", "capacity_guard")
     assert refusal.extra["dimensions"] == {"cpus": 1}
     assert reschedule_setup.assert_replays(ctx, refusal.decision_id).outcome == "refused"
     assert fleet_setup.used(db, a) == (2, 64, 0, 1)
     fleet_setup.assert_exact(db)
 
-    forced = made(fork(ctx, source.uuid, body(), force=True))
+    forced = made(fork(ctx, source.uuid, body(cpus=2), force=True))
     assert forced.node == "a"
     (event,) = fleet_setup.events_of(db, FORCED)
     assert (event["object_id"], event["level"]) == (forced.uuid, "warning")
     assert json.loads(event["payload"])["forked_from"] == source.uuid
     assert reschedule_setup.event_of(db, forced.uuid, "instance placed")["enforce"] is False
-    assert fleet_setup.used(db, a) == (3, 128, 0, 2)
-    assert fleet_setup.unclaimed(db) == (3, 128, 0)
+    assert fleet_setup.used(db, a) == (4, 128, 0, 2)
+    assert fleet_setup.unclaimed(db) == (4, 128, 0)
     fleet_setup.assert_exact(db, over_limit={"a"})
 
 

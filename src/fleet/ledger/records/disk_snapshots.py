@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Source, Sql
+from fleet.ledger.db.statements import Batch, Source, Sql, each
 from fleet.ledger.records import events, namespaces, snapshot_schedules
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
@@ -71,7 +71,10 @@ INSERT = Sql(f"""
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
 _SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes"
-BEGIN = Sql(f"UPDATE disk_snapshots SET taken_at = {{now}}, size_bytes = 0, variables_size_bytes = 0 {_UNFINISHED}")
+BEGIN = Sql(f"""
+    UPDATE disk_snapshots SET taken_at = {{now}}, {each("# = :#")}, size_bytes = 0, variables_size_bytes = 0
+    {_UNFINISHED}
+""")
 RESERVE = Sql(f"UPDATE disk_snapshots SET {_SIZES} {_UNFINISHED}")
 COMPLETE = Sql(f"""
     UPDATE disk_snapshots SET state = 'ready', {_SIZES}, sha256 = :sha256, variables_sha256 = :variables_sha256,
@@ -166,9 +169,9 @@ def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> l
     return [] if keep is None else ROTATING.load(DiskSnapshot, source, instance=instance_uuid, kept=keep - coming)
 
 
-def begin_copy(db: Database, uuid: str) -> None:
-    """Note the moment of the copy, and release what an earlier attempt has reserved."""
-    db.unit(lambda conn: BEGIN.run(conn, uuid=uuid))
+def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
+    """Note the moment of the copy and the guest's size at it, and release what an earlier attempt has reserved."""
+    db.unit(lambda conn: BEGIN.run(conn, asdict(snapshot)))
 
 
 def bytes_beside(source: Source, new: DiskSnapshot) -> int:

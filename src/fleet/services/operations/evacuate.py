@@ -63,8 +63,7 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     may_wait = leased.step != CREATING_STEP and not interruption
     if may_wait and migration.is_cleaning(operation.db, instance.uuid, leased.node_id, copies=not reservation.shared):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
-    # This is the next start that a pending resize waits for. A disk that had not grown yet keeps its size.
-    size = instance.sizes.target._replace(disk_gb=instance.sizes.current.disk_gb)
+    size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
     overrides = {**size._asdict(), "starts": instance.lost_from in STARTED_AGAIN}
     if leased.params["method"] == EvacuationMethod.RESTART:
         definition = operation.definition(instance, reuses_disk=True, **overrides)

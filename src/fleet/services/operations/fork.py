@@ -5,10 +5,11 @@ from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.capacity import guest_sizes
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, SettleCharge
-from fleet.ledger.records import forks, images, instances
+from fleet.ledger.records import forks, images, instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
@@ -16,6 +17,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.operations.create import Created, Creation, replayed
@@ -26,7 +28,7 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
-from fleet.services.operations.submit import require_machine
+from fleet.services.operations.submit import CONTENDED, require_machine, settled_sizes
 from fleet.services.operations.undo import failed_fork
 from fleet.services.scheduling.place import Candidate, Refusal
 from fleet.services.scheduling.reschedule import PLACEABLE, subject
@@ -80,12 +82,15 @@ def fork(
         _require_forkable(ctx.database, source)
         # The disk builds on the source's image, even if that name means another image by now.
         image = images.by_id(ctx.database, source.image_id) if source.image_id else None
-        new = Creation(ctx, source.namespace, request, image, keyed, reason=Reason.FORK, instance=source.uuid)
+        # An open resize of the source may yet fail, so the fork reserves both sizes. `begin` releases the surplus.
+        size = larger(Size(request.cpus, request.memory_mb, request.disk_gb), _size_of_copy(ctx.database, source))
+        reserved = request.model_copy(update=size._asdict())
+        new = Creation(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
 
         def make_plan(on: Candidate) -> Plan:
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
             assert plan.operation is not None
-            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * request.disk_gb
+            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * size.disk_gb
             params = {"source": source.uuid, "machine": source.guest.get("machine", "")}
             operation = replace(plan.operation, kind=OperationKind.FORK, params=params, deadline_seconds=seconds)
             asked = {"operation": operation.uuid, "fork": new.uuid, "force": force}
@@ -103,6 +108,10 @@ def fork(
             raise Conflict("the instance was deleted or moved while its fork was placed") from error
 
     return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
+
+
+def _size_of_copy(db: Database, source: InstanceView) -> Size:
+    return settled_sizes(source, operations.unfinished(db, source.uuid)).of_new_domain
 
 
 def _require_forkable(db: Database, source: InstanceView) -> None:
@@ -141,10 +150,16 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
         return operation.wait("waits for other forks on its node")
     source = instances.get(operation.db, leased.params["source"])
-    source_gb = source.sizes.current.disk_gb if source else 0
-    if source_gb > instance.disk_gb:  # a resize overtook the request
-        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {source_gb} GiB; fork it again")
-    return operation.definition(instance, disk_of=source, machine=leased.params["machine"])
+    size = _size_of_copy(operation.db, source) if source else instance.size
+    if size.disk_gb > instance.disk_gb:  # a resize overtook the request
+        return Definition(None, f"the source's disk grew from {instance.disk_gb} to {size.disk_gb} GiB; fork it again")
+    size = smaller(size, instance.size)
+    if size != instance.size:
+        sizes = GuestSizes(size, size)
+        event = operation.event("fork takes the size of its source", **size._asdict())
+        if not guest_sizes.record(operation.db, instance, sizes, event):
+            return operation.wait(CONTENDED)
+    return operation.definition(instance, disk_of=source, machine=leased.params["machine"], **size._asdict())
 
 
 @operation_call("fork.done", OperationKind.FORK)

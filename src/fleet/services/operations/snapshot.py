@@ -36,6 +36,7 @@ from fleet.model.features import Feature
 from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import SCHEDULED, OperationView, WorkResult
+from fleet.model.sizes import Size
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -46,7 +47,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, sto
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.power import POWERED
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_machine, submit
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_machine, settled_sizes, submit
 from fleet.telemetry import get_logger, logged_errors
 
 DEADLINE_SECONDS: Final = 3600
@@ -103,7 +104,7 @@ def queue_snapshot(
             problem = f"the instance is in state {instance.state}; only a running or stopped one has a disk to copy"
             raise Conflict(problem, state=str(instance.state))
         require_place_in_queue(OperationKind.SNAPSHOT, queue)
-        snapshot = _new_snapshot(ctx, instance, name, scheduled=scheduled)
+        snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, scheduled=scheduled)
         limit_bytes = catalogue.limit_bytes(ctx)
         if limit_bytes is not None and (used_bytes := disk_snapshots.bytes_beside(db, snapshot)) >= limit_bytes:
             raise catalogue.over_limit(ctx, snapshot, used_bytes)
@@ -132,7 +133,9 @@ def deadline_seconds(disk_gb: int) -> int:
     return DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * disk_gb
 
 
-def _new_snapshot(ctx: Context, instance: InstanceView, name: str | None, *, scheduled: bool) -> DiskSnapshot:
+def _new_snapshot(
+    ctx: Context, instance: InstanceView, size: Size, name: str | None, *, scheduled: bool
+) -> DiskSnapshot:
     db = ctx.database
     uuid = ctx.new_uuid()
     now = datetime.fromtimestamp(now_us(db) / 1e6, UTC)
@@ -148,9 +151,9 @@ def _new_snapshot(ctx: Context, instance: InstanceView, name: str | None, *, sch
         instance_uuid=instance.uuid,
         instance_name=instance.name,
         operation_uuid=ctx.new_uuid(),
-        cpus=instance.cpus,
-        memory_mb=instance.memory_mb,
-        disk_gb=instance.disk_gb,
+        cpus=size.cpus,
+        memory_mb=size.memory_mb,
+        disk_gb=size.disk_gb,
         image=instance.image,
         image_id=instance.image_id,
         firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
@@ -216,7 +219,9 @@ def begin(operation: HeldOperation) -> WorkResult | None:
         return operation.end(OperationState.FAILED, "its instance has no guest")
     if operations.running_before(operation.db, leased) >= COPIES_MAX:
         return operation.wait("waits for other snapshots on its node")
-    disk_snapshots.begin_copy(operation.db, snapshot.uuid)
+    # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `done` records.
+    size = instance.sizes.current._replace(disk_gb=instance.disk_gb)
+    disk_snapshots.begin_copy(operation.db, replace(snapshot, **size._asdict()))
     return None
 
 

@@ -4,6 +4,7 @@ A repeated request returns the operation that is already under way. `namespace` 
 instance; `by` names the caller in events.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,6 +16,8 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Handover
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import OperationView
+from fleet.model.sizes import GuestSizes
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
 
@@ -47,6 +50,14 @@ def require_machine(instance: InstanceView) -> None:
     if instance.external:
         problem = "the instance is external: fleet only reserves its capacity, so it can only be deleted"
         raise Conflict(problem, state=str(instance.state))
+
+
+def settled_sizes(instance: InstanceView, queue: Sequence[OperationView]) -> GuestSizes:
+    """Return an instance's sizes without what an open resize has asked for, and may never make true."""
+    for operation in queue:
+        if operation.resizes:
+            return GuestSizes.from_json(operation.params["before"])
+    return instance.sizes
 
 
 def own_instance(db: Database, uuid: str, namespace: str | None) -> InstanceView:
