@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from fleet.model.descent import Descent
 from fleet.model.image import Firmware
 
 EVERY_SECONDS_MIN: Final = 60
@@ -56,6 +57,7 @@ class DiskSnapshot:
     variables_sha256: str = ""
     created_at_us: int = 0
     taken_at_us: int | None = None  # when the copy began
+    descent: Descent = ()  # of the disk at that time; empty: unknown
 
     @property
     def contents(self) -> dict[Part, Content]:

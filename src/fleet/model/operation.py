@@ -120,7 +120,7 @@ class EvacuationMethod(StrEnum):
 
     RESTART = "restart"  # from its disk on shared storage
     REBUILD = "rebuild"  # from its image
-    RESTORE = "restore"  # from its latest snapshot
+    RESTORE = "restore"  # from a snapshot
     CREATE = "create"  # its create had not finished
 
 

@@ -15,6 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql
 from fleet.ledger.nodes.outages import EVACUATES_IN_OUTAGE
 from fleet.ledger.records import events, idempotency, leases, namespaces, summaries
+from fleet.ledger.records.descents import MAY_HAVE_REPLACED
 from fleet.ledger.records.summaries import Subject
 from fleet.ledger.records.usage import USAGE
 from fleet.model.cluster_config import ClusterConfig
@@ -39,6 +40,7 @@ EVENTS_AFTER_MARK = Sql("""
 #   it is a failed clean-up                     for a retry
 #   a charge names it                           the charge belongs to that move
 #   a move of a task is stored as moving        the move reads its outcome from the operation
+#   its instance's descent lacks it             nothing else says that the disk may have been replaced
 _HAS_EXPIRED = "state IN ('done', 'failed', 'cancelled') AND finished_at < {now} - :age_us"
 OLD_OPERATIONS = Sql(f"""
     SELECT uuid FROM operations o FORCE INDEX (ix_operations_state_created_at)
@@ -47,6 +49,8 @@ OLD_OPERATIONS = Sql(f"""
             NOT IN ('error', 'lost', 'deleting')
         AND (SELECT COUNT(*) FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.operation_uuid = o.uuid) = 0
         AND (SELECT COUNT(*) FROM task_moves m WHERE m.operation_id = o.uuid AND m.state = 'moving') = 0
+        AND NOT ({MAY_HAVE_REPLACED} AND EXISTS (SELECT 1 FROM instances i
+            WHERE i.uuid = o.instance_uuid AND i.state <> 'deleted' AND i.descent_at < o.created_at))
     LIMIT :batch
 """)
 # Checks again, because an operator may have retried one meanwhile.

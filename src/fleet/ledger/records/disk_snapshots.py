@@ -11,12 +11,14 @@ once its operation has ended.
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from typing import Any
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Source, Sql, each
-from fleet.ledger.records import events, namespaces, snapshot_schedules
+from fleet.ledger.db.statements import Batch, Source, Sql, each, from_row
+from fleet.ledger.records import descents, events, namespaces, snapshot_schedules
+from fleet.model.descent import Span
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
 
@@ -28,7 +30,7 @@ _PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid,
     image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256"""
 _VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
 _SELECT = f"""
-    SELECT {_PLAIN}, created_at, taken_at,
+    SELECT {_PLAIN}, created_at, taken_at, descent,
         rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
             AS rotating
     FROM disk_snapshots s WHERE {_EXISTS}
@@ -40,6 +42,11 @@ LIST = Sql(f"""
     {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
         [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
     {_NEWEST_FIRST} LIMIT :limit
+""")
+LATEST_WITHIN = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance_uuid AND state = 'ready' AND taken_at > :after_us
+        [AND taken_at <= :until_us]
+    {_NEWEST_FIRST} LIMIT 1
 """)
 ROTATING = Sql(f"""
     {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND s.rotating = 1
@@ -64,15 +71,16 @@ READERS = Sql("""
         AND INSTR(JSON_EXTRACT(request, '$.snapshot'), :uuid) > 0
 """)
 INSERT = Sql(f"""
-    INSERT INTO disk_snapshots ({_PLAIN}, rotating, taken_at, created_at)
-    SELECT {_VALUES}, :rotating, :taken_at_us, COALESCE(NULLIF(:created_at_us, 0), {{now}}) FROM namespaces
-    WHERE namespaces.name = :namespace AND NOT EXISTS (
+    INSERT INTO disk_snapshots ({_PLAIN}, rotating, descent, taken_at, created_at)
+    SELECT {_VALUES}, :rotating, :descent, :taken_at_us, COALESCE(NULLIF(:created_at_us, 0), {{now}})
+    FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
         SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
 _SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes"
 BEGIN = Sql(f"""
-    UPDATE disk_snapshots SET taken_at = {{now}}, {each("# = :#")}, size_bytes = 0, variables_size_bytes = 0
+    UPDATE disk_snapshots SET taken_at = {{now}}, {each("# = :#")}, descent = :descent,
+        size_bytes = 0, variables_size_bytes = 0
     {_UNFINISHED}
 """)
 RESERVE = Sql(f"UPDATE disk_snapshots SET {_SIZES} {_UNFINISHED}")
@@ -124,7 +132,7 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
     position = len(batch)
     match wanted:
         case Adding(snapshot):
-            INSERT.into(batch, asdict(snapshot))
+            INSERT.into(batch, _row(snapshot))
             if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
                 snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
         case Completing(snapshot):
@@ -140,7 +148,7 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
 
 
 def get(source: Source, uuid: str) -> DiskSnapshot | None:
-    return next(iter(GET.load(DiskSnapshot, source, uuid=uuid)), None)
+    return next(iter(_load(GET, source, uuid=uuid)), None)
 
 
 def listing(
@@ -156,22 +164,26 @@ def listing(
     """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
     filters = {"namespace": namespace, "name": name, "instance": instance, "state": state}
-    return LIST.load(DiskSnapshot, source, **filters, at=at, uuid=uuid, limit=limit)
+    return _load(LIST, source, **filters, at=at, uuid=uuid, limit=limit)
 
 
 def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:
     return next(iter(listing(db, None, 1, instance=instance_uuid, state=DiskSnapshotState.READY)), None)
 
 
+def latest_within(db: Database, span: Span) -> DiskSnapshot | None:
+    return next(iter(_load(LATEST_WITHIN, db, **asdict(span))), None)
+
+
 def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> list[DiskSnapshot]:
     """Return the snapshots that an instance's schedule no longer keeps once it has `coming` more."""
     keep = snapshot_schedules.keep(source, instance_uuid)
-    return [] if keep is None else ROTATING.load(DiskSnapshot, source, instance=instance_uuid, kept=keep - coming)
+    return [] if keep is None else _load(ROTATING, source, instance=instance_uuid, kept=keep - coming)
 
 
 def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
-    """Note the moment of the copy and the guest's size at it, and release what an earlier attempt has reserved."""
-    db.unit(lambda conn: BEGIN.run(conn, asdict(snapshot)))
+    """Note the moment of the copy and the size and descent at it. Release what an earlier attempt has reserved."""
+    db.unit(lambda conn: BEGIN.run(conn, _row(snapshot)))
 
 
 def bytes_beside(source: Source, new: DiskSnapshot) -> int:
@@ -253,6 +265,15 @@ def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> No
     """Remove the rows that have this state. Their files, if any are left, become unknown and are never deleted."""
     if uuids:
         db.unit(lambda conn: FORGET.run(conn, uuids=uuids, state=state))
+
+
+def _load(statement: Sql, source: Source, **values: Any) -> list[DiskSnapshot]:
+    rows = statement.all(source, **values)
+    return [from_row(DiskSnapshot, row, descent=descents.from_column(row["descent"])) for row in rows]
+
+
+def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
+    return {**asdict(snapshot), "descent": descents.to_column(snapshot.descent)}
 
 
 def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: str) -> None:

@@ -9,9 +9,11 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, WideSelect, from_row, to_json
-from fleet.ledger.records import addresses, instance_search, snapshot_schedules, watches
+from fleet.ledger.records import addresses, descents, instance_search, snapshot_schedules, watches
+from fleet.ledger.records.descents import StoredDescent
 from fleet.ledger.records.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instance_states import IS_PAUSED, IS_SLEEPING, STATE
+from fleet.model.descent import Descent
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
@@ -55,10 +57,10 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
-                           shakenfist_request, created_at, updated_at)
+                           shakenfist_request, descent, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
-            {now}, {now})
+            :descent, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -77,7 +79,7 @@ CHANGE = Sql(f"""
             THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
             ELSE request END, node_id = :node_id,]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
-        [lost_from = :lost_from,]
+        [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
         [cpus = :cpus, memory_mb = :memory_mb, disk_gb = :disk_gb,] [next_size = :next_size,]
         error = CASE WHEN :to_state IS NULL THEN COALESCE(:error, error) ELSE :error END, updated_at = {{now}}
@@ -190,6 +192,7 @@ class NewInstance:
     lost_user_data_sha256: str | None = None
     guest: Mapping[str, Any] | None = None  # what is known of a domain that exists already
     shakenfist_request: Mapping[str, Any] | None = None  # see `shakenfist_requests.py`
+    descent: Descent = ()  # of its disk; empty: unknown
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -215,6 +218,7 @@ class InstanceChange:
     size: Amounts | None = None
     next_size: Mapping[str, Any] | None = None
     guest: Mapping[str, Any] | None = None
+    descent: StoredDescent | None = None
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
@@ -277,6 +281,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
     values["guest"] = to_json(new.guest) if new.guest else None
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
+    values["descent"] = descents.to_column(new.descent)
     body = request.model_dump(mode="json", exclude_defaults=True)
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)
@@ -301,7 +306,11 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     size: dict[str, Any] = {"cpus": None} if wanted.size is None else wanted.size.as_dict()
     size["next_size"] = None if wanted.next_size is None else to_json(wanted.next_size)
     guest = None if wanted.guest is None else to_json(wanted.guest)
-    CHANGE.into(target, vars(wanted), **size, guest=guest, error=wanted.error and wanted.error[:ERROR_CHARACTERS_MAX])
+    disk: dict[str, Any] = {"descent": None}
+    if wanted.descent is not None:
+        disk = {"descent": descents.to_column(wanted.descent.descent), "descent_at": wanted.descent.as_of_us}
+    error = wanted.error and wanted.error[:ERROR_CHARACTERS_MAX]
+    CHANGE.into(target, vars(wanted), **size, **disk, guest=guest, error=error)
 
 
 def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:

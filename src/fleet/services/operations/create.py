@@ -19,6 +19,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
 from fleet.model.affinity import DEPRECATED_EVENT
+from fleet.model.descent import new_disk
 from fleet.model.errors import FencedOff, NoSuch, StrategyUnavailable
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -31,7 +32,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations import addresses
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -150,7 +151,14 @@ class Creation:
         self._revision = pending.revision if pending else None
         # Nodes never read the image of an external instance, so it may be removed.
         image_id = None if image is None or request.external else image.id
-        self._instance = NewInstance(self.uuid, namespace, request, image_id, shakenfist_request=shakenfist_request)
+        self._instance = NewInstance(
+            uuid=self.uuid,
+            namespace=namespace,
+            request=request,
+            image_id=image_id,
+            shakenfist_request=shakenfist_request,
+            descent=new_disk(self.uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
+        )
         self._operation_id = "" if request.external else ctx.new_uuid()
         placement = placement_request(namespace, request, image, **further)
         self.placer = Placer(ctx, placement, self.uuid, keeps_refusal=not pending)

@@ -12,6 +12,7 @@ from fleet.ledger.records.migration import Reservation
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, LeasedOperation, WorkResult
+from fleet.services.disk_snapshots import history
 from fleet.services.operations import clean, disk_waits
 from fleet.services.operations.held_operation import (
     OVERDUE,
@@ -81,15 +82,18 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         raise FencedOff
     facts = facts_of(guest)
     rotation = None
+    descent = None
     if leased.params["method"] in {EvacuationMethod.REBUILD, EvacuationMethod.RESTORE}:
         facts = facts_with_disk(facts or instance.guest, own_disk="snapshot" in leased.params)
         rotation = LeavingRotation(instance.uuid)
+        descent = history.after_replacement(operation.db, instance.uuid, leased.params.get("snapshot"))
     arrived = InstanceChange(
         uuid=instance.uuid,
         states={InstanceState.LOST},
         to_state=InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED,
         node_id=reservation.destination,
         guest=facts,
+        descent=descent,
     )
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)

@@ -20,6 +20,7 @@ from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.disk_snapshots import history
 from fleet.services.operations.create import Created, Creation, replayed
 from fleet.services.operations.held_operation import (
     Definition,
@@ -90,6 +91,7 @@ def fork(
         def make_plan(on: Candidate) -> Plan:
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
             assert plan.operation is not None
+            assert plan.instance is not None
             seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * size.disk_gb
             params = {"source": source.uuid, "machine": source.guest.get("machine", "")}
             operation = replace(plan.operation, kind=OperationKind.FORK, params=params, deadline_seconds=seconds)
@@ -100,7 +102,10 @@ def fork(
                 events += (Event("instance", new.uuid, FORCED, payload, "warning", by),)
             guards = None if force else replace(on.guards, rules=None)
             still_there = InstanceChange(uuid=source.uuid, states=PLACEABLE, on_node=on.node_id)
-            return replace(plan, guards=guards, changes=(still_there,), operation=operation, events=events)
+            copy = replace(plan.instance, descent=())  # the source may be restored before its turn comes
+            return replace(
+                plan, instance=copy, guards=guards, changes=(still_there,), operation=operation, events=events
+            )
 
         try:
             return new.place(make_plan)
@@ -166,7 +171,13 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
 def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     operation.require_charge()
     leased = operation.leased
-    running = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.RUNNING, guest=facts_of(guest))
+    source = instances.get(operation.db, leased.params["source"])
+    running = operation.change(
+        states={InstanceState.CREATING},
+        to_state=InstanceState.RUNNING,
+        guest=facts_of(guest),
+        descent=history.after_fork(operation.db, leased.instance_uuid, source) if source else None,
+    )
     event = operation.event("instance forked", forked_from=leased.params["source"], attempts=leased.attempts)
     return operation.settle(Plan(charge=SettleCharge(leased.instance_uuid), changes=(running,), events=(event,)))
 

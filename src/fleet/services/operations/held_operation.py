@@ -168,11 +168,11 @@ class HeldOperation:
         self.ctx.wake(WakeUp(self.leased.uuid, node_id, self.leased.number))
         return WorkResult.REDIRECTED
 
-    def end(self, state: OperationState, why: str, plan: Plan | None = None) -> WorkResult:
+    def end(self, state: OperationState, why: str, plan: Plan | None = None, *, step: str | None = None) -> WorkResult:
         """End the operation as FAILED or CANCELLED."""
         level = "error" if state is OperationState.FAILED else "info"
         event = self.event(f"operation {state}", level, kind=str(self.leased.kind), error=why)
-        self.commit(replace(plan or Plan(), events=(event,)), state, error=why)
+        self.commit(replace(plan or Plan(), events=(event,)), state, error=why, step=step)
         return WorkResult(state)
 
     def interruption(self) -> Interruption | None:

@@ -1,7 +1,8 @@
 """Replacing the disk of a stopped instance with a snapshot: the request, and the reports of its node.
 
 Just before the node can swap the disks, it stores the step `replace`. An attempt that finds this step cannot tell which
-disk the guest has. So it ignores a cancel and the deadline, and installs the snapshot again.
+disk the guest has. So it ignores a cancel and the deadline, and installs the snapshot again. If the operation
+ends with this step and is not done, the descent of the disk is unknown (`ledger/records/descents.py`).
 """
 
 from dataclasses import dataclass, replace
@@ -21,7 +22,7 @@ from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     GONE,
@@ -150,21 +151,25 @@ def replacing(operation: HeldOperation, seconds: LeaseSeconds) -> None:
 def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     operation.require_charge()
     instance = operation.instance()
-    snapshot = disk_snapshots.get(operation.db, operation.leased.params["snapshot"])
+    snapshot_uuid = operation.leased.params["snapshot"]
+    snapshot = disk_snapshots.get(operation.db, snapshot_uuid)
     if instance is None:
         raise FencedOff
     facts = facts_with_disk(facts_of(guest) or instance.guest, own_disk=True)
     # The state is written again, because that ends its sleep.
     change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.STOPPED, guest=facts)
+    # The disk is replaced, whatever state the instance has by now.
+    replaced = operation.change(descent=history.after_replacement(operation.db, instance.uuid, snapshot_uuid))
     event = operation.event("instance restored", "warning", **operation.leased.params, name=snapshot and snapshot.name)
-    return operation.settle(Plan(changes=(change,), disk_snapshot=LeavingRotation(instance.uuid), events=(event,)))
+    plan = Plan(changes=(change, replaced), disk_snapshot=LeavingRotation(instance.uuid), events=(event,))
+    return operation.settle(plan)
 
 
 @operation_call("restore.failed", OperationKind.RESTORE)
 def failed(operation: HeldOperation, error: Text, guest: GuestInfo | None, *, is_in_doubt: bool) -> WorkResult:
     operation.require_charge()
     if not is_in_doubt:
-        return operation.end(*operation.ending(error))
+        return operation.end(*operation.ending(error), step="")  # the disk is untouched, and so is its descent
     plan = Plan(disk_snapshot=LeavingRotation(operation.instance_uuid))
     if guest is not None:  # it says whether the disk has a base
         plan = replace(plan, changes=(operation.change(guest=facts_of(guest)),))

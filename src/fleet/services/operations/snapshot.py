@@ -30,6 +30,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.descent import certain_after
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
 from fleet.model.errors import Conflict, FencedOff, NameTaken
 from fleet.model.features import Feature
@@ -41,7 +42,7 @@ from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.disk_snapshots.sharing import proven_store
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, store_errors
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
@@ -221,7 +222,12 @@ def begin(operation: HeldOperation) -> WorkResult | None:
         return operation.wait("waits for other snapshots on its node")
     # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `done` records.
     size = instance.sizes.current._replace(disk_gb=instance.disk_gb)
-    disk_snapshots.begin_copy(operation.db, replace(snapshot, **size._asdict()))
+    stored = history.descent_of(operation.db, instance)
+    descent = certain_after(stored.descent, now_us(operation.db))
+    if descent != stored.descent:
+        change = operation.change(as_of_us=instance.updated_at_us, descent=replace(stored, descent=descent))
+        submit(operation.ctx, Plan(changes=(change,)))
+    disk_snapshots.begin_copy(operation.db, replace(snapshot, descent=descent, **size._asdict()))
     return None
 
 

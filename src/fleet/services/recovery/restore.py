@@ -12,7 +12,7 @@ from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import drains
 from fleet.ledger.plan import Outdated, Plan
-from fleet.ledger.records import disk_snapshots, instances, migration, operations, tasks, waiting
+from fleet.ledger.records import descents, disk_snapshots, instances, migration, operations, tasks, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending
@@ -31,7 +31,9 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     uuids = {uuid for node in observed_domains.nodes(db) for uuid in observed_domains.involved(db, node.node_id)}
     for uuid in sorted(uuids | {entry.uuid for entry in waiting.queue(db)}):
         rows += _reset_instance(db, uuid)
-    disk_snapshots.end_rotations(db)  # an instance may have been restored or rebuilt since the backup
+    # An instance may have been restored or rebuilt since the backup.
+    disk_snapshots.end_rotations(db)
+    descents.forget_all(db)
     apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
     return rows
 

@@ -28,6 +28,8 @@ from fleet.placement.moves.survival import Loss
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import history
+from fleet.services.disk_snapshots.history import Ancestor
 from fleet.services.inventory import nodes
 from fleet.services.operations import clean
 from fleet.services.operations.forecast import Forecast
@@ -43,6 +45,9 @@ LOST: Final = "lost"  # the other values of a move's `action` are those of `Evac
 NO_ACTION: Final = "none"
 NOTHING: Final = "Nothing."
 LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
+UNKNOWN_DESCENT: Final = (
+    "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
+)
 
 
 class Verdict(NamedTuple):
@@ -180,21 +185,38 @@ def _verdict(ctx: Context, task: Task, node: NodeView, instance: InstanceView, *
 def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stranded: str) -> Verdict:
     if instance.protected:
         return Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
+    db = ctx.database
     restore = task.details.get("restore")  # the tasks of earlier releases lack it
-    snapshot = disk_snapshots.latest(ctx.database, instance.uuid)
-    if restore and snapshot is not None:
-        taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
-        age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
-        data_lost = f"All that it wrote since snapshot {snapshot.name}, which is {format_duration(age_seconds)} old."
-        details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
-        return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)
+    ancestor = history.newest_ancestor(db, instance)
+    if restore and ancestor is not None:
+        return _restoring(ctx, instance, ancestor)
+    if ancestor is not None:
+        advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
+    elif discarded := disk_snapshots.latest(db, instance.uuid):
+        advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has"
+    else:
+        advice = None
     if task.details["rebuild"]:
-        unused = f" --restore would use its snapshot {snapshot.name}." if snapshot else ""
+        unused = f" Note that {advice}." if advice else ""
         return Verdict(EvacuationMethod.REBUILD, f"All its data: it gets a new disk from its image.{unused}")
-    if snapshot is not None:
-        return Verdict(LOST, stranded, f"no other node has its disk; --restore uses its snapshot {snapshot.name}")
+    if advice:
+        return Verdict(LOST, stranded, f"no other node has its disk; {advice}")
     lacking = "it has no snapshot, and " if restore else ""
     return Verdict(LOST, stranded, f"{lacking}no other node has its disk; --rebuild recreates it without its data")
+
+
+def _restoring(ctx: Context, instance: InstanceView, ancestor: Ancestor) -> Verdict:
+    snapshot = ancestor.snapshot
+    taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
+    age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
+    name = snapshot.name
+    if snapshot.instance_uuid != instance.uuid:
+        name += f" of instance {snapshot.instance_name}"
+    data_lost = f"All that it wrote since snapshot {name}, which is {format_duration(age_seconds)} old."
+    if not ancestor.is_certain:
+        data_lost += f" {UNKNOWN_DESCENT}"
+    details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
+    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)
 
 
 def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:

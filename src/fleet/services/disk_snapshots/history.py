@@ -1,0 +1,65 @@
+"""Which snapshots are part of the history of an instance's present disk (`model/descent.py`)."""
+
+from typing import NamedTuple
+
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import descents, disk_snapshots
+from fleet.ledger.records.descents import StoredDescent
+from fleet.ledger.records.instances import InstanceView
+from fleet.model import descent
+from fleet.model.descent import Descent
+from fleet.model.disk_snapshot import DiskSnapshot
+
+
+class Ancestor(NamedTuple):
+    snapshot: DiskSnapshot
+    is_certain: bool  # False: the disk's descent is unknown, and this is merely the latest snapshot
+
+
+def newest_ancestor(db: Database, instance: InstanceView) -> Ancestor | None:
+    """Return the newest snapshot that was taken of the present disk, or that it descends from."""
+    for span in descent_of(db, instance).descent:
+        snapshot = disk_snapshots.latest_within(db, span)
+        if snapshot is not None:
+            return Ancestor(snapshot, span.is_certain)
+    return None
+
+
+def descent_of(db: Database, instance: InstanceView) -> StoredDescent:
+    """Return the descent of the present disk, as it may be stored. It is never empty."""
+    stored, replacement = descents.get(db, instance.uuid)
+    known = stored.descent or descent.unknown(instance.uuid, inherited_from(db, instance.request.get("snapshot")))
+    if replacement is None:
+        return StoredDescent(known, stored.as_of_us)
+    inherited = inherited_from(db, replacement.snapshot_uuid)
+    if replacement.done_at_us is None:
+        present = descent.unknown(instance.uuid, (*known[1:], *inherited))
+    elif replacement.snapshot_uuid is not None and not inherited:  # the snapshot has been deleted since
+        present = descent.certain_after(descent.unknown(instance.uuid), replacement.done_at_us)
+    else:
+        present = descent.new_disk(instance.uuid, replacement.done_at_us, inherited)
+    return StoredDescent(present, replacement.requested_at_us)
+
+
+def inherited_from(db: Database, snapshot_uuid: str | None) -> Descent:
+    """Return what a disk inherits from this snapshot; nothing without one."""
+    snapshot = disk_snapshots.get(db, snapshot_uuid) if snapshot_uuid else None
+    if snapshot is None:
+        return ()
+    taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
+    # Of a snapshot that release 0.2.0 has taken, only the snapshot itself is certain.
+    spans = snapshot.descent or descent.certain_after(descent.unknown(snapshot.instance_uuid), taken_at_us - 1)
+    return descent.until(spans, taken_at_us)
+
+
+def after_replacement(db: Database, instance_uuid: str, snapshot_uuid: str | None) -> StoredDescent:
+    """Return the descent of the disk that the instance has just got: from that snapshot, or else from its image."""
+    moment_us = now_us(db)
+    return StoredDescent(descent.new_disk(instance_uuid, moment_us, inherited_from(db, snapshot_uuid)), moment_us)
+
+
+def after_fork(db: Database, fork_uuid: str, source: InstanceView) -> StoredDescent:
+    """The source's later operations wait for the fork, so it still has the disk that was copied."""
+    inherited = descent.until(descent_of(db, source).descent, now_us(db))
+    return StoredDescent(descent.new_disk(fork_uuid, inherited=inherited), 0)

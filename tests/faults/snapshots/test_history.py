@@ -1,0 +1,177 @@
+"""Which snapshot an evacuation takes: the newest one in the history of the present disk."""
+
+import pytest
+
+from fleet.ledger.checks import retention
+from fleet.model.task import Move
+from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.disk_snapshots.rebuild import rebuild
+from fleet.services.operations.cancel import cancel
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.restore import restore_instance
+from fleet.services.recovery.restore import discard_open_work
+from fleet.services.tasks import evacuate
+from tests.faults import sites
+from tests.faults.disk_snapshots import stop, store_of, taken
+from tests.faults.operation_steps import forked, running
+from tests.faults.sites import Outage
+from tests.support.fleet_setup import execute
+
+site = sites.site_on_emptied_ledger
+
+
+@pytest.fixture
+def web(site: Outage) -> str:
+    """A stopped instance with the snapshots `old` and `new`."""
+    (uuid,) = site.fill(1)
+    taken(site, uuid, "old")
+    taken(site, uuid, "new")
+    stop(site, uuid)
+    return uuid
+
+
+def begin_restore(site: Outage, uuid: str, name: str) -> str:
+    return restore_instance(site.context, uuid, None, name).operation_id or ""
+
+
+def restore(site: Outage, uuid: str, name: str) -> None:
+    assert site.carry_out(begin_restore(site, uuid, name)) == "done"
+
+
+def delete(site: Outage, name: str) -> None:
+    catalogue.delete(site.context, catalogue.find(site.db, name, None), by="test")
+
+
+def newest(site: Outage, uuid: str) -> str | None:
+    """Return the snapshot's name, with a question mark if it is a guess."""
+    ancestor = history.newest_ancestor(site.db, site.instance(uuid))
+    return ancestor and ancestor.snapshot.name + ("" if ancestor.is_certain else "?")
+
+
+def foreseen(site: Outage, uuid: str, **options: bool) -> Move:
+    site.kill("n1")
+    return next(move for move in evacuate.preview(site.context, "n1", **options).moves if move.instance_uuid == uuid)
+
+
+def as_written_by_0_2_0(site: Outage) -> None:
+    execute(site.db, "UPDATE instances SET descent = NULL, descent_at = 0")
+    execute(site.db, "UPDATE disk_snapshots SET descent = NULL")
+
+
+def test_evacuation_keeps_a_rollback(site: Outage, web: str) -> None:
+    restore(site, web, "old")
+    assert foreseen(site, web, restore=True).details["data_lost"].endswith("s old.")
+
+    task = site.run(site.evacuate(restore=True))
+
+    old = catalogue.find(site.db, "old", None)
+    assert (task.state, site.operation(task.moves[0].operation_id).params["snapshot"]) == ("done", old.uuid)
+    assert newest(site, web) == "old"
+
+
+def test_deleted_snapshots_leave_their_ancestors(site: Outage, web: str) -> None:
+    restore(site, web, "old")
+    taken(site, web, "branch")
+    taken(site, web, "rejected")
+    assert newest(site, web) == "rejected"
+    restore(site, web, "branch")
+
+    delete(site, "branch")
+    assert newest(site, web) == "old"
+    delete(site, "old")
+    move = foreseen(site, web, restore=True)
+    assert (move.details["action"], "a disk that it no longer has" in move.why) == ("lost", True)
+
+
+def test_new_instance_descends_from_its_snapshot(site: Outage, web: str) -> None:
+    copy = running(site, "n1", snapshot="new", disk_gb=0)
+    taken(site, web, "later")
+    site.carry_out(delete_instance(site.context, web, None).operation_id or "")
+
+    assert "since snapshot new of instance" in foreseen(site, copy, restore=True).details["data_lost"]
+    delete(site, "new")
+    assert newest(site, copy) == "old"
+
+
+def test_fork_descends_from_the_disk_that_it_has_copied(site: Outage, web: str) -> None:
+    earlier = begin_restore(site, web, "old")
+    copy = forked(site, web)
+    site.carry_out(earlier)
+    assert site.carry_out(copy.operation_id) == "done"
+    taken(site, web, "later")
+
+    assert newest(site, copy.uuid) == "old"
+
+
+def test_snapshot_of_another_instance_replaces_the_whole_history(site: Outage, web: str) -> None:
+    (other,) = site.fill(1)
+    taken(site, other, "foreign")
+    restore(site, web, "foreign")
+    taken(site, other, "later")
+
+    assert newest(site, web) == "foreign"
+
+
+def test_rebuilt_disk_has_no_history(site: Outage, web: str) -> None:
+    assert site.run(site.evacuate(rebuild=True)).state == "done"
+    assert newest(site, web) is None
+
+
+def test_restore_that_leaves_the_disk_leaves_its_history(site: Outage, web: str) -> None:
+    operation = begin_restore(site, web, "old")
+    assert newest(site, web) == "new"
+    cancel(site.context, site.operation(operation))
+    old = catalogue.find(site.db, "old", None)
+    (store_of(site).folder / old.uuid / "disk.qcow2").write_bytes(bytes(old.size_bytes))
+
+    assert site.carry_out(begin_restore(site, web, "old")) == "failed"
+    assert newest(site, web) == "new"
+
+
+def test_restore_that_dies_with_its_node_makes_the_descent_unknown(site: Outage, web: str) -> None:
+    begin_restore(site, web, "old")
+    execute(site.db, "UPDATE operations SET step = 'replace' WHERE kind = 'restore'")
+    assert evacuate.UNKNOWN_DESCENT in foreseen(site, web, restore=True).details["data_lost"]
+
+    task = site.run(site.evacuate(restore=True))
+
+    assert "since snapshot new" in task.moves[0].details["data_lost"]
+    assert evacuate.UNKNOWN_DESCENT in task.moves[0].details["data_lost"]
+    assert newest(site, web) == "new"
+
+
+def test_unknown_descent_takes_the_latest_until_the_next_snapshot(site: Outage, web: str) -> None:
+    copy = running(site, "n1", snapshot="old", disk_gb=0)
+    as_written_by_0_2_0(site)
+    assert (newest(site, web), newest(site, copy)) == ("new?", "old?")
+
+    taken(site, web, "next")
+    assert newest(site, web) == "next"
+    delete(site, "next")
+    assert newest(site, web) == "new?"
+
+
+def test_restore_by_0_2_0_counts_and_outlasts_its_retention(site: Outage, web: str) -> None:
+    restore(site, web, "old")
+    assert len(retention.OLD_OPERATIONS.all(site.db, age_us=0, batch=100)) == 5
+    as_written_by_0_2_0(site)
+
+    assert newest(site, web) == "old"
+    assert len(retention.OLD_OPERATIONS.all(site.db, age_us=0, batch=100)) == 4
+
+
+def test_restored_database_knows_no_descent(site: Outage, web: str) -> None:
+    restore(site, web, "old")
+    discard_open_work(site.db, "test")
+    assert newest(site, web) == "new?"
+
+
+def test_manifest_keeps_the_descent(site: Outage, web: str) -> None:
+    restore(site, web, "old")
+    taken(site, web, "branch")
+    execute(site.db, "DELETE FROM disk_snapshots")
+    list(rebuild(site.db, store_of(site), "test", dry_run=False))
+
+    restore(site, web, "branch")
+    delete(site, "branch")
+    assert newest(site, web) == "old"
