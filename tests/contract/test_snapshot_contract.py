@@ -101,6 +101,15 @@ def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_
     assert Feature.SNAPSHOTS in driver.guest(UUID).features
 
 
+def test_disk_size_is_read_from_the_disk_in_every_state(driver: Hypervisor) -> None:
+    driver.create(SPEC)
+    assert driver.disk_sizes()[UUID] == 2
+    driver.resize(UUID, driver.sizes(UUID).current._replace(disk_gb=3))
+    assert driver.disk_sizes()[UUID] == 3
+    driver.stop(UUID, force=True)
+    assert driver.disk_sizes()[UUID] == 3
+
+
 def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Path) -> None:
     good = incoming(empty_disk(tmp_path))
     content = content_of(good)

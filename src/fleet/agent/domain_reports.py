@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -18,6 +18,15 @@ INTERVAL_SECONDS: Final = 180.0
 RETRY_SECONDS: Final = 15.0
 
 _log = get_logger(__name__)
+
+
+def measured_domains(driver: Hypervisor) -> list[Domain]:
+    """List the domains with the real size of their disks. The rest of a comparison does not depend on those."""
+    domains = driver.domains()
+    sizes: Mapping[str, int] = {}
+    with logged_errors(_log, "disks.not_measured"):
+        sizes = driver.disk_sizes() if domains else {}
+    return [replace(domain, real_disk_gb=sizes.get(domain.uuid)) for domain in domains]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +64,7 @@ class Comparison:
     def _compare(self, node: ComparedNode) -> None:
         def listing() -> list[Domain]:
             # Only a rebuild needs the requests, which could exceed the size of a call.
-            return [replace(domain, request={}) for domain in self.drivers(node.name).domains()]
+            return [replace(domain, request={}) for domain in measured_domains(self.drivers(node.name))]
 
         domains = listing()
         suspected = {}

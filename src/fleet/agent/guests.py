@@ -108,6 +108,12 @@ class GuestWatcher:
         """Whether each guest of the last poll had a domain, and fleet had no other."""
         return self._domains.keys() == {guest.uuid for guest in self.report.guests}
 
+    def match_disks(self) -> bool:
+        """Whether no guest of the last poll has a disk of another size than the ledger says."""
+        charged = {guest.uuid: guest.disk_gb for guest in self.report.guests if guest.disk_gb and not guest.adopted}
+        real = self.driver.disk_sizes() if charged else {}
+        return all(real[uuid] == charged[uuid] for uuid in real.keys() & charged.keys())
+
     def expect_change(self) -> bool:
         """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""
         running = (uuid for uuid, domain in self._domains.items() if domain.state is DomainState.RUNNING)

@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from fleet.agent.attach import Consoles
+from fleet.agent.domain_reports import measured_domains
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX
@@ -46,7 +47,7 @@ def _console(driver: Hypervisor, question: Message) -> Message:
 def _domains(driver: Hypervisor, question: Message) -> Message:
     if question["adopt"]:
         driver.adopt(**question["adopt"])
-    domains = driver.domains()
+    domains = measured_domains(driver) if question.get("disks") else driver.domains()
     if not question.get("requests", True):
         domains = [replace(domain, request={}) for domain in domains]
     if "after" not in question:

@@ -12,7 +12,7 @@ A *look* reads libvirt and makes no call. A *report* is one call, followed by on
 | the control plane sends a notice                             | reports                                            |
 | 60 s after a report                                          | reports, which makes up for a lost event or notice |
 | a report fails                                               | tries again, after a random pause of up to 15 s    |
-| 180 s after a comparison, or the node is registered again    | compares, unless the report shows that all agrees  |
+| 180 s after a comparison, or the node is registered again    | compares, unless report and disks show no mismatch |
 
 The first report comes at once. The second, and the one after an outage, comes at the node's own part of the period.
 """
@@ -169,7 +169,8 @@ class Reporter:
         if is_due:
             self._compare_at = self._clock() + RETRY_SECONDS
             with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=self._worker.node):
-                if not may_differ or self._comparison.compare([answer.node_id]):
+                agrees = not may_differ and self._guests.match_disks()
+                if agrees or self._comparison.compare([answer.node_id]):
                     self._compare_at = now + INTERVAL_SECONDS
         if may_differ:
             self._report_at = min(self._report_at, self._compare_at)

@@ -313,6 +313,10 @@ class Hypervisor(Protocol):
     def sizes(self, uuid: str) -> GuestSizes:
         """Read the domain's size now and after its next start."""
 
+    def disk_sizes(self) -> Mapping[str, int]:
+        """Read the size in GiB from each domain's first disk, by uuid. One that cannot be read now is left out."""
+        return {}
+
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         """Mark a foreign domain as fleet's without interrupting its guest."""
 

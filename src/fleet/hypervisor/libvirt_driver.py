@@ -307,7 +307,9 @@ class LibvirtHypervisor(Hypervisor):
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
         definition = self._link.on_domain(source, self._link.definition)
         if definition is not None and definition.domain.disk_gb > spec.disk_gb:
-            raise refused(f"the source's disk has {definition.domain.disk_gb} GiB, more than the fork has reserved")
+            disk_gb = self.sizes(source).current.disk_gb  # the metadata of a fork by release 0.2.0 can overstate it
+            if disk_gb > spec.disk_gb:
+                raise refused(f"the source's disk has {disk_gb} GiB, more than the fork has reserved")
         if self.shares_folder:
             self._marks(spec.uuid).creating()
         if spec.disk_gb:
@@ -392,6 +394,9 @@ class LibvirtHypervisor(Hypervisor):
         if sizes is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return sizes
+
+    def disk_sizes(self) -> Mapping[str, int]:
+        return self._link.call(partial(resizing.read_disk_sizes, self._link))
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         marks = {"name": name, "namespace": namespace}

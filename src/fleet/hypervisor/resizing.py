@@ -30,7 +30,7 @@ _log = get_logger(__name__)
 
 
 def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
-    disk_gb = -(-domain.blockInfo(DISK)[0] // GIB)
+    disk_gb = _whole_gb(domain.blockInfo(DISK)[0])
 
     def size(xml: str) -> Size:
         defined = read_definition(xml).domain
@@ -38,6 +38,19 @@ def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
 
     current = domain.managedSaveGetXMLDesc(0) if _is_saved(domain) else domain.XMLDesc(0)
     return GuestSizes(size(current), size(domain.XMLDesc(link.libvirt.VIR_DOMAIN_XML_INACTIVE)))
+
+
+def read_disk_sizes(link: LibvirtConnection, connection: Any) -> dict[str, int]:
+    lib = link.libvirt
+    # With NOWAIT, a busy or hanging guest lacks its figures instead of blocking the others.
+    flags = link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
+    sizes = {}
+    for domain, stats in connection.getAllDomainStats(lib.VIR_DOMAIN_STATS_BLOCK, flags):
+        for number in range(stats.get("block.count", 0)):
+            size_bytes = stats.get(f"block.{number}.capacity")
+            if size_bytes and stats.get(f"block.{number}.name") == DISK:
+                sizes[domain.UUIDString()] = _whole_gb(size_bytes)
+    return sizes
 
 
 def resize(link: LibvirtConnection, domain: Any, target: Size, cancelled: Cancelled = never) -> None:
@@ -143,6 +156,10 @@ def _wait_until(condition: Callable[[], bool]) -> bool:
     while not (is_met := condition()) and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
     return is_met
+
+
+def _whole_gb(size_bytes: int) -> int:
+    return -(-size_bytes // GIB)
 
 
 def _is_saved(domain: Any) -> bool:

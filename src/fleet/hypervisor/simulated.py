@@ -49,7 +49,7 @@ MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controll
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
 # Release 0.1.0 would likewise reject these in the details. No simulated domain is transient or has a network.
 _RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
-_UNUSED: Final = ("is_defined", "macs", "own_disk", "has_uefi", "seed_version")
+_UNUSED: Final = ("is_defined", "macs", "own_disk", "has_uefi", "seed_version", "real_disk_gb")
 _DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, *_UNUSED})
 
 Call = Literal[
@@ -304,6 +304,9 @@ class SimulatedHypervisor(Hypervisor):
 
     def sizes(self, uuid: str) -> GuestSizes:
         return self._read().sizes(uuid)
+
+    def disk_sizes(self) -> Mapping[str, int]:
+        return {uuid: domain.disk_gb for uuid, domain in self._read().domains.items() if domain.disk_gb}
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         with self._locked() as state:

@@ -75,6 +75,7 @@ class Domain:
     disk_gb: int  # as requested
     owned: bool  # managed by fleet
     disk_occupied_mb: int | None = None  # None: unknown
+    real_disk_gb: int | None = None  # read from the disk, and only for a comparison; None: unknown
     gpu_uuids: tuple[str, ...] = ()
     rss_kb: int | None = None
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host

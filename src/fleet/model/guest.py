@@ -42,3 +42,4 @@ class Guest:
     pause_reason: str | None = None
     panicked: bool = False
     lost_user_data_sha256: str | None = None  # the ledger was rebuilt, and only the guest's seed has its user data
+    disk_gb: int | None = None  # None: the API is of an older release

@@ -218,6 +218,19 @@ def test_vanished_guest_is_released_at_the_second_comparison(rig: Rig, node: Nod
     assert set(node.live(2 * INTERVAL_SECONDS)) == {"nodes.report"}
 
 
+@pytest.mark.parametrize("real_gb", [1, 3])
+def test_false_disk_size_is_corrected_at_the_next_comparison(rig: Rig, node: Node, real_gb: int) -> None:
+    uuid = running(rig, "n1", disk_gb=2)
+    size = rig.instance(uuid).size
+    node.settle()
+    node.put(uuid, disk_gb=real_gb)
+
+    node.live(INTERVAL_SECONDS + REPORT_SECONDS)
+
+    assert_sizes(rig, uuid, size._replace(disk_gb=real_gb))
+    assert "domains.compare" not in node.live(2 * INTERVAL_SECONDS)
+
+
 def test_guest_that_has_lost_its_charge_is_charged_again(rig: Rig, node: Node) -> None:
     uuid = running(rig, "n1")
     node.settle()

@@ -23,13 +23,15 @@ from fleet.model.request import InstanceRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.resize import resize_instance
 from fleet.services.recovery import domain_audit, lost_node
 from fleet.services.recovery.adopt import adopt
-from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND
+from fleet.services.recovery.domain_comparison import ABSENT, DIFFERS, FOUND, compare_domains
 from fleet.services.scheduling.place import Refusal
 from tests.faults import domains
 from tests.faults.api_load import StartApi
 from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, reported, running
+from tests.faults.operation_steps import assert_sizes
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
@@ -84,6 +86,37 @@ def test_charge_follows_domain_that_was_moved_by_hand(rig: Rig, before: tuple[st
     compare(rig, *before, "n2", "n1")
     assert ledger_state(rig, domain.uuid) == ("running", "n2", 1)
     assert (warnings(rig, "n2"), reported(rig)) == ([FOUND], [0, 0])
+
+
+def test_audit_finds_a_false_disk_size_and_the_repair_follows_the_disk(rig: Rig) -> None:
+    domain = put(rig, "n1", replace(running(rig, disk_gb=2), disk_gb=1))
+    audit = domain_audit.audit(rig.context)
+    assert [(found.kind, found.domain.real_disk_gb) for found in audit.differences] == [("disk_size", 1)]
+    with pytest.raises(NotFound):
+        audit.one("web", None, has_domain=True)
+
+    domain_audit.correct_size(rig.context, audit.false_size("web", None), "ann")
+
+    assert_sizes(rig, domain.uuid, (domain.vcpus, domain.memory_mb, 1))
+    assert domain_audit.audit(rig.context).differences == []
+    with pytest.raises(Conflict, match="changed in the meantime"):
+        domain_audit.correct_size(rig.context, audit.false_size("web", None), "ann")
+
+
+def test_disk_size_that_is_unreported_or_being_changed_is_no_difference(rig: Rig) -> None:
+    domain = running(rig, disk_gb=2)
+    node_id = rig.instance(domain.uuid).node_id
+    assert rig.as_node("n1").call(compare_domains, node_id, [replace(domain, disk_gb=1, real_disk_gb=None)]) == {}
+
+    resize_instance(rig.context, domain.uuid, {"disk_gb": 3})
+    compare(rig)
+    assert (rig.instance(domain.uuid).disk_gb, reported(rig)) == (3, [0, 0])
+
+
+def test_node_cannot_claim_a_disk_beyond_its_own_size(rig: Rig) -> None:
+    domain = put(rig, "n1", replace(running(rig, disk_gb=2), disk_gb=10**7))
+    Comparison(rig.as_node("n1"), rig.drivers, list).compare([rig.instance(domain.uuid).node_id])
+    assert (rig.instance(domain.uuid).disk_gb, reported(rig)) == (2, [1, 0])
 
 
 def test_second_copy_is_reported_once_and_charged_only_if_first_is_off(rig: Rig) -> None:
@@ -332,6 +365,7 @@ def test_commands_work_with_real_worker_and_api(
     assert fleet("ctl rebuild-ledger")[1]["items"][0]["result"] == "restored"
     assert fleet("instance adopt n1 mail")[1]["origin"] == "adopted"
     assert fleet("instance adopt n1 mail")[1]["status"] == 409
+    assert fleet("ctl audit-domains --correct-size mail")[1]["detail"].endswith("a false disk size named mail")
     assert fleet("ctl audit-domains") == (0, {"items": [], "unanswered": {}})
     assert "was adopted" in fleet("instance events mail --why")[1]["sentences"][0]
     deleted = fleet("instance delete mail --delete-disks --wait")[1]

@@ -20,7 +20,7 @@ import pytest
 
 from fleet import bootstrap
 from fleet.agent.dispatch import carry_out
-from fleet.agent.domain_reports import Comparison
+from fleet.agent.domain_reports import Comparison, measured_domains
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
@@ -64,7 +64,7 @@ from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.recovery import fencing
+from fleet.services.recovery import domain_comparison, fencing
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.place import Placer
@@ -415,6 +415,11 @@ def backed_up(db: Database, folder: Path) -> None:
         carry_out(worker, take_snapshot(ctx, made.uuid, None, name).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
     carry_out(worker, restore_instance(ctx, made.uuid, None, "deleted").operation_id)
+
+    hypervisor.resize(made.uuid, hypervisor.sizes(made.uuid).current._replace(disk_gb=2))
+    (good,) = [one for one in observed_domains.nodes(db) if one.name == "good"]
+    found = domain_comparison.differences(db, good, lambda: measured_domains(hypervisor))
+    domain_comparison.record_disk_size(NodeScope(db), next(one for one in found if one.uuid == made.uuid))
 
     cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
     fleet_setup.execute(db, "UPDATE snapshot_schedules SET attempt_at = 0")

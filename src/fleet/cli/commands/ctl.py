@@ -260,24 +260,35 @@ def _changes(payload: Mapping[str, Any]) -> Iterator[str]:
 @app.command()
 def audit_domains(
     cli: CliContext,
+    *,
     node: Annotated[str | None, node_option("Only this node")] = None,
     adopt: Annotated[str | None, Option(metavar="DOMAIN", help="Charge this domain to the node that has it")] = None,
     delete: Annotated[str | None, Option(metavar="DOMAIN", help="Delete this domain, which has no charge")] = None,
     release: Annotated[str | None, instance_option("Release the charge of this instance, which has no domain")] = None,
+    correct_size: Annotated[str | None, instance_option("Charge this instance for the real size of its disk")] = None,
     config: Config = None,
 ) -> None:
-    """List domains without a charge and charges without a domain, or repair one. Exits 1 if it lists a fault."""
+    """List domains without a charge, charges without a domain and false disk sizes, or repair one.
+
+    Exits 1 if it lists a fault.
+    """
     from fleet.services.recovery import domain_audit
 
-    repairs = [name for name in (adopt, delete, release) if name is not None]
+    repairs = [name for name in (adopt, delete, release, correct_size) if name is not None]
     if len(repairs) > 1:
-        raise Misused("--adopt, --delete and --release repair one difference at a time; give one of them")
+        raise Misused("--adopt, --delete, --release and --correct-size repair one difference at a time; give only one")
     with _control_context(config) as context:
         # A delete must know about copies on other nodes.
         found = domain_audit.audit(context, node if delete is None else None)
         if repairs:
-            one = found.one(repairs[0], node, has_domain=release is None)
-            if adopt is not None:
+            if correct_size is None:
+                one = found.one(repairs[0], node, has_domain=release is None)
+            else:
+                one = found.false_size(correct_size, node)
+            if correct_size is not None:
+                domain_audit.correct_size(context, one, operator())
+                done = {"result": "corrected"}
+            elif adopt is not None:
                 domain_audit.adopt_domain(context, one, operator())
                 done = {"result": "adopted"}
             elif release is not None:
@@ -288,11 +299,14 @@ def audit_domains(
                 done = {"result": "deleting", "disks": "kept" if clean.step else "deleted", "operation_id": clean.uuid}
             cli.output.record({"node": one.node.name, "uuid": one.uuid, "name": one.name, **done})
             return
-    columns = ("node", "difference", "uuid", "name", "domain_state", "instance_state")
+    columns = ("node", "difference", "uuid", "name", "domain_state", "instance_state", "note")
     rows = []
     for one in found.differences:
         states = (one.domain and one.domain.state, one.entry and one.entry.state)
-        rows.append(dict(zip(columns, (one.node.name, one.kind, one.uuid, one.name, *states), strict=True)))
+        sizes = ""
+        if one.kind == "disk_size" and one.domain and one.entry:
+            sizes = f"its disk has {one.domain.real_disk_gb} GiB, and the ledger says {one.entry.disk_gb}"
+        rows.append(dict(zip(columns, (one.node.name, one.kind, one.uuid, one.name, *states, sizes), strict=True)))
     _print_domains(cli.output, rows, columns, "differences", found.unanswered)
     if found.unanswered or any(one.kind != "foreign" for one in found.differences):
         raise Exit(REFUSED)

@@ -36,6 +36,8 @@ REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :nod
 # A clean-up on another node may wait for days, and changes nothing here.
 _ENTRIES = """
     SELECT i.uuid, i.name, i.state, i.updated_at, i.node_id AS recorded_node,
+        CASE WHEN i.state IN ('running', 'stopped') AND i.origin <> 'adopted' AND COALESCE(LENGTH(i.next_size), 0) <= 2
+            THEN i.disk_gb END AS disk_gb,
         c.node_id AS charged_node, c.settled_at IS NULL AS is_draft,
         COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
         JSON_EXTRACT(i.request, '$.external') IS NOT NULL OR (i.state = 'lost' AND c.id IS NOT NULL)
@@ -79,6 +81,7 @@ class ExpectedInstance:
     updated_at_us: int
     recorded_node: int | None  # stays when the charge is released
     charged_node: int | None
+    disk_gb: int | None  # None: fleet has not made the disk, or the worker follows a resize by itself
     is_draft: bool
     predates_worker: bool  # placed before the node's libvirt worker first reported, so another tool may have made it
     is_exempt: bool  # external, lost in an evacuation, moving, or with an open operation

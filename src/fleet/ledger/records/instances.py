@@ -50,7 +50,7 @@ GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :ins
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
         {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
-        i.user_data_sha256 AS lost_user_data_sha256
+        i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
 """)

@@ -99,18 +99,19 @@ def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
 def ask_whole_domains(
     ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None
 ) -> list[Domain]:
-    """Return all domains with their requests. Tenants choose the size of those, so the node answers in pages.
+    """Return all domains with their real disk sizes and their requests. Those can be large, so it answers in pages.
 
     With `adopt` (`uuid`, `name`, `namespace`), the node first marks that domain as fleet's.
     """
-    page = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "after": ""}, _DomainsAnswer)
+    page = ask_node(ctx, node_id, {"node": node, "adopt": adopt, "after": "", "disks": True}, _DomainsAnswer)
     domains = list(page.domains)
     for _ in range(PAGES_MAX):
         if not page.has_more:
             return domains
         if not page.domains:
             break
-        page = ask_node(ctx, node_id, {"node": node, "adopt": None, "after": domains[-1].uuid}, _DomainsAnswer)
+        question = {"node": node, "adopt": None, "after": domains[-1].uuid, "disks": True}
+        page = ask_node(ctx, node_id, question, _DomainsAnswer)
         domains += page.domains
     raise WorkerUnavailable(MALFORMED)
 

@@ -305,7 +305,7 @@ def done(operation: HeldOperation, as_of_us: int, sizes: GuestSizes, error: Text
     """Store the domain's sizes and end the operation. None: the instance has changed, so read again."""
     target = _target(operation)
     instance = operation.instance()
-    if instance is None or instance.updated_at_us != as_of_us or not _record(operation.scope, instance, sizes):
+    if instance is None or instance.updated_at_us != as_of_us or not record_sizes(operation.scope, instance, sizes):
         return None
     if error is not None and sizes.target != target:  # otherwise an earlier attempt has done the work
         state, why = operation.ending(error)
@@ -343,7 +343,7 @@ def follow(scope: NodeScope, node_id: int, uuid: Id, during: str, as_of_us: int,
         events.append(Event("instance", uuid, "guest took memory back", payload, "warning"))
     elif instance.sizes.is_pending and not sizes.is_pending:
         events.append(Event("instance", uuid, "pending resize ended", payload))
-    return _record(scope, instance, sizes, *events)
+    return record_sizes(scope, instance, sizes, *events)
 
 
 def _followed(scope: NodeScope, node_id: int, uuid: str, during: str) -> InstanceView | None:
@@ -355,7 +355,7 @@ def _followed(scope: NodeScope, node_id: int, uuid: str, during: str) -> Instanc
     return instance
 
 
-def _record(scope: NodeScope, instance: InstanceView, sizes: GuestSizes, *events: Event) -> bool:
+def record_sizes(scope: NodeScope, instance: InstanceView, sizes: GuestSizes, *events: Event) -> bool:
     scope.require(instance.node_id)
     if scope.node:  # the sizes pass no guard, and they also count against the tenant's claim and the cluster
         node = node_registry.get(scope.db, scope.node)

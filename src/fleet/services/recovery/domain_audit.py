@@ -17,6 +17,7 @@ from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.operation import KEEP_DISKS
+from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
@@ -35,13 +36,18 @@ class Audit:
     unanswered: Mapping[str, str]  # the reason, by node name
 
     def one(self, wanted: str, node: str | None, *, has_domain: bool) -> DomainDifference:
-        """Return the difference that an operator names by uuid or name."""
-        named = [
-            item for item in self.differences if wanted in {item.uuid, item.name} and node in {None, item.node.name}
-        ]
-        found = [item for item in named if (item.domain is not None) is has_domain]
+        """Return the domain without a charge, or the charge without a domain, that an operator names."""
+        others = [item for item in self.differences if item.kind is not DifferenceKind.DISK_SIZE]
+        among = [item for item in others if (item.domain is not None) is has_domain]
+        return self._named(among, wanted, node, "domain without a charge" if has_domain else "charge without a domain")
+
+    def false_size(self, wanted: str, node: str | None) -> DomainDifference:
+        among = [item for item in self.differences if item.kind is DifferenceKind.DISK_SIZE]
+        return self._named(among, wanted, node, "instance with a false disk size")
+
+    def _named(self, among: Sequence[DomainDifference], wanted: str, node: str | None, what: str) -> DomainDifference:
+        found = [item for item in among if wanted in {item.uuid, item.name} and node in {None, item.node.name}]
         if not found:
-            what = "domain without a charge" if has_domain else "charge without a domain"
             silent = f"; no answer came from {', '.join(self.unanswered)}" if self.unanswered else ""
             raise NotFound(f"the audit lists no {what} named {wanted}{silent}")
         if len(found) > 1:
@@ -86,6 +92,13 @@ def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     assert found.entry is not None
     if not domain_comparison.record_absent(ctx, found.node, found.entry, by):
         raise Conflict(CHANGED)
+
+
+def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
+    """Make the ledger follow the disk, which stays as it is."""
+    if not domain_comparison.record_disk_size(NodeScope(ctx.database), found, by):
+        raise Conflict(CHANGED)
+    notify(ctx, found.node.node_id)
 
 
 def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:

@@ -25,9 +25,11 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
+from fleet.model.sizes import GuestSizes
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node_queries import ask_domains
+from fleet.services.operations.resize import record_sizes
 from fleet.services.operations.submit import submit
 from fleet.telemetry import get_logger
 
@@ -35,6 +37,7 @@ NAME_CHARACTERS_MAX: Final = 255
 DIFFERS: Final = "domain differs from the ledger"
 FOUND: Final = "domain found on a node"
 ABSENT: Final = "charge released: the node has no such domain"
+DISK_CORRECTED: Final = "disk size corrected"
 
 Digests = dict[Annotated[str, Field(max_length=36)], str]  # of differences, by uuid
 _log = get_logger(__name__)
@@ -45,6 +48,7 @@ class DifferenceKind(StrEnum):
     NO_CHARGE = "no_charge"
     CHARGED_ELSEWHERE = "charged_elsewhere"
     UNSETTLED = "unsettled"
+    DISK_SIZE = "disk_size"
     FOREIGN = "foreign"  # not an error: fleet does not manage the domain
 
 
@@ -97,6 +101,8 @@ def _kind(node: ComparedNode, domain: Domain | None, entry: ExpectedInstance | N
     if entry is not None and entry.charged_node == node.node_id:
         if domain is None:
             return DifferenceKind.NO_DOMAIN
+        if domain.owned and entry.disk_gb and domain.real_disk_gb not in {None, entry.disk_gb}:
+            return DifferenceKind.DISK_SIZE
         return DifferenceKind.UNSETTLED if domain.owned and entry.state is InstanceState.ERROR else None
     if domain is None:
         was_lost_here = entry is not None and entry.state is InstanceState.LOST and entry.recorded_node == node.node_id
@@ -155,6 +161,20 @@ def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, 
     return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
 
 
+def record_disk_size(scope: NodeScope, found: DomainDifference, by: str = "") -> bool:
+    """Charge an instance for the real size of its disk. False: the instance changed in the meantime."""
+    assert found.entry is not None
+    assert found.domain is not None
+    assert found.domain.real_disk_gb is not None
+    instance = instances.get(scope.db, found.uuid)
+    if instance is None or instance.updated_at_us != found.entry.updated_at_us:
+        return False
+    size = instance.size._replace(disk_gb=found.domain.real_disk_gb)
+    payload = {"node": found.node.name, "disk_gb": size.disk_gb, "previous_disk_gb": instance.disk_gb}
+    events = _events(found.node, found.uuid, DISK_CORRECTED, payload, by)
+    return record_sizes(scope, instance, GuestSizes(size, size), *events)
+
+
 def _as_read(entry: ExpectedInstance) -> InstanceChange:
     return InstanceChange(uuid=entry.uuid, states={entry.state}, as_of_us=entry.updated_at_us)
 
@@ -203,7 +223,7 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
         # Otherwise a node could take any instance, with its user data, by claiming to have its domain.
         is_own = scope.allows((found.entry.charged_node or found.entry.recorded_node) if found.entry else None)
         try:
-            if is_own and _correct(scope.ctx, found):
+            if is_own and _correct(scope, found):
                 continue
         except (FleetError, ValueError) as error:
             _log.warning("domain.not_corrected", node=node.name, instance_id=found.uuid, reason=str(error))
@@ -216,8 +236,11 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
         observed_domains.report(scope.db, node.node_id, remaining, events)
 
 
-def _correct(ctx: NodeAccess, found: DomainDifference) -> bool:
+def _correct(scope: NodeScope, found: DomainDifference) -> bool:
     """Correct the ledger if the right value is certain, and return whether that happened."""
+    if found.kind is DifferenceKind.DISK_SIZE:
+        return record_disk_size(scope, found)
+    ctx = scope.ctx
     node = found.node
     entry = found.entry
     domain = found.domain

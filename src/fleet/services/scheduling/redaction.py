@@ -233,7 +233,7 @@ _PAYLOAD: Final = fields(
     *("operation", "kind", "attempt", "attempts", "error", "retry_in_seconds", "force", "cause", "by"),
     *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
-    *("snapshot", "size_bytes", "frozen"),
+    *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name"),
     "session",  # of an attached console
     # namespaces, claims and keys
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
