@@ -1,6 +1,7 @@
 """Disk snapshots through the command line, a real API and a real worker that has only its node's token."""
 
 import hashlib
+import io
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -47,7 +48,12 @@ def worker(request: pytest.FixtureRequest, served: Served, tmp_path: Path) -> It
     assert not (tmp_path / "unused").exists()
 
 
-def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path) -> None:
+class Keyboard(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def done(command: str):
         ended = fleet(*command.split(), "--json")
         assert ended.code == 0, ended
@@ -78,6 +84,15 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path) -> None:
     shown = done("instance show copy")
     assert (shown["state"], shown["cpus"], shown["disk_gb"], shown["snapshot"]) == ("running", 2, 3, taken["uuid"])
 
+    done("instance stop copy --wait")
+    assert "another instance, web" in done("instance restore copy --snapshot first --wait")["warnings"][0]
+    assert "warnings" not in done("instance restore web --snapshot first --wait")
+    with monkeypatch.context() as terminal:
+        terminal.setattr(sys.stderr, "isatty", lambda: True)
+        for answer, options, code in (("\n", [], 2), ("y\n", [], 0), ("", ["--yes"], 0)):
+            terminal.setattr(sys, "stdin", Keyboard(answer))
+            assert fleet("instance", "restore", "copy", "--snapshot", "first", "--wait", *options).code == code
+
     stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
     content = stored.read_bytes()
     stored.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
@@ -88,7 +103,14 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path) -> None:
     assert "is damaged" in refused("snapshot export first damaged.qcow2")
     assert list(tmp_path.glob("*damaged*")) == []
 
-    done(f"instance delete web {copy['uuid']} --wait")
+    done("instance update web --name renamed")
+    done(f"instance delete renamed {copy['uuid']} --wait")
+    for name in ("web", "renamed"):
+        assert "first" in fleet("snapshot", "list", "--instance", name).out
+    assert "no such instance" in refused("snapshot list --instance web --namespace system")
+    done("instance create web --namespace ci --cpus 1 --memory 64 --wait")
+    assert "first" in fleet("snapshot", "list", "--instance", "web").out
+    done("instance delete web --wait")
     assert "still holds 1 snapshot" in refused("namespace delete ci")
     done("snapshot delete first")
     assert not stored.parent.exists()

@@ -125,7 +125,11 @@ class AcceptedAnswer(ResponseModel, json_schema_serialization_defaults_required=
     uuid: str
     state: ShownState
     operation_id: NullIfEmpty = Field(description="null if nothing is left to do")
-    warnings: list[str] = Field([], description="Present if a migration breaks the constraints of other instances")
+    warnings: list[str] = Field(
+        [],
+        description="Present if a migration breaks the constraints of other instances, "
+        "or a restore installs the snapshot of another instance",
+    )
 
 
 class ConsoleAnswer(ResponseModel):

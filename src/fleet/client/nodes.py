@@ -41,6 +41,7 @@ class EvacuateOptions(TypedDict, total=False):
     fenced: bool
     rebuild: bool
     restore: bool
+    snapshots: dict[str, str]  # the snapshot for each of these instances; both by name or uuid
     deadline_seconds: int
     dry_run: bool
 

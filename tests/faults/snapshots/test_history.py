@@ -88,7 +88,7 @@ def test_new_instance_descends_from_its_snapshot(site: Outage, web: str) -> None
     taken(site, web, "later")
     site.carry_out(delete_instance(site.context, web, None).operation_id or "")
 
-    assert "since snapshot new of instance" in foreseen(site, copy, restore=True).details["data_lost"]
+    assert "snapshot new of another instance" in foreseen(site, copy, restore=True).details["data_lost"]
     delete(site, "new")
     assert newest(site, copy) == "old"
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.hypervisor.contract import Abilities
-from fleet.ledger.records import images, namespaces
+from fleet.ledger.records import events, images, namespaces
 from fleet.model.errors import Conflict, InstanceProtected, InvalidRequest, NotFound
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.request import InstanceRequest
@@ -133,6 +133,63 @@ def test_damaged_snapshot_leaves_the_instance_lost_with_its_disk(site: Outage) -
     task = site.run(site.evacuate(restore=True), rounds=20)
     assert (task.state, "SHA-256" in task.moves[0].why) == ("failed", True)
     assert (site.instance(uuid).state, site.homes(uuid)) == ("lost", ["n1"])
+
+
+def test_operator_chooses_another_snapshot_after_a_damaged_one(site: Outage) -> None:
+    uuid, other = site.fill(2)
+    older = taken(site, uuid, "older")
+    damaged = taken(site, uuid)
+    taken(site, other)
+    (store_of(site).folder / damaged.uuid / "disk.qcow2").write_bytes(bytes(damaged.size_bytes))
+    assert evacuate.CHOOSE in site.run(site.evacuate(snapshots={uuid: damaged.uuid}), rounds=20).reason
+
+    task = site.run(site.evacuate(snapshots={site.instance(uuid).name: "older"}), rounds=20)
+
+    (move,) = [move for move in task.moves if move.instance_uuid == uuid]
+    assert (task.state, site.operation(move.operation_id).params["snapshot"]) == ("done", older.uuid)
+    assert [site.instance(one).state for one in (uuid, other)] == ["running", "lost"]
+
+
+def test_choice_that_cannot_be_followed_is_refused_and_never_replaced(site: Outage) -> None:
+    uuid, protected = site.fill(2)
+    chosen = taken(site, uuid, "chosen")
+    taken(site, uuid, "large")
+    execute(site.db, "UPDATE disk_snapshots SET disk_gb = disk_gb + 1 WHERE name = 'large'")
+    protect(site, protected)
+    for snapshots, problem in (
+        ({"absent": "chosen"}, "node n1 has no instance absent"),
+        ({uuid: "absent"}, "has no such snapshot"),
+        ({uuid: "large"}, "needs a disk of"),
+        ({protected: "chosen"}, "a protected instance is never rebuilt"),
+    ):
+        with pytest.raises((Conflict, NotFound), match=problem):
+            site.evacuate(snapshots=snapshots)
+
+    task = site.evacuate(restore=True, rebuild=True, snapshots={uuid: "chosen"})
+    catalogue.delete(site.context, chosen, by="test")
+
+    assert site.run(task).state == "done"
+    assert site.instance(uuid).state == "lost"
+
+
+def test_restore_of_another_instances_snapshot_warns(site: Outage) -> None:
+    web, db = site.fill(2)
+    taken(site, web, "of-web")
+    taken(site, db, "of-db")
+    stop(site, db)
+    own = restore_instance(site.context, db, None, "of-db")
+    site.carry_out(own.operation_id)
+
+    foreign = restore_instance(site.context, db, None, "of-web")
+    assert restore_instance(site.context, db, None, "of-web") == foreign
+    site.carry_out(foreign.operation_id)
+
+    assert (own.warnings, [web in warning for warning in foreign.warnings]) == ((), [True])
+    recorded = [event for event in events.listing(site.db, "instance", db) if "taken_of" in event.payload]
+    assert {(event.message, event.level, event.payload["taken_of"]) for event in recorded} == {
+        ("instance restore requested", "warning", web),
+        ("instance restored", "warning", web),
+    }
 
 
 def test_snapshot_keeps_the_files_of_a_kernel_image_only(site: Outage) -> None:

@@ -27,9 +27,11 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
+from fleet.model.errors import NoSuch
 from fleet.model.image import Firmware
 from fleet.model.request import Name
 from fleet.services.access import namespaces
@@ -129,6 +131,17 @@ def _find(ctx: Context, caller: Caller, reference: str, namespace: str | None) -
     return catalogue.find(ctx.database, reference, _scope(ctx, caller, namespace))
 
 
+def _instances_meant(db: Database, caller: Caller, reference: UUID | str, scope: str | None) -> list[str]:
+    """A name also means the deleted instances that had it: a new one often takes the name of the one it replaces."""
+    deleted = [] if isinstance(reference, UUID) else disk_snapshots.deleted_instances(db, scope, reference)
+    try:
+        return [resolve_instance(db, caller, reference, scope), *deleted]
+    except NoSuch:
+        if not deleted:
+            raise
+        return deleted
+
+
 @router.post(
     "/instances/{uuid}/snapshots", operation_id="snapshot_create", status_code=202, responses=errors(404, 409, 422)
 )
@@ -151,7 +164,7 @@ async def take(
     "/instances/{uuid}/restore",
     operation_id="instance_restore",
     status_code=202,
-    response_model_exclude={"warnings"},
+    response_model_exclude_defaults=True,
     responses=errors(404, 409),
 )
 def restore(
@@ -168,11 +181,11 @@ def restore(
 def list_snapshots(
     ctx: ContextDep, caller: CallerDep, query: Annotated[SnapshotSearch, Query()]
 ) -> Page[SnapshotAnswer]:
-    """List snapshots, newest first. Only its uuid selects a deleted instance."""
+    """List snapshots, newest first. A name in `instance` also selects the deleted instances that had it."""
     db = ctx.database
     scope = _scope(ctx, caller, query.namespace)
-    instance = None if query.instance is None else resolve_instance(db, caller, query.instance)
-    found = disk_snapshots.listing(db, scope, query.limit + 1, instance=instance, before=query.position())
+    instances = None if query.instance is None else _instances_meant(db, caller, query.instance, scope)
+    found = disk_snapshots.listing(db, scope, query.limit + 1, instances=instances, before=query.position())
     return query.page(found, SnapshotAnswer.of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
 
 

@@ -31,7 +31,7 @@ from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.recovery import lost_node, removed_node
 from fleet.services.recovery.adopt import adopt
-from fleet.services.tasks import drain, evacuate
+from fleet.services.tasks import drain, evacuate, evacuation_snapshots
 
 router = make_router("nodes", "/nodes")
 
@@ -139,7 +139,14 @@ class DrainBody(StrictModel):
 class EvacuateBody(StrictModel):
     fenced: bool = Field(default=False, description="Confirms that the node is off; only a dry run may omit it")
     rebuild: bool = Field(default=False, description="Recreate instances with local disks, without their data")
-    restore: bool = Field(default=False, description="Give those their latest snapshot; this comes before `rebuild`")
+    restore: bool = Field(
+        default=False, description="Give those the newest snapshot in their disk's history; this comes before `rebuild`"
+    )
+    snapshots: dict[Name, Name] = Field(
+        default={},
+        max_length=evacuation_snapshots.CHOICES_MAX,
+        description="The snapshot for each of these instances, even without `restore`; both by name or uuid",
+    )
     deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
     dry_run: bool = False
 
@@ -315,5 +322,5 @@ def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateB
     """Restart the instances of a fenced node elsewhere. Each move has its `action` and says what is `data_lost`."""
     if not (body.fenced or body.dry_run):
         raise invalid("fenced", "must be true; power the node off first, or its guests could run twice")
-    task = evacuate.preview(ctx, name, rebuild=body.rebuild, restore=body.restore)
+    task = evacuate.preview(ctx, name, rebuild=body.rebuild, restore=body.restore, snapshots=body.snapshots)
     return start_answer(task if body.dry_run else evacuate.start(ctx, task, caller, body.deadline_seconds), response)

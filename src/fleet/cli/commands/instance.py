@@ -1,6 +1,7 @@
 """`fleet instance`."""
 
 import contextlib
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
@@ -255,9 +256,24 @@ def restore(
     instance: Instance,
     waiting: WaitOptions,
     snapshot: Annotated[str, Option(help="A name or a uuid", autocompletion=completion.snapshots)],
+    yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
 ) -> None:
     """Replace the disk of a stopped instance with a snapshot, and discard its saved memory. It stays stopped."""
+    if not yes and sys.stdin.isatty() and sys.stderr.isatty():
+        snapshot = _confirmed_snapshot(cli, instance, snapshot)
     _change(cli, [instance], waiting.for_a_disk(), "/restore", {"snapshot": snapshot})
+
+
+def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str) -> str:
+    """Ask if the snapshot is of another instance. Return its uuid, because its name may pass to another meanwhile."""
+    target = cli.api.instances.get(instance)
+    found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
+    if found.instance_uuid != target.uuid:
+        warn(f"snapshot {found.name} was taken of another instance, {found.instance_name} ({found.instance_uuid})")
+        note(f"{target.name} will lose all its data. Replace its disk? [y/N]")
+        if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+            raise Misused("nothing was changed", f"its own snapshots: fleet snapshot list --instance {instance}")
+    return found.uuid
 
 
 @app.command("console")

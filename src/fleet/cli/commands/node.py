@@ -87,7 +87,11 @@ class DrainOptions:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvacuateOptions:
     fenced: Annotated[bool, Option("--fenced", help="Confirm that the node is powered off")] = False
-    restore: Annotated[bool, Option("--restore", help="Give instances with local disks their latest snapshot")] = False
+    restore: Annotated[bool, Option("--restore", help="Give local disks the newest snapshot in their history")] = False
+    snapshot: Annotated[
+        list[str] | None,
+        Option(metavar="INSTANCE=SNAPSHOT", help="Give an instance this snapshot; repeatable"),
+    ] = None
     rebuild: Annotated[bool, Option("--rebuild", help="Recreate instances with local disks; their data is lost")] = (
         False
     )
@@ -317,9 +321,22 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     )
     if options.restore:  # an older API refuses the field
         body["restore"] = True
+    if options.snapshot:
+        body["snapshots"] = _chosen_snapshots(options.snapshot)
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
+
+
+def _chosen_snapshots(pairs: list[str]) -> dict[str, str]:
+    chosen: dict[str, str] = {}
+    for pair in pairs:
+        instance, _, snapshot = pair.partition("=")
+        if not (instance and snapshot):
+            raise Misused(f"--snapshot {pair} lacks the instance or the snapshot", "write --snapshot INSTANCE=SNAPSHOT")
+        if chosen.setdefault(instance, snapshot) != snapshot:
+            raise Misused(f"--snapshot gives instance {instance} two snapshots")
+    return chosen
 
 
 @app.command()

@@ -42,7 +42,7 @@ def create(
 @app.command("list")
 def list_snapshots(
     cli: CliContext,
-    instance: Annotated[str | None, completion.instance_option("Only of this instance")] = None,
+    instance: Annotated[str | None, completion.instance_option("Only of this instance, even if it is deleted")] = None,
     namespace: Namespace = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:

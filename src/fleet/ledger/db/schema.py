@@ -348,6 +348,7 @@ table(
     index("state", "created_at"),
     index("created_at", since=16),
     index("namespace", "created_at", since=16),
+    index("instance_name", since=18),
     since=15,
 )
 

@@ -22,7 +22,7 @@ from fleet.model.descent import Span
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict
 
-ROWS_MAX = 500  # of one clean-up or rotation
+ROWS_MAX = 500  # of one clean-up, rotation or search
 
 _IS_BEING_TAKEN = "EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)"
 _EXISTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
@@ -40,8 +40,19 @@ _NEWEST_FIRST = "ORDER BY created_at DESC, uuid DESC"
 GET = Sql(f"{_SELECT} AND uuid = :uuid")
 LIST = Sql(f"""
     {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
-        [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
+        [AND instance_uuid IN :instances] [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
     {_NEWEST_FIRST} LIMIT :limit
+""")
+# Retention removes the row of a deleted instance, and its snapshots then have only the name that it had at their time.
+DELETED_INSTANCES = Sql(f"""
+    SELECT instance_uuid FROM (
+        SELECT instance_uuid, created_at FROM disk_snapshots s
+        WHERE instance_name = :name [AND namespace = :namespace] AND {_EXISTS}
+            AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
+        UNION ALL
+        SELECT s.instance_uuid, s.created_at FROM instances i JOIN disk_snapshots s ON s.instance_uuid = i.uuid
+        WHERE i.name = :name [AND i.namespace = :namespace] AND i.state = 'deleted' AND {_EXISTS}
+    ) named GROUP BY instance_uuid ORDER BY MAX(created_at) DESC LIMIT {ROWS_MAX}
 """)
 LATEST_WITHIN = Sql(f"""
     {_SELECT} AND instance_uuid = :instance_uuid AND state = 'ready' AND taken_at > :after_us
@@ -158,13 +169,19 @@ def listing(
     *,
     name: str | None = None,
     instance: str | None = None,
+    instances: Collection[str] | None = None,
     state: DiskSnapshotState | None = None,
     before: tuple[int, str] | None = None,
 ) -> list[DiskSnapshot]:
     """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    filters = {"namespace": namespace, "name": name, "instance": instance, "state": state}
+    filters = {"namespace": namespace, "name": name, "instance": instance, "instances": instances, "state": state}
     return _load(LIST, source, **filters, at=at, uuid=uuid, limit=limit)
+
+
+def deleted_instances(db: Database, namespace: str | None, name: str) -> list[str]:
+    """Return the uuids of the deleted instances with snapshots that had this name, at a snapshot or at their end."""
+    return DELETED_INSTANCES.scalars(db, namespace=namespace, name=name)
 
 
 def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:

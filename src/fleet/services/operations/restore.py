@@ -55,11 +55,12 @@ def restore_instance(
         require_own_disk(db, instance)
         snapshot = catalogue.source_for(db, reference, instance.namespace)
         _require_replaceable(instance)
-        _require_fit(db, snapshot, instance)
+        require_fit(db, snapshot, instance)
+        warnings = _warnings(snapshot, instance)
         for earlier in queue:
             is_same = earlier.kind is OperationKind.RESTORE and earlier.params["snapshot"] == snapshot.uuid
             if is_same and earlier.cancel_requested_at is None:
-                return AcceptedRequest(uuid, instance.shown_state, earlier.uuid)
+                return AcceptedRequest(uuid, instance.shown_state, earlier.uuid, warnings)
         require_place_in_queue(OperationKind.RESTORE, queue)
         assert instance.node_id is not None
         operation = NewOperation(
@@ -75,12 +76,28 @@ def restore_instance(
         unchanged = InstanceChange(
             uuid=uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision
         )
-        payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
-        event = Event("instance", uuid, "instance restore requested", payload, by=by)
+        payload = {"operation": operation.uuid, **_about(snapshot, instance)}
+        event = Event("instance", uuid, "instance restore requested", payload, "warning" if warnings else "info", by)
         plan = Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
         if submit(ctx, plan, "api_after_restore_commit_before_wake"):
-            return AcceptedRequest(uuid, instance.shown_state, operation.uuid)
+            return AcceptedRequest(uuid, instance.shown_state, operation.uuid, warnings)
     raise Conflict(CONTENDED)
+
+
+def _warnings(snapshot: DiskSnapshot, instance: InstanceView) -> tuple[str, ...]:
+    """Names are unique in a namespace, not for an instance, so the snapshot of another one is easily mistaken."""
+    if snapshot.instance_uuid == instance.uuid:
+        return ()
+    origin = f"snapshot {snapshot.name} was taken of another instance, {snapshot.instance_name}"
+    return (f"{origin} ({snapshot.instance_uuid}); {instance.name} loses all its data and gets that one's",)
+
+
+def _about(snapshot: DiskSnapshot, instance: InstanceView) -> dict[str, str]:
+    """Return what the events of a restore say about its snapshot."""
+    about = {"snapshot": snapshot.uuid, "name": snapshot.name}
+    if snapshot.instance_uuid != instance.uuid:
+        about |= {"taken_of": snapshot.instance_uuid, "taken_of_name": snapshot.instance_name}
+    return about
 
 
 def _require_replaceable(instance: InstanceView) -> None:
@@ -91,10 +108,12 @@ def _require_replaceable(instance: InstanceView) -> None:
         problem = f"the instance is in state {instance.shown_state}; only a stopped one can be restored"
         if instance.state is InstanceState.RUNNING:
             problem += f": `fleet instance stop {instance.name} --wait`"
+        elif instance.state is InstanceState.LOST:
+            problem += f"; the admin can give it a snapshot with `fleet node evacuate --snapshot {instance.name}=NAME`"
         raise Conflict(problem, state=str(instance.shown_state))
 
 
-def _require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) -> None:
+def require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
     remedy = f"create a new instance from it: `fleet instance create NAME --snapshot {snapshot.name}`"
     own = images.by_id(db, instance.image_id or "")
@@ -160,7 +179,8 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.STOPPED, guest=facts)
     # The disk is replaced, whatever state the instance has by now.
     replaced = operation.change(descent=history.after_replacement(operation.db, instance.uuid, snapshot_uuid))
-    event = operation.event("instance restored", "warning", **operation.leased.params, name=snapshot and snapshot.name)
+    about = _about(snapshot, instance) if snapshot else {"snapshot": snapshot_uuid, "name": None}
+    event = operation.event("instance restored", "warning", **about)
     plan = Plan(changes=(change, replaced), disk_snapshot=LeavingRotation(instance.uuid), events=(event,))
     return operation.settle(plan)
 

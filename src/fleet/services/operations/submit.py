@@ -31,6 +31,7 @@ class AcceptedRequest:
     uuid: str
     state: str
     operation_id: str | None  # None: the wanted state is reached
+    warnings: tuple[str, ...] = ()
 
 
 def submit(ctx: NodeAccess, plan: Plan, fault: str = "") -> bool:

@@ -16,6 +16,7 @@ from fleet.ledger.records.disk_snapshots import Reading
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
+from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeState, Scheduling
@@ -29,7 +30,6 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import history
-from fleet.services.disk_snapshots.history import Ancestor
 from fleet.services.inventory import nodes
 from fleet.services.operations import clean
 from fleet.services.operations.forecast import Forecast
@@ -37,7 +37,7 @@ from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fencing
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
-from fleet.services.tasks import drain, group_moves, restart_plan, steps
+from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
 from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
@@ -45,6 +45,7 @@ LOST: Final = "lost"  # the other values of a move's `action` are those of `Evac
 NO_ACTION: Final = "none"
 NOTHING: Final = "Nothing."
 LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
+CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
 UNKNOWN_DESCENT: Final = (
     "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
 )
@@ -57,8 +58,19 @@ class Verdict(NamedTuple):
     details: Mapping[str, Any] = {}  # further fields of its move
 
 
-def preview(ctx: Context, name: str, *, rebuild: bool = False, restore: bool = False, ask_worker: bool = True) -> Task:
-    """Say what would happen to each instance. Raises Conflict if the node responds."""
+def preview(
+    ctx: Context,
+    name: str,
+    *,
+    rebuild: bool = False,
+    restore: bool = False,
+    snapshots: Mapping[str, str] | None = None,
+    ask_worker: bool = True,
+) -> Task:
+    """Say what would happen to each instance. Raises Conflict if the node responds.
+
+    `snapshots` are the operator's choices, by instance; both are names or uuids.
+    """
     node = nodes.get(ctx.database, name)
     tasks.require_none_running(ctx.database, TaskKind.EVACUATE, name)
     sign = _fresh_sample(ctx, node)
@@ -69,6 +81,9 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False, restore: bool = F
     task = Task(kind=TaskKind.EVACUATE, node=name, details={"rebuild": rebuild, "restore": restore})
     forecast = Forecast(ctx)
     task = replace(task, moves=tuple(steps.new_moves(task, drains.residents(ctx.database, node.node_id))))
+    if snapshots:
+        chosen = evacuation_snapshots.resolve(ctx.database, task, snapshots)
+        task = replace(task, details={**task.details, "snapshots": chosen})
     loss = _plan_restarts(ctx, task, node, task.moves)
     params = {restart_plan.PARAMETER: loss.remaining}
     foreseen: list[Move] = []
@@ -79,6 +94,7 @@ def preview(ctx: Context, name: str, *, rebuild: bool = False, restore: bool = F
             moves = [_foresee(ctx, task, node, unit, forecast, loss)[0]]
         _settle(loss, moves)
         foreseen += moves
+    evacuation_snapshots.require_used(task, foreseen)
     return replace(task, params=params, moves=tuple(sorted(foreseen, key=lambda move: move.position)))
 
 
@@ -108,8 +124,11 @@ def step(ctx: Context, task: Task) -> None:
         free = max(0, PARALLEL - len(task.having(MoveState.MOVING)))
         if free and steps.due(task):
             _advance_some(ctx, task, node, free)
-    elif failed := [move.name for move in task.having(MoveState.FAILED, MoveState.CANCELLED)]:
-        steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(failed)}")
+    elif failed := task.having(MoveState.FAILED, MoveState.CANCELLED):
+        reason = f"these instances could not move: {steps.listed([move.name for move in failed])}"
+        if any("snapshot" in move.details for move in task.having(MoveState.FAILED)):
+            reason += f"; if a snapshot cannot be used, evacuate again: {CHOOSE}"
+        steps.finish(ctx, task, TaskState.FAILED, reason)
     else:
         lost = steps.listed([move.name for move in task.moves if move.details["action"] == LOST])
         steps.finish(ctx, task, TaskState.DONE, lost and f"these instances stay lost until the node returns: {lost}")
@@ -186,14 +205,19 @@ def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stra
     if instance.protected:
         return Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
     db = ctx.database
+    if chosen_uuid := task.details.get("snapshots", {}).get(instance.uuid):
+        chosen = disk_snapshots.get(db, chosen_uuid)
+        if chosen is None:
+            return Verdict(LOST, stranded, "the snapshot that was chosen for it has been deleted")
+        return _restoring(ctx, instance, chosen, is_certain=True)
     restore = task.details.get("restore")  # the tasks of earlier releases lack it
     ancestor = history.newest_ancestor(db, instance)
     if restore and ancestor is not None:
-        return _restoring(ctx, instance, ancestor)
+        return _restoring(ctx, instance, ancestor.snapshot, is_certain=ancestor.is_certain)
     if ancestor is not None:
         advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
-        advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has"
+        advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
     else:
         advice = None
     if task.details["rebuild"]:
@@ -205,15 +229,15 @@ def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stra
     return Verdict(LOST, stranded, f"{lacking}no other node has its disk; --rebuild recreates it without its data")
 
 
-def _restoring(ctx: Context, instance: InstanceView, ancestor: Ancestor) -> Verdict:
-    snapshot = ancestor.snapshot
+def _restoring(ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, *, is_certain: bool) -> Verdict:
     taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
     age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
-    name = snapshot.name
-    if snapshot.instance_uuid != instance.uuid:
-        name += f" of instance {snapshot.instance_name}"
-    data_lost = f"All that it wrote since snapshot {name}, which is {format_duration(age_seconds)} old."
-    if not ancestor.is_certain:
+    age = f"which is {format_duration(age_seconds)} old"
+    if snapshot.instance_uuid == instance.uuid:
+        data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
+    else:
+        data_lost = f"All that is not in snapshot {snapshot.name} of another instance, {snapshot.instance_name}, {age}."
+    if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
     details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
     return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)

@@ -4,7 +4,7 @@ import { may, post } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, duration, heading, sentence } from "../lib/format.js";
 import { go } from "../lib/route.js";
-import { FLAG, INTEGER, NAMES, NUMBER, TIME } from "../lib/types.js";
+import { FLAG, INTEGER, NAMES, NUMBER, PAIRS, TIME } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followFencing } from "../ui/fencing.js";
 import { balanceChange, brokenChange, plannedMoves, taskTitle } from "../ui/task.js";
@@ -89,9 +89,16 @@ const evacuate = (path) => ({
     },
     {
       name: "restore",
-      label: "Restore instances with local disks from their latest snapshots",
+      label: "Restore instances with local disks from their snapshots",
       type: FLAG,
-      hint: "They lose what they wrote since then.",
+      hint: "Each gets the newest one in the history of its disk, and loses what it wrote since then.",
+    },
+    {
+      name: "snapshots",
+      label: "Chosen snapshots",
+      type: PAIRS,
+      placeholder: "instance=snapshot",
+      hint: "One for each line. These instances are restored from the snapshot that you name.",
     },
     {
       name: "rebuild",

@@ -11,9 +11,11 @@ def upgrade() -> None:
     op.add_column("instances", Column("descent", JSON, nullable=True))
     op.add_column("instances", Column("descent_at", BigInteger, nullable=False, server_default="0"))
     op.add_column("disk_snapshots", Column("descent", JSON, nullable=True))
+    op.create_index("ix_disk_snapshots_instance_name", "disk_snapshots", ["instance_name"])
 
 
 def downgrade() -> None:
+    op.drop_index("ix_disk_snapshots_instance_name", "disk_snapshots")
     op.drop_column("disk_snapshots", "descent")
     op.drop_column("instances", "descent_at")
     op.drop_column("instances", "descent")

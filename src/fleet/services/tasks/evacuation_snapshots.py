@@ -1,0 +1,42 @@
+"""The snapshots that an operator chooses for the instances of an evacuation."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import instances
+from fleet.model.errors import Conflict, NotFound
+from fleet.model.input_errors import invalid
+from fleet.model.operation import EvacuationMethod
+from fleet.model.task import Move, Task
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.operations.restore import require_fit
+
+CHOICES_MAX: Final = 1000
+
+
+def resolve(db: Database, task: Task, wanted: Mapping[str, str]) -> dict[str, str]:
+    """Turn names into uuids, and check that each instance can boot from its snapshot."""
+    chosen: dict[str, str] = {}
+    for instance_reference, snapshot_reference in wanted.items():
+        uuids = [move.instance_uuid for move in task.moves if instance_reference in {move.instance_uuid, move.name}]
+        if len(uuids) > 1:
+            problem = f"several instances of node {task.node} have the name {instance_reference}"
+            raise Conflict(f"{problem}; give a uuid: {', '.join(uuids)}", state="ambiguous")
+        instance = instances.get(db, uuids[0]) if uuids else None
+        if instance is None:
+            raise NotFound(f"node {task.node} has no instance {instance_reference}", missing="instance")
+        snapshot = catalogue.source_for(db, snapshot_reference, instance.namespace)
+        require_fit(db, snapshot, instance)
+        if chosen.setdefault(instance.uuid, snapshot.uuid) != snapshot.uuid:
+            raise invalid("snapshots", f"gives instance {instance.name} two snapshots")
+    return chosen
+
+
+def require_used(task: Task, foreseen: Sequence[Move]) -> None:
+    """Refuse a choice that the evacuation would ignore, such as one for a disk that is intact."""
+    for move in foreseen:
+        action = move.details.get("action")
+        if move.instance_uuid in task.details.get("snapshots", {}) and action != EvacuationMethod.RESTORE:
+            why = move.why if move.destination is None and move.why else f"its action is {action}"
+            raise Conflict(f"instance {move.name} would not get the chosen snapshot: {why}")
