@@ -17,7 +17,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET, PEER, sites_with_fleets
+from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
@@ -25,7 +25,6 @@ from tests.support.production_site import START_SECONDS_MAX, Site
 from tests.support.releases import Release
 
 NODES = 1000
-RATIO_MAX = 1 / 6
 SETTLE_SECONDS = 3  # for the first calls of the last nodes
 IDLE_SECONDS = 6  # an API reads new samples once in this time
 IDLE_CORES_MAX = 0.06
@@ -74,11 +73,7 @@ def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
             costs[name] = _cost(name, backgrounds[name], own_rounds, NODES / schedule.running_nodes)
             figures += [costs[name], _calls(site, site.requests() - before, schedule)]
     if PEER in costs:
-        ratio = costs[FLEET].value / costs[PEER].value
-        title = f"idle fleet of {NODES:,} nodes, processor time: {FLEET} / {PEER}"
-        pairs = zip(costs[FLEET].rounds, costs[PEER].rounds, strict=True)
-        ratios = [own / peers for own, peers in pairs]
-        figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX, rounds=ratios))
+        figures.append(against_peer(f"idle fleet of {NODES:,} nodes, processor time", costs[FLEET], costs[PEER]))
     return figures
 
 

@@ -1,4 +1,4 @@
-"""The peer: the wheel of an earlier release, whose daemons run in turns with today's."""
+"""The peer: the wheel of the previous release, whose daemons run in turns with today's."""
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +12,7 @@ from tests.support.production_site import Node, Site, production_site
 from tests.support.releases import TODAY, Release, installed
 
 T = TypeVar("T")
-PEER = "5c5a996"
+PEER = "764b247a"  # release 0.2.0
 FLEET = TODAY.name
 PROCESSOR_TIME_RATIO_MAX = 1.10
 # A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.

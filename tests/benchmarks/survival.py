@@ -18,7 +18,7 @@ from tests.benchmarks.create_comparison import Variant, in_turns
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import drive
-from tests.benchmarks.peer import FLEET, PEER, peer_release
+from tests.benchmarks.peer import FLEET, PEER, against_peer, peer_release
 from tests.benchmarks.stage import Stage, serving, stage, token_of
 from tests.servers import MariaDBServer, wait_until
 from tests.support import surviving
@@ -28,6 +28,7 @@ NODES = 1000
 SETTINGS = {"SURVIVE": "node", "RAM_OVERCOMMIT_RATIO": "1.0", "CPU_OVERCOMMIT_RATIO": "4.0"}
 SMALL = {"name": "bench", "cpus": 1, "memory_mb": 256, "disk_gb": 1}  # so that the measurement hardly fills the fleet
 REPLICAS = 3
+ROUNDS_MAX = 3
 
 
 def filled_fleets() -> list[Figure]:
@@ -72,7 +73,7 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
                 port=plane.port, token=token_of(plane.client()), processes=serving(plane), bodies=lambda *_: SMALL
             )
         # The second fill adds two fifths of the instances, so a quarter of those is a tenth of all.
-        for fill, rules, state, least in ((0.5, 0, "half full", 0.8), (0.85, 0.25, "85 % full, with rules", None)):
+        for fill, rules, state in ((0.5, 0, "half full"), (0.85, 0.25, "85 % full, with rules")):
             for built in stages.values():
                 fill_up(built, fill, rules)
             for variant in variants.values():  # a worker reads all new guests at its first create
@@ -81,21 +82,13 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
                     seconds=60,
                     what="creates succeed",
                 )
-            measured = in_turns(server, variants, CLIENTS, (min(3, pace[0]) if least else 1, pace[1]))
-            own = measured[FLEET]
-            peer = measured[PEER]
-            figures.append(
-                Figure(
-                    name=f"creates with SURVIVE=node, {NODES:,} nodes, {state}: {FLEET} / {PEER}",
-                    value=own.rate.value / peer.rate.value,
-                    unit="",
-                    at_least=least,
-                    detail=(
-                        f"{own.rate.detail}, {own.processor_time.value:.1f} ms of processor; "
-                        f"against {peer.rate.value:.0f}/s, {peer.processor_time.value:.1f} ms"
-                    ),
-                )
+            measured = in_turns(server, variants, CLIENTS, (min(ROUNDS_MAX, pace[0]), pace[1]))
+            title = f"processor time of a create with SURVIVE=node, {NODES:,} nodes, {state}"
+            figure = against_peer(title, measured[FLEET].processor_time, measured[PEER].processor_time)
+            figure.detail = "; ".join(
+                f"{name}: {own.processor_time.value:.1f} ms, {own.rate.value:.0f}/s" for name, own in measured.items()
             )
+            figures.append(figure)
     return figures
 
 

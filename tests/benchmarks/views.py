@@ -23,7 +23,7 @@ from fleet.ledger.records import cluster_config, leases, summaries
 from fleet.ledger.records.summaries import Subject
 from fleet.services.monitoring import overview, rule_check, verification
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, in_rotation
+from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
 from tests.servers import HOST
 from tests.support import fleet_history, large_fleet
@@ -32,7 +32,6 @@ from tests.support.releases import Release
 
 SMALL = 1000
 LARGE = 10_000
-PEER_RATIO_MAX = 0.25
 GROWTH_MAX = 1.5
 WORKER_MB_BELOW = 250
 MARIADB_OPTIONS = ("--innodb-buffer-pool-size=3G", "--innodb-log-file-size=1G")  # the pool holds the large fleet
@@ -143,22 +142,21 @@ def _renew_sums(site: Site, lease: leases.LeaderLease) -> None:
 
 
 def _beside_peer(viewers: Mapping[str, Viewer], rounds: int) -> list[Figure]:
-    costs: dict[tuple[str, str], list[float]] = defaultdict(list)
-    for viewer in viewers.values():
-        viewer.send("GET", "/metrics")  # the first scrape of the peer's worker counts all events
-    for name in in_rotation(list(viewers), rounds):
-        for path in WHOLE_FLEET:
-            costs[path, name].append(viewers[name].milliseconds("admin", [path]))
     figures = []
     for path in WHOLE_FLEET:
-        medians = {name: statistics.median(costs[path, name]) for name in viewers}
-        for name, median in medians.items():
-            figures.append(
-                Figure(name=f"{path} at {LARGE:,} nodes, {name}", value=median, unit="ms", rounds=costs[path, name])
-            )
-        if PEER in medians:
-            ratio = medians[FLEET] / medians[PEER]
-            figures.append(Figure(name=f"{path}: {FLEET} / {PEER}", value=ratio, unit="", at_most=PEER_RATIO_MAX))
+        for viewer in viewers.values():
+            viewer.send("GET", path)  # warms up
+        turns = defaultdict(list)
+        for name in in_rotation(list(viewers), rounds * TURNS_PER_ROUND):
+            turns[name].append(viewers[name].milliseconds("admin", [path]))
+        costs = {}
+        for name, own in turns.items():
+            medians = [statistics.median(of_round) for of_round in by_round(own)]
+            title = f"{path} at {LARGE:,} nodes, {name}"
+            costs[name] = Figure(name=title, value=statistics.median(medians), unit="ms", rounds=medians)
+        figures += costs.values()
+        if PEER in costs:
+            figures.append(against_peer(path, costs[FLEET], costs[PEER]))
     return figures
 
 

@@ -22,7 +22,7 @@ from fleet.client import Client
 from fleet.ledger.records import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
-from tests.benchmarks.peer import FLEET, PEER, PROCESSOR_TIME_RATIO_MAX, by_round, in_rotation, sites_with_fleets
+from tests.benchmarks.peer import FLEET, PEER, against_peer, by_round, in_rotation, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
@@ -38,7 +38,6 @@ TURNS_PER_ROUND = 6
 SINGLE_CREATES = 20
 PROFILED_TURNS = 10
 CALLS_MAX = 3
-RATIO_MAX = {"create": 0.60, "delete": PROCESSOR_TIME_RATIO_MAX}
 POLL_SECONDS = 0.005
 LAST_ANSWER_SECONDS = 0.02  # the API counts an operation's last call after its commit
 OPERATION_SECONDS_MAX = 60
@@ -123,9 +122,7 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
             rate, costs[name] = _summary(f"whole {kind}", name, turns[kind, name])
             figures += [rate, costs[name]]
         if PEER in costs:
-            ratio = costs[FLEET].value / costs[PEER].value
-            title = f"whole {kind}, processor time: {FLEET} / {PEER}"
-            figures.append(Figure(name=title, value=ratio, unit="", at_most=RATIO_MAX[kind]))
+            figures.append(against_peer(f"whole {kind}, processor time", costs[FLEET], costs[PEER]))
     return figures
 
 

@@ -131,8 +131,6 @@ def _copy_rows(cursor: Cursor, copies: int, token: str) -> None:
         changed = {**IN_ALL_TABLES, "token_hash": token_hash, **own}
         cursor.execute(COLUMNS, (table,))
         columns = [name for (name,) in cursor.fetchall()]
-        if not columns:  # the release lacks the table
-            continue
         listed = ", ".join(f"`{name}`" for name in columns)
         values = ", ".join(changed.get(name, "#").replace("#", f"`{name}`") for name in columns)
         only = "WHERE object_type IN ('node', 'instance')" if table == "events" else ""
