@@ -35,6 +35,7 @@ class Release(NamedTuple):
 
 FIRST = Release("0.1.0-preview", "3580f2e", "r0009", has_node_tokens=False)
 SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
+THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
@@ -189,7 +190,7 @@ def from_releases(*releases: Release) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", releases, ids=lambda release: release.commit)
 
 
-@from_releases(FIRST, SECOND)
+@from_releases(FIRST, SECOND, THIRD)
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -213,7 +214,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FIRST, SECOND)
+@from_releases(FIRST, SECOND, THIRD)
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -253,7 +254,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(SECOND)
+@from_releases(SECOND, THIRD)
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -272,7 +273,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     fleet.assert_all_run_on("n2", *uuids[:3])
     fleet.assert_all_run_on("n1", uuids[3])
 
-    # The new API begins migrations, and the old one ends them. It does not know who holds a reserved charge.
+    # The new API begins migrations, and the old one ends them. 0.1.0 does not know who holds a reserved charge.
     for point, uuid in zip(MIGRATION_POINTS[:3], uuids[:3], strict=True):
         fleet.migrate_until(point, uuid, "n1")
     fleet.restart("api", "reconciler", **fleet.old)
@@ -288,7 +289,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(SECOND)
+@from_releases(SECOND, THIRD)
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -314,6 +315,42 @@ def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> 
     assert rig.driver("n2").sizes(uuid).current.disk_gb == 2
     assert rig.homes(copy) == []
     assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
+
+
+@from_releases(THIRD)
+def test_snapshots_of_either_release_are_restored_by_the_other(fleet: Installation) -> None:
+    def run(action: str, **body: Any) -> None:
+        fleet.call("POST", f"/instances/{uuid}/{action}", **body)
+        wait_until_all_is_done(rig)
+
+    rig = fleet.rig
+    fleet.add_nodes()
+    uuid = fleet.create("guest", "n1")
+    wait_until_all_is_done(rig)
+    run("stop")
+    run("snapshots", name="old-schema")
+
+    migrate.migrate(rig.db)
+    run("snapshots", name="old-api")
+    run("restore", snapshot="old-schema")
+
+    fleet.restart("reconciler", "api", "n2")  # the guest's worker stays old
+    run("restore", snapshot="old-api")
+    run("snapshots", name="new-api")
+    copies = {node: fleet.create(f"copy-{node}", node, snapshot="old-schema") for node in NODES}
+    wait_until_all_is_done(rig)
+
+    fleet.restart("n2", "api", "reconciler", **fleet.old)
+    run("restore", snapshot="new-api")
+    run("start")
+    for path in ("/operations", "/instances", "/nodes", "/admin/events", "/decisions", "/metrics"):
+        fleet.call("GET", path)
+
+    fleet.assert_all_run_on("n1", uuid, copies["n1"])
+    fleet.assert_all_run_on("n2", copies["n2"])
+    assert [snapshot["state"] for snapshot in fleet.call("GET", "/snapshots")["items"]] == ["ready"] * 3
+    assert rows(rig.db, "SELECT kind, error FROM operations WHERE state <> 'done'") == []
+    assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
 @from_releases(SECOND)

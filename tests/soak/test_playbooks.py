@@ -229,8 +229,9 @@ def check_out(commit: str, requirements: str, folder: Path) -> Path:
     return wheel
 
 
-def test_installation_of_5c5a996_is_upgraded_and_rolled_back(wheel, host_packages, tmp_path):
-    old = check_out("5c5a996", "requirements/run.txt", tmp_path)
+@pytest.mark.parametrize("commit", ["5c5a996", "764b247a"], ids=["0.1.0", "0.2.0"])
+def test_installation_of_a_release_is_upgraded_and_rolled_back(commit, wheel, host_packages, tmp_path):
+    old = check_out(commit, "requirements/run.txt", tmp_path)
     with boot({"c1": 12, "h1": 12}) as site:
         site.write_inventory(
             sf_node_networks="default=user", sf_node_cpu_reservation_threads=0, sf_node_disk_reservation_gb=1
