@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.deploy.container_hosts import boot
+from tests.deploy.site import wait_until
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -18,6 +19,7 @@ TASKS = """
     - ansible.builtin.import_role: {name: sf_hypervisor, tasks_from: ksm}
     - ansible.builtin.import_role: {name: sf, tasks_from: snapshot_sockets}
 """
+KSM = "/sys/kernel/mm/ksm"
 LOCAL_FILE = "/etc/apparmor.d/local/abstractions/libvirt-qemu"
 FILE_IN_FOLDER = "/etc/apparmor.d/abstractions/libvirt-qemu.d/fleet"
 RULE = '# BEGIN fleet\n"/var/lib/sf/blobs/snapshot-sockets/@{profile_name}" rw,\n# END fleet\n'
@@ -30,7 +32,7 @@ def site():
         site.write_inventory()
         (site.folder / "tasks.yml").write_text(TASKS)
         for host in site.hosts.values():
-            host.run("test ! -w /sys/kernel/mm/ksm/run")  # the kernel is that of the machine that runs the tests
+            host.run(f"test ! -w {KSM}/run")  # the kernel is that of the machine that runs the tests
             host.run(f"groupadd sf; mkdir -p $(dirname {LOCAL_FILE})")
             host.path(LOCAL_FILE).write_text(OPERATORS_RULE + RULE)
         changes(site)
@@ -63,6 +65,21 @@ def test_ksm_unit_comes_and_goes_with_its_variable(site):
     changes(site, sf_ksm=False)
 
     assert [host.run("find /etc/systemd /usr/local -name 'sf-ksm*'") for host in site.hosts.values()] == ["", ""]
+
+
+def test_unit_runs_where_ksm_is_writable_and_its_removal_ends_the_merging(site):
+    """A tmpfs stands in for the kernel's folder."""
+    for host in site.hosts.values():
+        host.run(f"mount -t tmpfs tmpfs {KSM}; echo 0 >{KSM}/run")
+
+    changes(site, sf_ksm=True)
+    for host in site.hosts.values():
+        wait_until(host.path(f"{KSM}/sleep_millisecs").exists, "the unit sets the scan rate")
+        assert (host.unit("sf-ksm", "SubState"), host.unit("sf-ksm", "NRestarts")) == ("running", "0")
+        host.run(f"systemctl kill --signal=STOP sf-ksm; echo 1 >{KSM}/run")
+    changes(site, sf_ksm=False)
+
+    assert [host.run(f"cat {KSM}/run; umount {KSM}") for host in site.hosts.values()] == ["0", "0"]
 
 
 def test_ksmtuned_of_the_operator_is_left_alone(site):
