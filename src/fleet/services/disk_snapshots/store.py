@@ -8,6 +8,7 @@
 | `hosts/MARK`                 | an empty file of each control host (`sharing.py`)                           |
 
 A snapshot's folder appears and disappears with one rename, so no crash leaves half of one outside `incoming`.
+A name that another host may have made is looked up through `fresh`. Listing a folder has the same effect.
 """
 
 import errno
@@ -26,6 +27,7 @@ from pydantic import BaseModel, ValidationError
 from fleet.config import Settings
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.image_file import GIB, MIB
+from fleet.hypervisor.shared_folders import fresh
 from fleet.model.disk_snapshot import Content, DiskSnapshot, Part
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
@@ -71,7 +73,7 @@ class DiskSnapshotStore:
 
     @store_errors()
     def has_mark(self, mark: str) -> bool:
-        return (self._hosts / mark).exists()
+        return fresh(self._hosts / mark).exists()
 
     @store_errors()
     def require_space(self, wanted_bytes: int) -> None:
@@ -82,7 +84,7 @@ class DiskSnapshotStore:
 
     @store_errors()
     def has(self, uuid: str) -> bool:
-        return (self.folder / uuid).is_dir()
+        return self._folder_of(uuid).is_dir()
 
     @store_errors()
     def uuids(self) -> set[str]:
@@ -94,7 +96,7 @@ class DiskSnapshotStore:
     @store_errors()
     def manifest(self, uuid: str) -> Manifest:
         try:
-            manifest = Manifest.model_validate_json((self.folder / uuid / MANIFEST).read_bytes())
+            manifest = Manifest.model_validate_json((self._folder_of(uuid) / MANIFEST).read_bytes())
         except (FileNotFoundError, ValidationError):
             raise Conflict(f"its {MANIFEST} is missing or damaged", state="damaged") from None
         if manifest.snapshot.uuid != uuid:
@@ -106,7 +108,7 @@ class DiskSnapshotStore:
         """Only the size is checked here. The node or client that receives the file compares its SHA-256."""
         name = FILE_NAMES[part]
         try:
-            file = (self.folder / snapshot.uuid / name).open("rb")
+            file = (self._folder_of(snapshot.uuid) / name).open("rb")
         except FileNotFoundError:
             problem = f"the file {name} of snapshot {snapshot.name} is not in SNAPSHOTS_PATH of this control host"
             raise Conflict(f"{problem}; all control hosts must share that folder", state="missing") from None
@@ -119,7 +121,7 @@ class DiskSnapshotStore:
         return file
 
     def upload_path(self, uuid: str, part: Part, sha256: str) -> Path:
-        return self._incoming / f"{uuid}.{part}.{sha256}"
+        return fresh(self._incoming / f"{uuid}.{part}.{sha256}")
 
     def temporary_path(self, uuid: str) -> Path:
         return self._incoming / f"{uuid}.{secrets.token_hex(8)}"
@@ -141,7 +143,7 @@ class DiskSnapshotStore:
     @store_errors()
     def remove(self, uuid: str) -> None:
         with suppress(FileNotFoundError):
-            (self.folder / uuid).rename(self.temporary_path(uuid))
+            self._folder_of(uuid).rename(self.temporary_path(uuid))
         self.remove_incoming(uuid)
 
     @store_errors()
@@ -156,6 +158,9 @@ class DiskSnapshotStore:
                 shutil.rmtree(path, ignore_errors=True)  # another process may be removing it too
             else:
                 path.unlink(missing_ok=True)
+
+    def _folder_of(self, uuid: str) -> Path:
+        return fresh(self.folder / uuid)
 
 
 class Upload:

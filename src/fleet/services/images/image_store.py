@@ -15,6 +15,7 @@ from typing import BinaryIO, Final
 
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.image_file import GIB, BadImage
+from fleet.hypervisor.shared_folders import fresh
 from fleet.model.errors import Conflict
 
 PIECE_BYTES: Final = 1024 * 1024
@@ -34,7 +35,7 @@ class ImageStore:
         self.folder = Path(blobs_path) / "images"
 
     def path(self, sha256: str) -> Path:
-        return self.folder / sha256
+        return fresh(self.folder / sha256)
 
     @contextmanager
     def locked(self) -> Iterator[None]:
