@@ -19,6 +19,8 @@ tests:
         values: '0+60x120'
       - {series: 'scheduler_authentication_limit_hits_total', values: '4x120'}
       - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0 1 1 1 0x116'}
+      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '250 100 100 250x117'}
+      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
       - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
       - series: 'scheduler_capacity_last_success_age_seconds{instance="a"}'
         values: '60 120 180 240 300 0 60 120 180 240 300 0 60x100'
@@ -390,6 +392,32 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="FleetSnapshotsOverdue", namespace="a"}', value: 1}
+
+  - name: the snapshot store fills
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '240x120'}
+      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
+
+  - name: other files leave no room for a first snapshot
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '0x120'}
+      - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '0x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
 
   - name: a claim is used beyond its limit, another ends tomorrow
     interval: 1m

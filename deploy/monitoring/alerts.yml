@@ -271,6 +271,14 @@ groups:
         annotations:
           summary: "{{ $value }} instances of {{ $labels.namespace }} lack their scheduled snapshot."
           runbook: docs/operator/monitoring.md#fleetsnapshotsoverdue
+      - alert: FleetSnapshotStoreFilling
+        expr: >-
+          min(scheduler_snapshot_store_free_bytes / clamp_min(scheduler_snapshot_store_size_bytes, 1)) < 0.25
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value | humanizePercentage }} of the snapshot store is free."
+          runbook: docs/operator/monitoring.md#fleetsnapshotstorefilling
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)

@@ -11,7 +11,7 @@ import pytest
 
 from fleet.hypervisor import qemu_img
 from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress
+from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress, unfit_request
 from fleet.hypervisor.disk_copy import DiskCopy
 from fleet.hypervisor.disk_export import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
@@ -107,6 +107,26 @@ def test_cancel_and_full_disk_leave_nothing(driver: LibvirtHypervisor, monkeypat
         driver.copy_out(UUID, no_progress, never)
     assert leftovers(driver) == []
     assert state(driver) == (DomainState.RUNNING, None)
+
+
+def test_copy_that_outgrows_its_room_ends_before_the_disk_is_compressed(
+    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_as_guest(driver, UUID, "write -P 7 1M 8M")
+    # At this rate, the copy takes several seconds.
+    monkeypatch.setattr(qemu_img, "COMPRESSED_QCOW2", (*qemu_img.COMPRESSED_QCOW2, "-r", "1M"))
+    reports = []
+
+    def allow_nothing(size_bytes: int) -> None:
+        if size_bytes:
+            assert "job" in leftovers(driver)
+            raise unfit_request("no room")
+
+    with pytest.raises(HypervisorError, match="no room"):
+        driver.copy_out(UUID, reports.append, never, allow_nothing)
+
+    assert reports[-1].percent < 100
+    assert leftovers(driver) == []
 
 
 def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(

@@ -238,7 +238,7 @@ class Host(Hypervisor):
         self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
         self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
-    def copy_out(self, uuid, progress, cancelled):
+    def copy_out(self, uuid, progress, cancelled, _check_size):
         """The file is an empty disk of the right size."""
         self._existing(uuid)
         self.copies.add(uuid)

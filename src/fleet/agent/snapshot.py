@@ -4,16 +4,19 @@ import hashlib
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
-from fleet.hypervisor.contract import DiskCopyOut, HypervisorError, file_errors, raise_if_cancelled
+from fleet.hypervisor.contract import DiskCopyOut, HypervisorError, SizeCheck, file_errors, raise_if_cancelled
 from fleet.model.disk_snapshot import Part
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import snapshot
 from fleet.services.operations.snapshot_transfers import PIECE_BYTES
 from fleet.telemetry import get_logger, logged_errors
+
+ROOM_STEP_BYTES: Final = 2**30  # others fill the store too, so its answer is trusted only for this much
 
 _log = get_logger(__name__)
 
@@ -31,7 +34,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.fault("worker_before_hypervisor_snapshot")
         attempt.worker.free_slot()
         try:
-            copy = attempt.driver.copy_out(uuid, attempt.progress, attempt.cancelled)
+            copy = attempt.driver.copy_out(uuid, attempt.progress, attempt.cancelled, _room_check(attempt))
             attempt.fault("worker_after_hypervisor_snapshot")
             sha256, variables_sha256 = _send(attempt, copy)
         finally:
@@ -43,6 +46,20 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
         return attempt.call(snapshot.failed, error.detail)
+
+
+def _room_check(attempt: OperationAttempt) -> SizeCheck:
+    """Return a check that ends the copy as soon as it has outgrown the room in the store."""
+    allowed_bytes = 0
+
+    def check(size_bytes: int) -> None:
+        nonlocal allowed_bytes
+        if size_bytes > allowed_bytes:
+            with transfer_errors():
+                room_bytes = attempt.call(snapshot.room, size_bytes)
+            allowed_bytes = min(room_bytes, size_bytes + ROOM_STEP_BYTES)
+
+    return check
 
 
 def _discard(attempt: OperationAttempt) -> None:

@@ -24,8 +24,13 @@ from fleet.model.sizes import GuestSizes, Size
 
 Progress = Callable[[ProgressReport], None]
 Cancelled = Callable[[], bool]
+SizeCheck = Callable[[int], None]  # gets the bytes that a growing file has; an error that it raises ends the work
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
+
+
+def any_size(_size_bytes: int) -> None:
+    pass
 
 
 def no_progress(_report: ProgressReport) -> None:
@@ -255,11 +260,14 @@ class Hypervisor(Protocol):
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
         """Give a future domain a crash-consistent copy of the source's disk. `create` uses it; `delete` removes it."""
 
-    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+    def copy_out(
+        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+    ) -> DiskCopyOut:
         """Copy the disk as it is at one moment. Each call begins anew, and a failed one leaves nothing behind.
 
         The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for at most
         10 s. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
+        `check_size` is called as the copy grows, and with its final size.
         """
 
     def discard_copy(self, uuid: str) -> None:

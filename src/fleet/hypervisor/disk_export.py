@@ -30,6 +30,7 @@ from fleet.hypervisor.contract import (
     Fault,
     HypervisorError,
     Progress,
+    SizeCheck,
     file_errors,
     raise_if_cancelled,
     refused,
@@ -74,24 +75,26 @@ class DiskExport:
     drafts: SnapshotDrafts
     sockets: Path
 
-    def run(self, reserved_bytes: int, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+    def run(self, reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck) -> DiskCopyOut:
         self._require_disk()
         self.discard()
 
-        def watch(percent: int) -> None:
+        def watch(disk: Path, percent: int) -> None:
             progress(ProgressReport("copying the disk", percent))
             raise_if_cancelled(cancelled)
             require_room(self.drafts.folder, HEADROOM_BYTES, reserved_bytes, "more of the snapshot")
+            check_size(disk.stat().st_size)
 
         try:
             with file_errors("the disk cannot be copied"):
                 self.drafts.begin()
-                watch(0)
                 disk = self.drafts.new_file(".qcow2")
+                watch(disk, 0)
                 job = self.link.call(self._begin, CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = self._copy_variables()
-                self._compress(job, disk, watch)
+                self._compress(job, disk, partial(watch, disk))
                 self._end_job()
+                check_size(disk.stat().st_size)
                 with disk.open("rb") as file:
                     facts = read_facts(file, "the snapshot", disk.stat().st_size)
         except BaseException:

@@ -40,6 +40,8 @@ from fleet.hypervisor.contract import (
     MigrationSpec,
     Progress,
     SerialPort,
+    SizeCheck,
+    any_size,
     file_errors,
     never,
     no_progress,
@@ -320,8 +322,10 @@ class LibvirtHypervisor(Hypervisor):
         if variables is not None:
             firmware.write_variables(self._folder_of(spec.uuid), variables, replace=False)
 
-    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
-        return self._export(uuid).run(self.images.reservation_bytes, progress, cancelled)
+    def copy_out(
+        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+    ) -> DiskCopyOut:
+        return self._export(uuid).run(self.images.reservation_bytes, progress, cancelled, check_size)
 
     def discard_copy(self, uuid: str) -> None:
         self._export(uuid).discard()

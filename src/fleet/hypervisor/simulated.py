@@ -24,6 +24,8 @@ from fleet.hypervisor.contract import (
     HypervisorError,
     MigrationSpec,
     Progress,
+    SizeCheck,
+    any_size,
     file_errors,
     never,
     no_progress,
@@ -196,7 +198,9 @@ class SimulatedHypervisor(Hypervisor):
             if not state.domains.keys() & {source, spec.uuid}:
                 raise refused("the source's domain is no longer on this node")
 
-    def copy_out(self, uuid: str, progress: Progress, cancelled: Cancelled) -> DiskCopyOut:
+    def copy_out(
+        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+    ) -> DiskCopyOut:
         """The copy is an empty disk."""
         self._wait("copy_out", "copying the disk", progress, cancelled)
         with self._call("copy_out", delayed=False) as state:
@@ -205,6 +209,11 @@ class SimulatedHypervisor(Hypervisor):
                 raise unfit_request(f"{domain.name} has no disk that fleet created")
         with file_errors("the disk cannot be copied"):
             write_empty_qcow2(self._copy_of(uuid), domain.disk_gb * GIB)
+            try:
+                check_size(self._copy_of(uuid).stat().st_size)
+            except BaseException:
+                self.discard_copy(uuid)
+                raise
         return DiskCopyOut(disk=self._copy_of(uuid), variables=None, disk_gb=domain.disk_gb, frozen=False)
 
     def discard_copy(self, uuid: str) -> None:

@@ -64,6 +64,9 @@ class ClusterConfig(ReservationKeys):
     snapshot_gb_max: Decimal | None = key(
         "unlimited", or_unlimited(decimal(0, 10**9)), "GiB that the snapshots of each namespace may use"
     )
+    snapshot_share_percent: int = key(
+        "80", whole(0, 100), "use of the snapshot store from which a namespace is held to its equal share; 100: never"
+    )
     instance_overhead_mb: int = key("0", whole(0, 2**20), "memory in MiB added to each request for its emulator")
     # A node that is too stale to count in the cluster's totals must not receive instances either.
     node_metrics_max_age_seconds: int = key(

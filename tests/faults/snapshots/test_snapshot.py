@@ -69,10 +69,11 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
         both_arrive.wait()
         return reserve(*args)
 
-    def read_together(*args):
-        used_bytes = read(*args)
-        with suppress(BrokenBarrierError):
-            both_have_read.wait()
+    def read_together(source, new):
+        used_bytes = read(source, new)
+        if new.stored_bytes:  # the checks before the reservation take no lock
+            with suppress(BrokenBarrierError):
+                both_have_read.wait()
         return used_bytes
 
     with monkeypatch.context() as patch, ThreadPoolExecutor(2) as pool:

@@ -360,6 +360,8 @@ table(
     column("keep", Integer),
     column("due_at", Moment),  # only a success moves it
     column("attempt_at", Moment, index=True),
+    column("needed_bytes", BigInteger, "0", since=18),  # the size at which the last copy did not fit
+    column("needed_at", Moment, "0", since=18),
     since=15,
 )
 
@@ -368,6 +370,7 @@ table(
     column("mark", String(64), primary_key=True),  # the name of its file in SNAPSHOTS_PATH
     column("host", String(255)),
     column("seen_at", Moment),
+    column("free_bytes", BigInteger, null=True, since=18),  # beyond that host's reservation
     since=15,
 )
 

@@ -148,6 +148,7 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
                 snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
         case Completing(snapshot):
             COMPLETE.into(batch, asdict(snapshot))
+            snapshot_schedules.forget_need(batch, snapshot.instance_uuid)
             if snapshot.scheduled:
                 snapshot_schedules.note_success(batch, snapshot.instance_uuid)
         case Reading(uuid):

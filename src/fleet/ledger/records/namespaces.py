@@ -25,6 +25,7 @@ _NAMESPACE = "SELECT name, created_at, deleted_at FROM namespaces"
 GET = Sql(f"{_NAMESPACE} WHERE name = :name")
 LOCK = Sql(f"{_NAMESPACE} WHERE name = :name {{for_update}}")
 LIST = Sql(f"{_NAMESPACE} WHERE deleted_at IS NULL AND name > :after ORDER BY name LIMIT :limit")
+COUNT = Sql("SELECT COUNT(*) FROM namespaces WHERE deleted_at IS NULL")
 INSERT = Sql("INSERT INTO namespaces (name, created_at) VALUES (:name, {now})")
 INSERT_MISSING = Sql("INSERT {ignore} INTO namespaces (name, created_at) VALUES (:name, {now})")
 DELETE = Sql("""
@@ -139,6 +140,10 @@ def create(db: Database, name: str, keyed: Keyed | None = None, *, by: str = "")
         raise Conflict(f"namespace {name} exists already", state="exists")
     detail = f"the name {name} belonged to a namespace that was deleted and stays reserved; choose another name"
     raise Conflict(detail, state="deleted")
+
+
+def count(db: Database) -> int:
+    return int(COUNT.scalar(db))
 
 
 def ensure(db: Database, name: str) -> None:

@@ -4,19 +4,28 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 
 ANNOUNCE = Sql("""
-    INSERT INTO snapshot_hosts (mark, host, seen_at) VALUES (:mark, :host, {now}) {or_update} seen_at = {now}
+    INSERT INTO snapshot_hosts (mark, host, free_bytes, seen_at) VALUES (:mark, :host, :free_bytes, {now})
+    {or_update} free_bytes = :free_bytes, seen_at = {now}
 """)
 RECENT = Sql("SELECT mark, host FROM snapshot_hosts WHERE seen_at > {now} - :age_us ORDER BY host")
+FREE_BYTES = Sql("""
+    SELECT host, MIN(free_bytes) AS free_bytes FROM snapshot_hosts
+    WHERE seen_at > {now} - :age_us AND free_bytes IS NOT NULL GROUP BY host
+""")
 FORGET = Sql("DELETE FROM snapshot_hosts WHERE seen_at <= {now} - :age_us")
 
 
-def announce(db: Database, mark: str, host: str) -> None:
-    db.unit(lambda conn: ANNOUNCE.run(conn, mark=mark, host=host))
+def announce(db: Database, mark: str, host: str, free_bytes: int) -> None:
+    db.unit(lambda conn: ANNOUNCE.run(conn, mark=mark, host=host, free_bytes=free_bytes))
 
 
 def recent(db: Database, seconds: int) -> dict[str, str]:
     """Return the names of the hosts by their marks."""
     return {row["mark"]: row["host"] for row in RECENT.all(db, age_us=seconds * 1_000_000)}
+
+
+def free_bytes_by_host(db: Database, seconds: int) -> dict[str, int]:
+    return {row["host"]: int(row["free_bytes"]) for row in FREE_BYTES.all(db, age_us=seconds * 1_000_000)}
 
 
 def forget_silent(db: Database, seconds: int) -> None:

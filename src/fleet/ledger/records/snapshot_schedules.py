@@ -14,6 +14,7 @@ from fleet.model.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
 OVERDUE_SECONDS = 3600  # after its time; it may wait for other snapshots of its node, and the copy takes time
+NEED_SECONDS = 86_400  # for which a size that did not fit is trusted; the guest may have deleted data since
 ROWS_MAX = 500
 
 _RETRY_US = RETRY_SECONDS * 1_000_000
@@ -35,6 +36,12 @@ NOTE_ATTEMPT = Sql(f"""
     WHERE instance_uuid = :uuid
 """)
 NOTE_SUCCESS = Sql(f"UPDATE snapshot_schedules SET due_at = {_NEXT}, attempt_at = {_NEXT} WHERE instance_uuid = :uuid")
+NOTE_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = :needed, needed_at = {now} WHERE instance_uuid = :uuid")
+NEED = Sql(f"""
+    SELECT needed_bytes FROM snapshot_schedules
+    WHERE instance_uuid = :uuid AND needed_at > {{now}} - {NEED_SECONDS * 1_000_000}
+""")
+FORGET_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = 0 WHERE instance_uuid = :uuid")
 # Only the longest wait of each node is needed: a node gets one scheduled snapshot at a time.
 DUE = Sql(f"""
     SELECT uuid FROM (
@@ -85,6 +92,20 @@ def note_attempt(target: Connection | Batch, uuid: str) -> None:
 
 def note_success(target: Connection | Batch, uuid: str) -> None:
     NOTE_SUCCESS.into(target, uuid=uuid)
+
+
+def note_need(db: Database, uuid: str, size_bytes: int) -> None:
+    """Remember the size at which a copy of the instance's disk did not fit."""
+    db.unit(lambda conn: NOTE_NEED.run(conn, uuid=uuid, needed=size_bytes))
+
+
+def needed_bytes(source: Source, uuid: str) -> int:
+    """Return the least that the instance's next snapshot is expected to need."""
+    return int(NEED.scalar(source, uuid=uuid) or 0)
+
+
+def forget_need(target: Connection | Batch, uuid: str) -> None:
+    FORGET_NEED.into(target, uuid=uuid)
 
 
 def postpone(db: Database, uuid: str) -> None:

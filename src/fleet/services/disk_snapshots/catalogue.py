@@ -1,10 +1,9 @@
-"""Finding and deleting disk snapshots, and the limit of a namespace."""
+"""Finding and deleting disk snapshots."""
 
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from fleet.hypervisor.image_file import GIB
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots, images, snapshot_hosts
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
@@ -69,18 +68,6 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
     if image is not None:
         image = replace(image, min_disk_gb=snapshot.disk_gb, firmware=snapshot.firmware)
     return request.model_copy(update=values), image
-
-
-def limit_bytes(ctx: Context) -> int | None:
-    limit_gb = ctx.configuration().snapshot_gb_max
-    return None if limit_gb is None else int(limit_gb * GIB)
-
-
-def over_limit(ctx: Context, new: DiskSnapshot, used_bytes: int) -> Conflict:
-    used = f"the snapshots of namespace {new.namespace} use {used_bytes / GIB:.3f} GiB"
-    needed = f", and this one needs {new.stored_bytes / GIB:.3f} GiB" if new.stored_bytes else ""
-    limit = f"SNAPSHOT_GB_MAX is {ctx.configuration().snapshot_gb_max}"
-    return Conflict(f"{used}{needed}, but {limit}; delete some of them", state="snapshot_limit")
 
 
 def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:

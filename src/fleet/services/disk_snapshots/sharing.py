@@ -27,7 +27,7 @@ def proven_store(ctx: Context) -> DiskSnapshotStore:
     host = socket.gethostname()
     own_mark = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
     store.put_mark(own_mark)
-    snapshot_hosts.announce(db, own_mark, host)
+    snapshot_hosts.announce(db, own_mark, host, store.free_bytes())
 
     hosts = snapshot_hosts.recent(db, SILENT_SECONDS_MAX)
     if strangers := [name for mark, name in hosts.items() if not store.has_mark(mark)]:

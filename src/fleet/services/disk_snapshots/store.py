@@ -13,6 +13,7 @@ A name that another host may have made is looked up through `fresh`. Listing a f
 
 import errno
 import hashlib
+import math
 import os
 import re
 import secrets
@@ -76,11 +77,23 @@ class DiskSnapshotStore:
         return fresh(self._hosts / mark).exists()
 
     @store_errors()
-    def require_space(self, wanted_bytes: int) -> None:
-        room = shutil.disk_usage(self.folder).free - self._reservation_bytes
-        if room < wanted_bytes:
-            free = f"{max(0, room) // MIB} MiB are free beyond SNAPSHOTS_RESERVATION_GB"
-            raise Conflict(f"the snapshot store is full: {free}; delete snapshots, or enlarge it", state="store_full")
+    def free_bytes(self) -> int:
+        """Return the space beyond the reservation."""
+        return max(0, shutil.disk_usage(self.folder).free - self._reservation_bytes)
+
+    def require_space(self, needed_bytes: int) -> int:
+        """Return the free bytes. Raise Conflict if there are none, or too few."""
+        free_bytes = self.free_bytes()
+        if free_bytes >= max(1, needed_bytes):
+            return free_bytes
+        free = f"{free_bytes // MIB} MiB are free beyond SNAPSHOTS_RESERVATION_GB"
+        needed = f", and at least {math.ceil(needed_bytes / MIB)} MiB are needed" if needed_bytes else ""
+        raise Conflict(
+            f"the snapshot store is full: {free}{needed}; delete snapshots, or enlarge it",
+            state="store_full",
+            free_bytes=free_bytes,
+            needed_bytes=needed_bytes or None,
+        )
 
     @store_errors()
     def has(self, uuid: str) -> bool:

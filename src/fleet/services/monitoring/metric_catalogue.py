@@ -95,6 +95,8 @@ GAUGES = (
         ("namespace",),
     ),
     GaugeSpec("scheduler_snapshot_bytes", "Size of the complete snapshots.", "bytes", ("namespace",)),
+    GaugeSpec("scheduler_snapshot_store_free_bytes", "Space for more snapshots, by control host.", "bytes", ("host",)),
+    GaugeSpec("scheduler_snapshot_store_size_bytes", "That space plus the complete snapshots.", "bytes", ("host",)),
     GaugeSpec("scheduler_task_moves", "Moves of running tasks, such as drains.", "moves", ("kind", "state")),
     GaugeSpec("scheduler_operations", "Unfinished and failed operations.", "operations", ("kind", "state")),
     GaugeSpec("scheduler_operations_oldest_pending_age_seconds", "Oldest unfinished operation.", "seconds", ("kind",)),

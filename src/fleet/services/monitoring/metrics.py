@@ -13,9 +13,10 @@ from fleet.ledger.capacity import failure_reserve
 from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_schedules, tasks
+from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_hosts, snapshot_schedules, tasks
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
+from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
 from fleet.services.monitoring import node_metrics, rule_check
 from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
 
@@ -78,8 +79,13 @@ def _series(db: Database) -> Iterator[Series]:
     yield "scheduler_broken_constraints", [], rule_check.last_count(db)
     for namespace, count in snapshot_schedules.overdue(db).items():
         yield "scheduler_snapshots_overdue", [namespace], count
-    for namespace, size_bytes in disk_snapshots.bytes_by_namespace(db).items():
+    snapshot_bytes = disk_snapshots.bytes_by_namespace(db)
+    for namespace, size_bytes in snapshot_bytes.items():
         yield "scheduler_snapshot_bytes", [namespace], size_bytes
+    # From the ledger, so that a store that hangs does not hold up the scrape.
+    for host, free_bytes in snapshot_hosts.free_bytes_by_host(db, SILENT_SECONDS_MAX).items():
+        yield "scheduler_snapshot_store_free_bytes", [host], free_bytes
+        yield "scheduler_snapshot_store_size_bytes", [host], free_bytes + sum(snapshot_bytes.values())
     running = tasks.listing(db, TASKS_MAX, state=TaskState.RUNNING)
     for kind, state in product(map(str, TaskKind), ("waiting", "moving", "done", "failed", "skipped")):
         yield "scheduler_task_moves", [kind, state], sum(task.progress[state] for task in running if task.kind == kind)

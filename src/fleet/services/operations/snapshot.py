@@ -4,6 +4,7 @@
 |----------------------|---------------------------------------------|------------------------------------------|
 | request              | the row, in state `creating`                |                                          |
 | `begin`, the copy    | a compressed file on the node               | copies again                             |
+| `room`, meanwhile    | if it refuses: the size, in the schedule    |                                          |
 | `reserve`            | its size in the row, within the limit       | releases that, and copies again          |
 | upload               | files in the store's folder `incoming`      | removes them, and copies again           |
 | `done`: the manifest | a complete snapshot in the store            | only commits it                          |
@@ -12,7 +13,8 @@
 If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated, Final
@@ -24,7 +26,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import disk_snapshots, images, operations
+from fleet.ledger.records import disk_snapshots, images, operations, snapshot_schedules
 from fleet.ledger.records.disk_snapshots import Adding, Completing
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
@@ -42,7 +44,7 @@ from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.disk_snapshots import catalogue, history, limits
 from fleet.services.disk_snapshots.sharing import proven_store
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, store_errors
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
@@ -80,8 +82,7 @@ def take_snapshot(
 ) -> SnapshotRequested:
     def make(keyed: Keyed | None) -> SnapshotRequested:
         require_own_disk(ctx.database, own_instance(ctx.database, uuid, namespace))
-        proven_store(ctx).require_space(1)
-        return queue_snapshot(ctx, uuid, name=name, keyed=keyed, by=by)
+        return queue_snapshot(ctx, uuid, name=name, store=proven_store(ctx), keyed=keyed, by=by)
 
     return once(ctx.database, retry_key, make, lambda first: SnapshotRequested(**first), status=202)
 
@@ -92,10 +93,11 @@ def queue_snapshot(
     *,
     name: str | None = None,
     scheduled: bool = False,
+    store: DiskSnapshotStore | None = None,
     keyed: Keyed | None = None,
     by: str = "",
 ) -> SnapshotRequested:
-    """This does not touch the store, so the reconciler can call it."""
+    """The reconciler has no `store`, so the room for its snapshots is first checked in `begin`."""
     db = ctx.database
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(db, uuid)
@@ -106,9 +108,10 @@ def queue_snapshot(
             raise Conflict(problem, state=str(instance.state))
         require_place_in_queue(OperationKind.SNAPSHOT, queue)
         snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, scheduled=scheduled)
-        limit_bytes = catalogue.limit_bytes(ctx)
-        if limit_bytes is not None and (used_bytes := disk_snapshots.bytes_beside(db, snapshot)) >= limit_bytes:
-            raise catalogue.over_limit(ctx, snapshot, used_bytes)
+        if store is None:
+            limits.require_maximum(ctx, snapshot)
+        else:
+            limits.require_room(ctx, store, snapshot)
         requested = SnapshotRequested(snapshot.uuid, snapshot.name, uuid, snapshot.operation_uuid)
         plan = replace(_plan(snapshot, instance, queue, by), key=(keyed, asdict(requested)) if keyed else None)
         if submit(ctx, plan, "api_after_snapshot_commit_before_wake"):
@@ -206,7 +209,9 @@ def begin(operation: HeldOperation) -> WorkResult | None:
         if store.has(snapshot.uuid):
             return _complete(operation, store.manifest(snapshot.uuid).snapshot)
         store.remove_incoming(snapshot.uuid)
-        store.require_space(1)
+        # A schedule would otherwise repeat a copy that did not fit every few minutes.
+        needed_bytes = snapshot_schedules.needed_bytes(operation.db, leased.instance_uuid) if snapshot.scheduled else 0
+        limits.require_room(operation.ctx, store, snapshot, needed_bytes)
     except Conflict as error:
         return operation.end(*operation.ending(error.detail))
     if interruption := operation.interruption():
@@ -231,6 +236,16 @@ def begin(operation: HeldOperation) -> WorkResult | None:
     return None
 
 
+@operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**63)]) -> int:
+    """Return how many bytes the copy may have now, or raise Conflict if it has more already. Nothing is reserved."""
+    ctx = operation.ctx
+    snapshot = being_taken(operation)
+    store = proven_store(ctx)
+    with _noting_refusal(operation, size_bytes):
+        return limits.require_room(ctx, store, snapshot, size_bytes)
+
+
 @operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.SLOW)
 def reserve(
     operation: HeldOperation,
@@ -242,10 +257,18 @@ def reserve(
     sized = replace(being_taken(operation), size_bytes=size_bytes, variables_size_bytes=variables_size_bytes)
     if size_bytes > sized.disk_gb * FILE_BYTES_PER_GB_MAX:
         raise Conflict(f"{size_bytes} bytes are too many for a disk of {sized.disk_gb} GiB")
-    proven_store(ctx).require_space(sized.stored_bytes)
-    used_bytes = disk_snapshots.reserve(operation.db, sized, catalogue.limit_bytes(ctx))
-    if used_bytes is not None:
-        raise catalogue.over_limit(ctx, sized, used_bytes)
+    store = proven_store(ctx)
+    with _noting_refusal(operation, sized.stored_bytes):
+        limits.reserve(ctx, store, sized)
+
+
+@contextmanager
+def _noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[None]:
+    try:
+        yield
+    except Conflict:
+        snapshot_schedules.note_need(operation.db, operation.leased.instance_uuid, needed_bytes)
+        raise
 
 
 @operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.SLOW)

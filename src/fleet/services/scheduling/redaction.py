@@ -152,6 +152,7 @@ _PROBLEM: Final = fields(
     *("type", "title", "status", "detail", "code", "retry_after_seconds", "budget"),
     *("missing", "nearest", "state", "operation", "task", "strategy", "installed"),
     *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
+    *("used_bytes", "needed_bytes", "limit_bytes", "free_bytes"),
     "node",  # the one that the request was pinned to
     errors=fields("field", "message"),
     instances=fields("uuid", "namespace", "state", "node"),
