@@ -471,9 +471,9 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
             scenario.ask("PUT", f"/admin/config/{key}", {"value": 36_500})
         scenario.ask("POST", "/nodes/cordoned/cordon")
         with terminating(scenario.daemon("reconciler")):
-            leave_tasks(scenario, database)
             leave_migrations(scenario)
             leave_operations(scenario, tenant)
+            leave_tasks(scenario, database)  # last: a task gives up a move that no worker takes within a minute
         assert scenario.ask("POST", "/admin/ledger/verify")["differences"] == []
     except httpx.HTTPError:
         print(served.log.read_text(), file=sys.stderr)
