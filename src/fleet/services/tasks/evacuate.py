@@ -214,12 +214,11 @@ def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stra
     ancestor = history.newest_ancestor(db, instance)
     if restore and ancestor is not None:
         return _restoring(ctx, instance, ancestor.snapshot, is_certain=ancestor.is_certain)
+    advice = None
     if ancestor is not None:
         advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
-    else:
-        advice = None
     if task.details["rebuild"]:
         unused = f" Note that {advice}." if advice else ""
         return Verdict(EvacuationMethod.REBUILD, f"All its data: it gets a new disk from its image.{unused}")
