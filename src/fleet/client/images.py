@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,10 +31,12 @@ class Images:
         arch: str | None = None,
         firmware: str | None = None,
         min_disk_gb: int | None = None,
+        on_chunk: Callable[[], object] = lambda: None,
     ) -> Image:
         """Upload a local file, or have the API download a URL. `sha256` checks either. A kernel needs its `initrd`.
 
         Without `arch`, a disk gets the architecture in its file name or in `name`, or else that of the API's host.
+        `on_chunk` is called for each MiB of a local file that is hashed or sent, and may raise to give up.
         """
         if not arch and initrd is None and not is_url(source):  # the API reads a kernel's from its header
             arch = arch_of_file(Path(source)) or None
@@ -48,12 +50,12 @@ class Images:
                 fields[f"{prefix}sha256"] = expected or ""
                 continue
             path = Path(location).expanduser()
-            digest = file_sha256(path)
+            digest = file_sha256(path, on_chunk)
             if expected and digest != expected:
                 message = f"{path} has the SHA-256 {digest}, not {expected}"
                 raise InvalidArgument(message, "it may be damaged; download it again")
             fields[f"{prefix}sha256"] = digest
-            files[digest] = FileBody(path, path.stat().st_size)
+            files[digest] = FileBody(path, path.stat().st_size, on_chunk)
         return self.register(fields, files)
 
     def register(self, fields: Mapping[str, Any], files: Mapping[str, FileBody]) -> Image:
@@ -99,11 +101,14 @@ def arch_of_file(path: Path, *, option: str = "arch") -> str:
     return arch
 
 
-def file_sha256(path: Path) -> str:
+def file_sha256(path: Path, on_chunk: Callable[[], object] = lambda: None) -> str:
     try:
         if path.exists() and not path.is_file():
             raise InvalidArgument(f"{path} is not a regular file")
-        with path.open("rb") as file:
-            return hashlib.file_digest(file, "sha256").hexdigest()
+        size = path.stat().st_size
     except OSError as error:
         raise InvalidArgument(f"{path} cannot be read: {reason(error)}") from None
+    digest = hashlib.sha256()
+    for chunk in FileBody(path, size, on_chunk):
+        digest.update(chunk)
+    return digest.hexdigest()

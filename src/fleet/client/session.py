@@ -78,7 +78,8 @@ class Session:
         """`url` may name several hosts of one cluster, as a list or with commas.
 
         `timeout` is how many seconds a host may stay silent; the default is 30. Without `retries`, each host gets one
-        try. `token_folder` keeps the token for later processes. `sleep` makes the pause before a retry.
+        try. `token_folder` keeps the token for later processes. `sleep` makes the pause before a retry, and may raise
+        to give up.
         """
         if not key.strip():
             raise credentials.missing_key(namespace)
@@ -92,7 +93,7 @@ class Session:
         self._key = key.strip()
         self._key_source: str | None = None
         self._retries = retries
-        self._sleep = sleep
+        self.sleep = sleep
         self._token: str | None = None
         self._token_file = token_folder and TokenFile(token_folder, ",".join(self.urls), namespace, self._key)
         self._login_lock = threading.Lock()
@@ -278,7 +279,7 @@ class Session:
             waits.append(response.retry_seconds)
             if len(waits) > BUSY_RETRIES_MAX or sum(waits) > RETRY_WAIT_SECONDS_MAX:
                 return response
-            self._sleep(waits[-1])
+            self.sleep(waits[-1])
 
     def _with_token(self, request: _Request) -> Response:
         def send(token: str) -> Response:
@@ -293,13 +294,16 @@ class Session:
         count = len(self._hosts)
         failures: dict[str, NoAnswer] = {}
         was_sent = False
+        from_proxy = None
         for attempt in range(count + LOST_RETRIES_MAX if self._retries else count):
             host = self._hosts[(first + attempt) % count]
             following = self._hosts[(first + attempt + 1) % count]
             if attempt >= count:
-                if all(map(_is_untrusted, failures.values())):
+                if from_proxy is None and all(map(_is_untrusted, failures.values())):
                     break
-                self._sleep(LOST_PAUSE_SECONDS * (attempt - count + 1))
+                if from_proxy is not None and from_proxy.retry_after:  # it has named a longer pause
+                    break
+                self.sleep(LOST_PAUSE_SECONDS * (attempt - count + 1))
             try:
                 response = _exchange(host, request)
             except NoAnswer as failure:
@@ -311,8 +315,11 @@ class Session:
                 continue
             is_from_proxy = response.code is None and response.status in GATEWAY_STATUSES
             self._current = following if is_from_proxy or response.code in HOST_TROUBLES else host
-            if not (is_from_proxy and request.repeatable and attempt + 1 < count):
+            if not (is_from_proxy and request.repeatable):
                 return response
+            from_proxy = response
+        if from_proxy is not None:
+            return from_proxy
         raise _unreachable(request, failures, was_sent=was_sent)
 
 
@@ -349,7 +356,7 @@ def _may_retry(request: _Request, response: Response) -> bool:
         return False
     if response.status == 429:
         return request.path != "/auth"  # there it means that this address has sent too many wrong keys
-    if response.status == 503:  # the ledger may have failed just after the commit, and a proxy cannot know
+    if response.status in GATEWAY_STATUSES:  # the ledger may have failed just after the commit, and a proxy cannot know
         return request.repeatable or response.code not in {"database_unavailable", None}
     return response.status == 409  # the first request with this Idempotency-Key is still running
 

@@ -32,11 +32,12 @@ def poll(session: Session, path: str, timeout: float, interval: float | None = N
             is_outage = isinstance(error, Unreachable) or error.status in GATEWAY_STATUSES
             if not is_outage or time.monotonic() > min(deadline, answered_at + OUTAGE_SECONDS_MAX):
                 raise
-        else:
-            answered_at = time.monotonic()
-            yield document
-            if answered_at >= deadline:
-                return
+            session.sleep(POLL_SECONDS)
+            continue
+        answered_at = time.monotonic()
+        yield document
+        if answered_at >= deadline:
+            return
         time.sleep(POLL_SECONDS if interval is None else interval)
 
 

@@ -16,7 +16,7 @@ class AdminClient(Client):
         deadline = time.monotonic() + seconds
         yield
         while time.monotonic() < deadline:
-            self._sleep(interval)
+            self.sleep(interval)
             yield
         raise Unexpected(f"after {seconds:g} s, {failure}")
 

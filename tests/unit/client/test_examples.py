@@ -63,7 +63,7 @@ def test_unreachable_api(failed_script):
 
 
 def test_api_that_is_down_behind_a_proxy(failed_script, api):
-    api.logins.append((502, "Bad Gateway", {}))
+    api.logins = 3 * [(502, "Bad Gateway", {})]
 
     printed = failed_script(api.url)
 

@@ -164,6 +164,38 @@ def test_request_that_could_apply_twice_is_sent_once(two_hosts, api, other, fail
     assert (len(api.seen), other.seen) == (1, [])
 
 
+@pytest.mark.parametrize("status", [502, 503, 504])
+def test_create_behind_one_proxy_is_repeated_with_the_same_key(client, api, slept, status):
+    api.answers = [*2 * [(status, "a proxy's error page", {})], CREATED]
+
+    assert client.request("POST", "/instances", {}) == {"uuid": "u"}
+    assert len({seen.headers["Idempotency-Key"] for seen in api.seen}) == 1
+    assert slept == [0.1, 0.2]
+
+
+@pytest.mark.parametrize(
+    ("path", "retries", "tries"), [("/instances", True, 3), ("/instances", False, 1), (REBOOT, True, 1)]
+)
+def test_proxy_that_keeps_failing_is_reported(api, slept, path, retries, tries):
+    api.answers = 9 * [BAD_GATEWAY]
+
+    with (
+        Client(api.url, key="key", retries=retries, sleep=slept.append) as client,
+        pytest.raises(UnexpectedResponse, match="502"),
+    ):
+        client.request("POST", path, {})
+
+    assert len(api.seen) == tries
+
+
+@pytest.mark.parametrize("status", [502, 503])
+def test_proxy_gets_the_pause_that_it_asks_for(client, api, slept, status):
+    api.answers = [(status, "a proxy's error page", {"Retry-After": "7"}), CREATED]
+
+    assert client.request("POST", "/instances", {}) == {"uuid": "u"}
+    assert slept == [7]
+
+
 def test_lost_answer_says_that_the_request_may_have_taken_effect(client, api):
     api.answers = [DROPPED]
 

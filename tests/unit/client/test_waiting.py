@@ -35,7 +35,7 @@ def test_wait_follows_a_create_from_the_queue_to_its_end(client, api):
 
 
 def test_wait_outlasts_a_restart_of_the_api(client, api):
-    outage = [*6 * [DROPPED], (502, "Bad Gateway", {})]
+    outage = [*6 * [DROPPED], *3 * [(502, "Bad Gateway", {})]]
     api.answers = [*ok(CREATING), *outage, *ok(OPERATION | {"state": "done"}, RUNNING)]
 
     assert create(client).wait().state == "running"
