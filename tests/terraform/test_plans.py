@@ -8,12 +8,13 @@ from msgpack import ExtType
 from tf.types import Unknown
 
 from fleet.model.errors import InvalidRequest
-from fleet.terraform.attributes import Change
+from fleet.terraform.attributes import NUMBER, Change
 from fleet.terraform.connection import Connection
 from fleet.terraform.image import ImageResource
 from fleet.terraform.instance import InstanceResource
-from fleet.terraform.instance_arguments import update_body
+from fleet.terraform.instance_arguments import ADDRESSES, update_body
 from fleet.terraform.problems import Problem
+from fleet.terraform.provider import RESOURCES
 from fleet.terraform.resource import applied
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -31,6 +32,40 @@ def config(**given):
 def stored(**given):
     chosen = {"id": "uuid", "node": "n1", "addresses": ["192.0.2.5"], "disk_gb": 10, "image": "", "namespace": "system"}
     return applied(INSTANCE.plan_create(config(**given)).state, chosen)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [
+        (kind, argument.name)
+        for kind in RESOURCES
+        for argument in RESOURCES[kind].ARGUMENTS
+        if argument.default is not None
+    ],
+)
+def test_state_from_before_an_argument_existed_plans_no_change(kind, name) -> None:
+    resource = RESOURCES[kind](INSTANCE.connection)
+    required = {
+        argument.name: 1 if argument.type is NUMBER else "a"
+        for argument in resource.ARGUMENTS
+        if argument.default is None
+    }
+    given = dict.fromkeys(attribute.name for attribute in resource.get_schema().attributes) | required
+    state = applied(resource.plan_create(given).state, {})
+    old = {key: value for key, value in state.items() if key not in {name, "unrecorded"}} | {"removed": 1}
+
+    upgraded = resource.upgrade(None, 0, old)
+
+    assert upgraded == state
+    assert resource.plan_update(upgraded, given).changed == []
+
+
+def test_record_of_an_earlier_state_gets_the_fields_of_the_schema() -> None:
+    old = stored() | {"fixed_addresses": {"lan": {"addresses": ["192.0.2.5/24"], "removed": 1}, "dmz": None}}
+
+    upgraded = INSTANCE.upgrade(None, 0, old)["fixed_addresses"]
+
+    assert upgraded == {"lan": dict.fromkeys(ADDRESSES.fields) | {"addresses": ["192.0.2.5/24"]}, "dmz": None}
 
 
 def test_only_image_network_key_and_user_data_replace_an_instance() -> None:

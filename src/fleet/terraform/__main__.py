@@ -22,7 +22,7 @@ def main() -> None:
     gc.freeze()
     gc.enable()
     provider = FleetProvider(os.environ)
-    serve(FleetServicer(provider), provider.connection.interrupted)
+    serve(FleetServicer(provider), provider.connection.interruption)
 
 
 if __name__ == "__main__":

@@ -76,6 +76,24 @@ class Argument:
     def wanted(self, config: Mapping[str, Any]) -> Any:
         return self.default if config[self.name] is None else config[self.name]
 
+    @property
+    def record(self) -> Record | None:
+        """The type of its entries, if it is a map of records."""
+        entry = self.type.element_type if isinstance(self.type, Map) else None
+        return entry if isinstance(entry, Record) else None
+
+    def upgraded(self, stored: Any) -> Any:
+        """Return the value for a state of another release, which may lack the argument or a field of its records.
+
+        A null would differ from the default, and so plan a replacement when no read comes first.
+        """
+        if stored is None:
+            return None if self.default is Unknown else self.default
+        if self.record is None:
+            return stored
+        fields = self.record.fields
+        return {key: entry and {name: entry.get(name) for name in fields} for key, entry in stored.items()}
+
     def is_same(self, stored: Any, other: Any) -> bool:
         if stored is None or other is None or not is_known([stored, other]):
             return False
@@ -85,8 +103,7 @@ class Argument:
             return False
 
     def schema(self) -> Attribute:
-        has_records = isinstance(self.type, Map) and isinstance(self.type.element_type, Record)
-        kind = _RecordMapAttribute if has_records else Attribute
+        kind = Attribute if self.record is None else _RecordMapAttribute
         is_optional = self.default is not None
         return kind(
             self.name,

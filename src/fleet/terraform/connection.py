@@ -2,13 +2,14 @@
 
 from collections.abc import Mapping
 from pathlib import Path
-from threading import Event, Lock
+from threading import Lock
 from typing import Any, Final
 
 from tf.schema import Attribute
 
 from fleet.client import Client
 from fleet.terraform.attributes import NUMBER, TEXT, is_known
+from fleet.terraform.interruption import InterruptibleClient, Interruption
 from fleet.terraform.problems import Problem, may_skip_refresh
 
 SETTINGS: Final = (
@@ -23,7 +24,7 @@ SETTINGS: Final = (
 
 class Connection:
     def __init__(self, environ: Mapping[str, str]) -> None:
-        self.interrupted = Event()
+        self.interruption = Interruption()
         self.has_refreshed = False
         self.choosing_a_node = Lock()
         self.wait_seconds: int | None = None
@@ -57,15 +58,16 @@ class Connection:
         self.wait_seconds = settings["wait_seconds"]
         if self.wait_seconds is not None and not (isinstance(self.wait_seconds, int) and self.wait_seconds > 0):
             raise Problem(f"wait_seconds must be a whole number above 0, not {self.wait_seconds}")
-        client = Client.from_env(
+        client = InterruptibleClient.from_env(
             url=settings["url"],
             namespace=settings["namespace"],
             key=settings["key"],
             key_file=settings["key_file"] and Path(settings["key_file"]).expanduser(),
             ca_file=settings["ca_file"] and Path(settings["ca_file"]).expanduser(),
             environ=self._environ,
+            interruption=self.interruption,
         )
-        client.token()
+        self.interruption.answer_of(client.token)
         self._client = client
 
     @property
@@ -81,7 +83,3 @@ class Connection:
         It configures the provider anew for the apply, and only the first plan follows a refresh.
         """
         return not self.has_refreshed and not may_skip_refresh()
-
-    def end_if_interrupted(self, _polled: object) -> None:
-        if self.interrupted.is_set():
-            raise Problem("the wait was interrupted; the operation continues")

@@ -67,7 +67,8 @@ class ImageResource(FleetResource):
         location = argument.wanted(config)
         if not is_known(location) or not location or is_url(location):
             return True
-        return bool(file_sha256(Path(location).expanduser()) != prior[DIGEST_OF[argument.name]])
+        digest = file_sha256(Path(location).expanduser(), self.connection.interruption.end_reading)
+        return bool(digest != prior[DIGEST_OF[argument.name]])
 
     @reporting
     def create(self, ctx: CreateContext, planned: State) -> State:
@@ -75,7 +76,9 @@ class ImageResource(FleetResource):
         options = {name: value for name, value in options.items() if is_known(value) and value}
         images = self.connection.client.images
         try:
-            image = images.add(planned["name"], planned["source"], **options)
+            image = images.add(
+                planned["name"], planned["source"], on_chunk=self.connection.interruption.end_reading, **options
+            )
         except Conflict as refusal:
             if self._find(planned["name"]) is None:
                 raise

@@ -14,7 +14,7 @@ unknown value plans an update. If it turns out to differ, the apply stops, and t
 
 from typing import Any, Final
 
-from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext
+from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext, UpgradeContext
 from tf.types import Unknown
 from tf.utils import Diagnostics
 
@@ -53,6 +53,9 @@ class InstanceResource(FleetResource):
         output("ports", TEXT_MAP, "Forwarded ports, such as `22`: `127.0.0.1:40001`"),
         output("unrecorded", TEXTS, "The arguments that fleet did not know at the import; they plan no change"),
     )
+
+    def upgrade(self, ctx: UpgradeContext, version: int, old: State) -> State:
+        return super().upgrade(ctx, version, old) | {"unrecorded": old.get("unrecorded") or []}
 
     def check(self, config: State) -> None:
         instance_arguments.check(config, PlacementRequest)  # it allows an existing instance to outgrow its maxima
@@ -109,7 +112,7 @@ class InstanceResource(FleetResource):
 
     def _finish_create(self, accepted: Accepted, planned: State) -> Instance:
         client = self.connection.client
-        on_poll = self.connection.end_if_interrupted
+        on_poll = self.connection.interruption.end_wait
         seconds = self.connection.wait_seconds or waiting.WAIT_SECONDS
         if accepted.state == "pending":  # `Accepted.wait` could not be interrupted during this part
             waiting.for_node(client, accepted.uuid, planned["wait_for_capacity_seconds"] + seconds, on_poll)
@@ -242,7 +245,7 @@ class InstanceResource(FleetResource):
         return state | {"unrecorded": sorted(unrecorded)}
 
     def _wait(self, accepted: Accepted) -> Instance:
-        return accepted.wait(self.connection.wait_seconds, self.connection.end_if_interrupted)
+        return accepted.wait(self.connection.wait_seconds, self.connection.interruption.end_wait)
 
 
 def _state_of(instance: Instance) -> State:

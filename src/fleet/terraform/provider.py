@@ -82,5 +82,5 @@ class FleetServicer(ProviderServicer):
         )
 
     def StopProvider(self, request: pb.StopProvider.Request, context: Any) -> Any:  # noqa: N802 - as above
-        self._connection.interrupted.set()
+        self._connection.interruption.set()
         return pb.StopProvider.Response()

@@ -40,8 +40,9 @@ class FleetResource(Resource):
         return Schema(attributes=[*(argument.schema() for argument in cls.ARGUMENTS), *cls.OUTPUTS])
 
     def upgrade(self, ctx: UpgradeContext, version: int, old: State) -> State:
-        """An attribute that the state's release lacked is null until the next read."""
-        return {attribute.name: old.get(attribute.name) for attribute in self.get_schema().attributes}
+        """Give the state this release's attributes. An output that it lacks is null until the next read."""
+        arguments = {argument.name: argument.upgraded(old.get(argument.name)) for argument in self.ARGUMENTS}
+        return arguments | {attribute.name: old.get(attribute.name) for attribute in self.OUTPUTS}
 
     def validate(self, diags: Diagnostics, type_name: str, config: State) -> None:
         try:

@@ -5,7 +5,7 @@
 | event | effect |
 |---|---|
 | SIGINT, which Ctrl-C sends to Terraform and to its plugins | none; Terraform sends `StopProvider` |
-| `StopProvider` | `interrupted` is set: waits end, and their calls answer |
+| `StopProvider` | `interrupted` is set: the running calls end and answer (`interruption.py`) |
 | `Shutdown`, or Terraform is killed | `interrupted` is set, and the process ends |
 """
 
