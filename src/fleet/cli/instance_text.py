@@ -25,7 +25,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         if name == "state":
             shown[name] = describe_state(instance)
         elif name == "placement":
-            shown["pin"] = value["node"]
+            is_broken = value["node"] and instance.get("node") not in {None, value["node"]}
+            shown["pin"] = f"{value['node']} (does not hold)" if is_broken else value["node"]
             shown["labels"] = selector_text(value["labels"])
         elif name == "placement_rules":
             shown["rules"] = "; ".join(map(describe_rule, value))

@@ -35,7 +35,7 @@ from fleet.model.neighbour_rules import Break
 from fleet.model.operation import EvacuationMethod
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
-from fleet.placement.rules import Constraints
+from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
 FORCED = "instance updated against its own constraints"
@@ -175,8 +175,8 @@ def _own_breaks(
 ) -> list[str]:
     """Constraints never look at the instance's own tags, so only a constraint that is new can newly fail."""
     broken = []
-    if after.pin not in {None, before.pin, node_rows.name_of(conn, node_id)}:
-        broken.append(f"placement.node {after.pin}")
+    if after.pin and after.pin not in {before.pin, node_rows.name_of(conn, node_id)}:
+        broken.append(pin_constraint(after.pin))
     ignored = () if with_rules else ("placement_rules",)
     old = Constraints.of(parse_stored_request(before.request), ignored) or Constraints()
     new = Constraints.of(parse_stored_request(after.request), ignored) or Constraints()

@@ -26,6 +26,11 @@ def tag_searches(request: InstanceRequest) -> list[set[Tag]]:
     return searches
 
 
+def pin_constraint(pin: str) -> str:
+    """Return the name under which a pin that does not hold is reported."""
+    return f"placement.node {pin}"
+
+
 class Scope(Protocol):
     """The three questions that constraints ask about nodes."""
 

@@ -4,6 +4,7 @@
 |---|---|
 | a migration, an evacuation, a stop, a dead node | only outputs change |
 | a pin moves with its instance | keeps the configured pin |
+| a forced update sets a pin that does not hold | has that pin |
 | a resize waits for the next start | has its target |
 | a rebuilt ledger lacks the image, the snapshot or the user data | keeps them: they never change for one uuid |
 | the same, at an import | lists them in `unrecorded`, and no value of them plans a change |
@@ -135,7 +136,10 @@ class InstanceResource(FleetResource):
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
         actual |= {name: current[name] for name in (*fixed, "unrecorded") if current[name] is not None}
-        if actual["pin"] and current["pin"]:
+        if actual["pin"] and instance.node not in {None, actual["pin"]}:
+            summary = f"instance {instance.name} is pinned to {actual['pin']}, but is on {instance.node}"
+            ctx.diagnostics.add_warning(summary, f"To move it there: fleet instance migrate {instance.uuid}")
+        elif actual["pin"] and current["pin"]:
             actual["pin"] = current["pin"]
         return self.refreshed(current, actual)
 

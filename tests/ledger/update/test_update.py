@@ -7,6 +7,9 @@ from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import Conflict, ConstraintsBroken, InstanceProtected, InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.request import Reason
+from fleet.model.resources import Amounts
+from fleet.services.explaining.explain import explain_again
+from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.operations import delete
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.wait_queue import WaitQueue
@@ -195,6 +198,37 @@ def test_pin_that_arrives_during_the_decision_stops_the_move(db, ctx):
         migrate_instance(overtaken(ctx, lambda: update(ctx, uuid, **on("a"))), instances.get(db, uuid))
 
     assert reschedule.move_request(ctx, uuid, Reason.MIGRATE)[0].node == "a"
+
+
+def destination(db, ctx, uuid):
+    return ctx.snapshots.peek().frame.nodes.name_of(holds(db, uuid)["incoming"][0])
+
+
+@pytest.mark.parametrize("pin", ["b", "c"])
+def test_broken_pin_is_listed_until_a_migration_goes_there(db, ctx, pin):
+    uuid = running(ctx, on("a")).uuid
+    assert broken_constraints(db, ctx.configuration()) == []
+    update(ctx, uuid, **on(pin), force=True)
+
+    (broken,) = broken_constraints(db, ctx.configuration())
+    explained = explain_again(ctx, uuid, Reason.MIGRATE)
+    resize = reschedule.resize_request(ctx, uuid, Amounts(cpus=2, memory_mb=64, disk_gb=1))[2]
+    migrate_instance(ctx, instances.get(db, uuid))
+
+    assert (broken.instance, broken.node, broken.constraint) == (uuid, "a", f"placement.node {pin}")
+    assert (list(explained.decision.ranked), explained.warnings) == ([pin], ())
+    assert resize.destinations == ["a", pin]
+    assert destination(db, ctx, uuid) == pin
+    assert broken_constraints(db, ctx.configuration()) == []
+
+
+@pytest.mark.parametrize("pin", ["b", "c"])
+def test_broken_pin_that_arrives_during_the_decision_gets_the_move(db, ctx, pin):
+    uuid = unpinned(ctx, "a")
+
+    migrate_instance(overtaken(ctx, lambda: update(ctx, uuid, **on(pin), force=True)), instances.get(db, uuid))
+
+    assert destination(db, ctx, uuid) == pin
 
 
 def test_pin_that_arrives_during_a_redirect_keeps_the_create_on_its_node(db, ctx):

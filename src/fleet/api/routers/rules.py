@@ -36,7 +36,9 @@ class BrokenConstraintAnswer(ResponseModel):
     name: str
     namespace: str
     node: str
-    constraint: str = Field(description="Such as `placement_rules[0]`, `require_with_tag role=db` or `region eu`")
+    constraint: str = Field(
+        description="Such as `placement_rules[0]`, `require_with_tag role=db`, `placement.node n1` or `region eu`"
+    )
     rule: Annotated[dict[str, Any], DocumentedAs(RuleShape)] | None = Field(
         description="The entry of `placement_rules`, if it is one"
     )

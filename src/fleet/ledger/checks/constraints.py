@@ -10,7 +10,9 @@ from fleet.ledger.records import watches
 from fleet.placement.fleet_columns import NodeAttributes, NodeIndex
 from fleet.placement.rules import Constraints
 
-_EXTRACTED = [f"JSON_EXTRACT(i.request, '$.{path}')" for path in ("placement.labels", "region", "arch")]
+_EXTRACTED = [
+    f"JSON_EXTRACT(i.request, '$.{path}')" for path in ("placement.node", "placement.labels", "region", "arch")
+]
 _PLACED = """
     FROM charges p JOIN instances i ON i.uuid = p.instance_uuid
         LEFT JOIN charges m ON m.instance_uuid = p.instance_uuid AND m.role = 'incoming'
@@ -37,13 +39,14 @@ class Row:
     incoming_id: int | None
     tags: Mapping[str, str]
     constraints: Constraints | None = None
+    pin: str | None = None
 
 
 def constrained(db: Database, namespace: str | None) -> list[Row]:
     """Return the placed instances that ask anything of their node or their neighbours. None: all namespaces."""
     found = []
     for row in CONSTRAINED.all(db, namespace=namespace):
-        labels, region, arch = json.loads(row["on_node"])
+        pin, labels, region, arch = json.loads(row["on_node"])
         rules = watches.rules_and_tags_of(row["rules"])
         constraints = Constraints(
             labels=tuple((labels or {}).items()),
@@ -53,12 +56,12 @@ def constrained(db: Database, namespace: str | None) -> list[Row]:
             region=region or "",
             arch=arch or "",
         )
-        found.append(from_row(Row, row, constraints=constraints))
+        found.append(from_row(Row, row, constraints=constraints, pin=pin))
     return found
 
 
 def tagged(db: Database, namespace: str, keys: Collection[str]) -> list[Row]:
-    return [from_row(Row, row, constraints=None) for row in TAGGED.all(db, namespace=namespace, keys=keys)]
+    return [from_row(Row, row, constraints=None, pin=None) for row in TAGGED.all(db, namespace=namespace, keys=keys)]
 
 
 def nodes(db: Database) -> NodeIndex:

@@ -166,8 +166,17 @@ class InstanceView:
 
     @property
     def pin(self) -> str | None:
-        """The node that it must stay on. A pin follows the instance to each new node."""
+        """The node that it belongs on. A pin follows the instance to each new node."""
         return (self.request.get("placement") or {}).get("node")
+
+    @property
+    def is_on_pin(self) -> bool:
+        return self.pin is not None and self.pin == self.node
+
+    @property
+    def broken_pin(self) -> str | None:
+        """Its pin, if a forced update has named another node than its own. fleet then moves it only to that node."""
+        return None if self.node in {None, self.pin} else self.pin
 
     def without_pin(self) -> "InstanceView":
         """Return the instance as a move that may override its pin sees it."""

@@ -17,7 +17,7 @@ from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
-from fleet.placement.rules import Constraints, tag_searches
+from fleet.placement.rules import Constraints, pin_constraint, tag_searches
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 
@@ -33,6 +33,7 @@ class Resident:
     request: PlacementRequest
     movable: bool = True
     running: bool = True
+    broken_pin: str | None = None  # the request then has this node as its only destination
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,10 +138,14 @@ class Layout:
 
     def broken(self, instance: int) -> list[str]:
         """Return the instance's constraints that do not hold after the moves so far."""
-        constraints = Constraints.of(self.residents[instance].request, ())
-        if constraints is None:
-            return []
-        return self.neighbourhood.violations(self._records[instance], constraints, int(self.home[instance]))
+        resident = self.residents[instance]
+        record = self._records[instance]
+        pin = resident.broken_pin
+        broken = [pin_constraint(pin)] if pin and pin not in record.nodes() else []
+        constraints = Constraints.of(resident.request, ())
+        if constraints is not None:
+            broken += self.neighbourhood.violations(record, constraints, int(self.home[instance]))
+        return broken
 
     def with_broken_constraints(self) -> list[int]:
         return [instance for instance in range(len(self.residents)) if self.broken(instance)]

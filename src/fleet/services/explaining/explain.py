@@ -79,6 +79,10 @@ def explain_again(
     else:
         subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
         added = Amounts()
+        pin = subject.instance.broken_pin
+        if pin and node is None and reason is Reason.MIGRATE:
+            is_allowed = destinations is None or pin in destinations
+            request = request.model_copy(update={"destinations": [pin] if is_allowed else []})
     explanation = _explain(ctx, _among_receivers(ctx, subject.node, request), None, added)
     if reason is Reason.MIGRATE:
         try:

@@ -17,7 +17,7 @@ from fleet.model.rules import rules_form
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
-from fleet.placement.rules import Constraints
+from fleet.placement.rules import Constraints, pin_constraint
 
 NEIGHBOURS_SHOWN_MAX: Final = 3
 
@@ -78,6 +78,8 @@ def _in_namespace(
         common = BrokenConstraint(
             instance=row.uuid, name=row.name, namespace=namespace, node=nodes.names[at], constraint=""
         )
+        if row.pin and row.pin not in record.nodes():
+            yield replace(common, constraint=pin_constraint(row.pin))
         on_each_node = [list(enforced.node_violations(nodes.attributes[place])) for place in places]
         yield from (replace(common, constraint=name) for name in on_each_node[0] if name in on_each_node[-1])
         failing = neighbourhood.failing(record, rules[enforced].clauses, at)

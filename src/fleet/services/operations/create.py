@@ -295,7 +295,7 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     definition = operation.definition_from(instance, instance.request.get("snapshot"))
     return CreateJob(
         definition=Definition(None, CANCELLED) if is_cancelled else definition,
-        pinned=bool(instance.pin),
+        pinned=instance.is_on_pin,
         overhead_mb=operation.ctx.configuration().instance_overhead_mb,
         missing_gpus=[gpu for gpu, unit in held.items() if unit.missing],
     )
@@ -307,7 +307,7 @@ def decline(operation: HeldOperation, reason: Text, preflight: Details | None = 
     operation.require_charge()
     leased = operation.leased
     instance = operation.instance()
-    if instance is None or instance.pin:
+    if instance is None or instance.is_on_pin:
         return False
     # A delayed copy of this call must not take the create away after the worker has gone on with it.
     unless_step = None if preflight is None else creating_step(leased)

@@ -117,7 +117,7 @@ class TaskMove:
 def migrate_instance(
     ctx: Context, instance: InstanceView, node: str | None = None, *, by: str = ""
 ) -> Migrating | Refusal:
-    """Begin a move to the named or the best other node. A repeated request returns the migration in progress."""
+    """Begin a move to the named node, to its pin, or to the best node. A repeat returns the move in progress."""
     reservation = migration.reservation(ctx.database, instance.uuid)
     if node is None and reservation and reservation.holder and instance.state is not InstanceState.LOST:
         return Migrating(instance.uuid, str(instance.state), reservation.holder)
@@ -156,8 +156,10 @@ def begin_migration(
         )
         if current.node != instance.node:
             raise Conflict(f"the instance has just moved to node {current.node}")
-        if current.instance.revision != instance.revision:  # an update may have pinned it
-            require_movable(current.instance, node)
+        if current.instance.revision != instance.revision and current.instance.pin != instance.pin:
+            instance = current.instance
+            destinations = allowed_destinations(ctx, instance, node, among)
+            continue
         require_place_in_queue(OperationKind.MIGRATE, queue)
         planner = partial(make_plan, current, queue)
         chosen = reschedule.place_again(ctx, current, request, current.charge.amounts, planner)
@@ -204,7 +206,7 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
         )
     if instance.request.get("gpus"):
         raise Conflict("the instance has GPUs, and they cannot move with it; create it again on the other node")
-    if instance.pin and node is None:
+    if instance.is_on_pin and node is None:
         remedy = "the admin moves it and its pin with migrate --to or drain --ignore-pins"
         raise Conflict(f"the instance is pinned to node {instance.pin}; {remedy}")
 
@@ -214,7 +216,12 @@ def allowed_destinations(
 ) -> Sequence[str] | None:
     """Return the nodes `among` the given ones that can receive the guest. None is any node."""
     require_movable(instance, node)
-    able = _destinations(ctx, instance, node)
+    pin = instance.broken_pin if node is None else None
+    if pin and node_registry.get(ctx.database, pin) is None:
+        raise Conflict(f"the instance is pinned to node {pin}, which was removed; change or remove the pin")
+    able = _destinations(ctx, instance, node or pin)
+    if pin:
+        able = [pin] if able is None or pin in able else []
     if among is None:
         return able
     if able is None:

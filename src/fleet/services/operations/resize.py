@@ -180,7 +180,8 @@ class _Request:
             return None
         destinations = self._destinations()
         if destinations is not None:
-            request = request.model_copy(update={"destinations": list(destinations)})
+            allowed = [name for name in destinations if request.destinations is None or name in request.destinations]
+            request = request.model_copy(update={"destinations": allowed})
 
         def make_plan(on: Candidate) -> Plan:
             return self._plan(reschedule.resize_plan(self.ctx, current, on), operation_id, on.node_id)

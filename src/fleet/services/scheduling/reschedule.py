@@ -88,6 +88,8 @@ def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedIns
     amounts = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
     body = request_body(ctx, current, Reason.RESIZE, amounts)
     body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
+    if pin := current.instance.broken_pin:
+        body["destinations"] = [current.node, pin]
     return current, amounts, parse_placement_request(body)
 
 
@@ -200,6 +202,8 @@ def named_move_plan(ctx: Context, current: ChargedInstance, reason: Reason, on: 
     original = PlacementRequest.model_validate(original_request(ctx, current.instance))
     given = {f"placement.{name}": value for name, value in original.placement}
     given |= {"placement_rules": original.placement_rules, "affinity": original.affinity_spec}
+    if original.placement.node == on.node:
+        del given["placement.node"]
     plan = move_plan(current, reason, on, named=True, overridden=[name for name in given if given[name]])
     events = plan.events
     if Constraints.of(original, ()):

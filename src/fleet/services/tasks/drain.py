@@ -12,7 +12,8 @@ from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import operations, tasks
+from fleet.ledger.records import instances, operations, tasks
+from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -166,9 +167,14 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
     """Return the sets of nodes to try, in order. None is any node. A destination that has failed comes last."""
     named = task.details["destinations"]
     choices: list[Sequence[str] | None] = []
-    if named is None and not move.attempts:
+    # Without `ignore_pins`, a pin that does not hold is the only destination anyway.
+    instance = instances.get(ctx.database, move.instance_uuid) if task.details.get("ignore_pins") else None
+    pin = instance.broken_pin if instance else None
+    if named is None and not move.attempts and pin is None:
         return [None]
     known = node_names.ids(ctx.database)
+    if pin is not None and pin in known and _may_go_to(task, pin):
+        choices.append([pin])
     if named is not None:
         choices.append([name for name in named if name in known])
     if task.details["any"]:
@@ -177,6 +183,16 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
         without_failed = [sorted(set(known if names is None else names) - {move.destination}) for names in choices]
         return [*without_failed, *choices]
     return choices
+
+
+def _may_go_to(task: Task, node: str) -> bool:
+    return bool(task.details["any"] or node in task.details["destinations"])
+
+
+def _require_reachable_pin(task: Task, instance: InstanceView) -> None:
+    pin = instance.broken_pin
+    if pin and not _may_go_to(task, pin):
+        raise Conflict(f"the instance is pinned to node {pin}, which is not among the drain's destinations")
 
 
 def _foresee(
@@ -195,6 +211,7 @@ def _foresee(
     if instance:
         for among in choices:
             try:
+                _require_reachable_pin(task, instance)
                 result = forecast.migrate(instance, among=among)
             except (Conflict, NotFound, InvalidRequest) as error:
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
@@ -203,6 +220,8 @@ def _foresee(
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
                 return planned, [result] if warnings else among
             why = steps.in_words(result, resident)
+        if instance.broken_pin:
+            why = f"it is pinned to node {instance.broken_pin}; {why}"
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 
 
@@ -237,6 +256,7 @@ def _leaver(ctx: Context, task: Task, move: Move, queue: Sequence[OperationView]
     if current.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
     instance = steps.as_seen_by(task, current.instance)
+    _require_reachable_pin(task, instance)
     requests = []
     for among in _choices(ctx, task, move):
         destinations = migrate.allowed_destinations(ctx, instance, None, among)

@@ -292,6 +292,8 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     current = ChargedInstance(instance, held[0], node.name, held[0].amounts.memory_mb - instance.memory_mb)
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]
+    if (pin := instance.broken_pin) and pin in choices[0]:
+        choices.insert(0, [pin])
     if failed_on:  # the plan has not worked for this instance; the destination that has failed comes last
         choices += [[name for name in able if name != failed_on], able]
     try:
@@ -321,7 +323,7 @@ def _foresee(
         except InvalidRequest as error:
             return replace(leaver.move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
-            notes = ["its pin moves with it"] if instance.pin else []
+            notes = ["its pin moves with it"] if instance.pin not in {None, result} else []
             warnings = forecast.warnings(instance.uuid)
             why = "; ".join([*notes, *warnings])
             if warnings:  # they are true only of this node

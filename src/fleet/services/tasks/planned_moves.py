@@ -109,7 +109,13 @@ class Survey:
             reason = "unable to migrate"
         if reason:
             self.staying[uuid] = reason
-        return Resident(record, request, movable=reason is None, running=instance.state is InstanceState.RUNNING)
+        return Resident(
+            record=record,
+            request=request,
+            movable=reason is None,
+            running=instance.state is InstanceState.RUNNING,
+            broken_pin=instance.broken_pin,
+        )
 
     def _request(self, instance: InstanceView, charge: Charge) -> PlacementRequest:
         """Return the request of a migration. Each image is read once, and each distinct request is parsed once."""
@@ -123,6 +129,8 @@ class Survey:
         body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
         body["image_needs"] = self._image_needs[instance.image_id]
         body["cpu_features"] = cpu_features.of_guest(instance.guest)
+        if pin := instance.broken_pin:
+            body["destinations"] = [pin] if pin in node_index.index else []
         text = json.dumps(body)
         if text not in self._requests:
             self._requests[text] = parse_placement_request(body)
@@ -134,7 +142,7 @@ class Survey:
         except Conflict:
             if instance.request.get("gpus"):
                 return "with GPUs"
-            return "pinned" if instance.pin else "unable to migrate"
+            return "pinned" if instance.is_on_pin else "unable to migrate"
         if instance.uuid in self._busy:
             return "busy"
         if instance.node not in self.groups or instance.state not in PLACEABLE:

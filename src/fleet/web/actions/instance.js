@@ -40,13 +40,13 @@ const reboot = ({ node, panicked }) => ({
   ],
 });
 
-const migrate = ({ uuid, node, state }) => ({
+const migrate = ({ uuid, node, state, placement }) => ({
   intro: `The instance and its disk leave ${node}.${state === "running" ? " The guest keeps running." : ""}`,
   fields: [
     session.admin && {
       name: "node",
       label: "Destination",
-      placeholder: "the best node",
+      placeholder: placement.node && placement.node !== node ? `${placement.node}, its pin` : "the best node",
       suggest: "/nodes",
       hint: "A named node overrides labels, rules and affinity.",
     },

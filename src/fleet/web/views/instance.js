@@ -38,6 +38,9 @@ function fixedAddresses([network, fixed]) {
 const schedule = ({ snapshot_every_seconds: seconds, snapshot_keep: keep }) =>
   seconds > 0 && `every ${TIME.show(seconds)}, keeping ${keep}`;
 
+const pin = ({ node, placement }) =>
+  placement.node && node && placement.node !== node ? `${placement.node} (does not hold)` : placement.node;
+
 const details = (instance) =>
   facts({
     UUID: copyable(instance.uuid),
@@ -57,7 +60,7 @@ const details = (instance) =>
     "Fixed addresses": Object.entries(instance.fixed_addresses).map(fixedAddresses),
     Ports: Object.entries(instance.ports).map(([port, address]) => el("p", `${port} at `, copyable(address))),
     Tags: tagLinks(instance),
-    Pin: instance.placement.node,
+    Pin: pin(instance),
     "Node labels": pairTexts(instance.placement.labels).join(", "),
     Rules: instance.placement_rules.map(asCode),
     Affinity: instance.affinity && asCode(instance.affinity),

@@ -187,6 +187,9 @@ class _Steps:
             if instance_options.has_moved_pin(self._run, instance):
                 where = f"instance {instance.name} and its pin are on {instance.node}, not on {node}"
                 self._run.warn(f"{where}; `migrate: true` moves it there")
+            elif instance.placement.node == node:
+                where = f"instance {instance.name} is pinned to {node}, but is on {instance.node}"
+                self._run.warn(f"{where}; `migrate: true` moves it there")
             return False
         if self._run.is_check:
             self._run.client.request("POST", f"/instances/{instance.uuid}/migrate", {"node": node, "dry_run": True})

@@ -86,9 +86,9 @@ def update_body(run: ModuleRun, instance: Instance) -> dict[str, Any]:
 
 
 def has_moved_pin(run: ModuleRun, instance: Instance) -> bool:
-    """Whether it is pinned and runs elsewhere than the play says, as after a drain. Pinning it back would break it."""
+    """Whether it and its pin are elsewhere than the play says, as after a drain. Pinning it back would break it."""
     pin = run.options["node"]
-    return bool(pin and instance.placement.node and instance.node not in {pin, None})
+    return bool(pin and instance.placement.node == instance.node and instance.node not in {pin, None})
 
 
 def _wanted_mappings(run: ModuleRun, tags: Mapping[str, str]) -> dict[str, dict[str, str]]:
