@@ -2,12 +2,13 @@
 
 import re
 
+import pydantic
 import pytest
 
 from fleet.cli.commands.placement import InstanceOptions
 from fleet.cli.outcome import Misused
 from fleet.model.errors import InvalidRequest
-from fleet.model.request import parse_placement_request
+from fleet.model.request import InstanceRequest, parse_placement_request
 
 FULL = "lan,address=192.0.2.50/24,gateway=192.0.2.1,dns=192.0.2.1,address=2001:DB8:0::50/64,mac=02-00-00-AB-CD-EF"
 STORED = {
@@ -101,3 +102,39 @@ def test_invalid_setting_is_refused_with_its_cause(settings, problem):
 def test_addresses_must_suit_the_rest_of_the_request(body, problem):
     with pytest.raises(InvalidRequest, match=problem):
         parse_placement_request({"cpus": 1, "memory_mb": 64, **body})
+
+
+def body_of(*networks):
+    return InstanceOptions(cpus=1, memory=64, network=list(networks)).body()
+
+
+@pytest.mark.parametrize(
+    ("lan", "problem"),
+    [
+        ("gateway=192.0.2.255", "the gateway 192.0.2.255 of 'lan' is the broadcast address of 192.0.2.0/24"),
+        ("gateway=192.0.2.0", "the gateway 192.0.2.0 of 'lan' is the address of the subnet 192.0.2.0/24 itself"),
+        ("dns=192.0.2.255", "the DNS server 192.0.2.255 of 'lan' is the broadcast address"),
+        ("dns=198.51.100.0", "is the address of the subnet 198.51.100.0/24 itself"),
+        ("address=192.0.2.255/32", "the address 192.0.2.255 of 'lan' is the broadcast address"),
+        ("address=203.0.113.5/32,gateway=198.51.100.5", "the gateway 198.51.100.5 of 'lan' is the guest's own address"),
+    ],
+)
+def test_address_of_no_host_is_refused_in_a_new_request_but_not_in_a_stored_one(lan, problem):
+    body = body_of(f"lan,address=192.0.2.50/24,{lan}", "dmz,address=198.51.100.5/24")
+
+    with pytest.raises(pydantic.ValidationError, match=re.escape(problem)):
+        InstanceRequest.model_validate(body)
+    assert parse_placement_request(body).fixed_addresses
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        "address=192.0.2.1/31,gateway=192.0.2.0",
+        "address=192.0.2.50/23,gateway=192.0.2.255",
+        "address=2001:db8::50/64,gateway=2001:db8::",
+        "address=192.0.2.50/24,dns=192.0.2.50",
+    ],
+)
+def test_host_that_only_looks_special_is_accepted(settings):
+    assert InstanceRequest.model_validate(body_of(f"lan,{settings}")).fixed_addresses

@@ -1,6 +1,16 @@
 """The addresses that a request names for one network. Each is stored in one spelling, so equal ones compare equal."""
 
-from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
+from collections.abc import Mapping
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+    ip_address,
+    ip_interface,
+)
 from typing import Annotated, Final
 
 import pydantic
@@ -58,12 +68,20 @@ def _address_with_prefix(text: str) -> str:
         raise ValueError(f"{interface} has an empty prefix; one looks like {usual}")
     if address.is_link_local:
         raise ValueError(f"{address} is a link-local address")
-    if address.version == 4 and subnet.num_addresses > 2:
-        if address == subnet.network_address:
-            raise ValueError(f"{address} is the address of the subnet {subnet} itself")
-        if address == subnet.broadcast_address:
-            raise ValueError(f"{address} is the broadcast address of {subnet}")
+    if problem := _why_no_host(address, subnet):
+        raise ValueError(f"{address} {problem}")
     return str(interface)
+
+
+def _why_no_host(address: IPv4Address | IPv6Address, subnet: IPv4Network | IPv6Network) -> str | None:
+    """IPv6 has no broadcast, and the first address of its subnets is that of their routers."""
+    if subnet.version == 6 or subnet.num_addresses <= 2:
+        return None
+    if address == subnet.network_address:
+        return f"is the address of the subnet {subnet} itself"
+    if address == subnet.broadcast_address:
+        return f"is the broadcast address of {subnet}"
+    return None
 
 
 def _reaches(interface: IPv4Interface | IPv6Interface, gateway: IPv4Address | IPv6Address) -> bool:
@@ -110,6 +128,24 @@ class FixedAddresses(StrictModel):
             if not any(_reaches(interface, gateway) for interface in own):
                 raise ValueError(f"{gateway} is outside {' and '.join(str(interface.network) for interface in own)}")
         return texts
+
+
+def require_hosts(by_network: Mapping[str, FixedAddresses]) -> None:
+    """Raise ValueError for an address that a subnet or an address of the guest, on any network, makes unusable.
+
+    Only new requests get this check, because earlier releases have stored such addresses.
+    """
+    own = [ip_interface(address) for fixed in by_network.values() for address in fixed.addresses]
+    for network, fixed in by_network.items():
+        by_role = {"address": fixed.addresses, "gateway": fixed.gateways, "DNS server": fixed.dns}
+        named = [(role, ip_address(without_prefix(text))) for role, texts in by_role.items() for text in texts]
+        for role, address in named:
+            for interface in own:
+                problem = _why_no_host(address, interface.network)
+                if role == "gateway" and address == interface.ip:
+                    problem = "is the guest's own address"
+                if problem:
+                    raise ValueError(f"the {role} {address} of {shown(network)} {problem}")
 
 
 def without_prefix(address: str) -> str:

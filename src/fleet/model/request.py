@@ -20,7 +20,7 @@ from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.features import Feature
-from fleet.model.fixed_addresses import FixedAddresses
+from fleet.model.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_user_data
@@ -226,6 +226,8 @@ class InstanceRequest(StrictModel):
         macs = [one.mac for one in fixed.values() if one.mac]
         if len(set(macs)) < len(macs):
             raise ValueError("must name each MAC address once")
+        if not issubclass(cls, PlacementRequest):
+            require_hosts(fixed)
         return {network: one for network, one in fixed.items() if one.mac or one.addresses or one.dns}
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
