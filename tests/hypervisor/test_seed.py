@@ -16,6 +16,7 @@ import yaml
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.guest_files import host_name, seed, write_guest_files
 from fleet.hypervisor.image_cache import CachedFiles
+from fleet.hypervisor.network_config import seed_version
 from fleet.model.interfaces import interfaces_of, version_1_macs
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
@@ -138,3 +139,36 @@ def test_only_a_fixed_ipv4_address_replaces_dhcp(tmp_path: Path) -> None:
     assert second["dhcp4"]
     assert second["addresses"] == ["2001:db8::50/64"]
     assert second["routes"] == [{"to": "::/0", "via": "2001:db8::1", "metric": 200}]
+
+
+def with_gateway(address: str, gateway: str) -> dict[str, Any]:
+    request = {"networks": ["lan"], "fixed_addresses": {"lan": {"addresses": [address], "gateways": [gateway]}}}
+    return {"interfaces": interfaces_of(UUID, request), "networks": ("lan",)}
+
+
+@pytest.mark.parametrize(
+    ("address", "gateway", "host_routes"),
+    [
+        ("192.0.2.50/32", "198.51.100.1", [("198.51.100.1/32", "0.0.0.0"), ("198.51.100.1/32", "192.0.2.50")]),
+        ("192.0.2.50/24", "169.254.0.1", [("169.254.0.1/32", "0.0.0.0"), ("169.254.0.1/32", "192.0.2.50")]),
+        ("2001:db8::50/128", "2001:db8:1::1", [("2001:db8:1::1/128", "::")]),
+        ("2001:db8::50/64", "fe80::1", []),
+        ("192.0.2.50/24", "192.0.2.1", []),
+    ],
+)
+def test_host_routes_precede_the_route_via_a_gateway_outside_the_subnet(tmp_path, address, gateway, host_routes):
+    changes = with_gateway(address, gateway) | {"gateway_routes": True}
+    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, **changes)
+
+    config = yaml.safe_load(read(written(tmp_path, **changes))["network-config"])
+
+    *routes, default = config["ethernets"]["eth0"]["routes"]
+    assert ([(route["to"], route["via"]) for route in routes], default["via"]) == (host_routes, gateway)
+    assert seed_version(spec) == (3 if host_routes else 2)
+    assert seed_version(replace(spec, gateway_routes=False)) == 2
+
+
+def test_guest_of_version_2_gets_the_seed_of_release_0_2_0(tmp_path: Path) -> None:
+    digest = hashlib.sha256(written(tmp_path, **with_gateway("192.0.2.50/32", "198.51.100.1"))).hexdigest()
+
+    assert digest == "51f415e17066183bf6617152718cf5b4dbfb71abb95c5bbc90aba1a86a46c40c"

@@ -114,6 +114,7 @@ class DomainSpec:
     user_data: str = ""
     networks: tuple[str, ...] = ()  # empty: the node's first network
     interfaces: tuple[Interface, ...] = ()  # one for each network; empty: version 1 of `model/interfaces.py`
+    gateway_routes: bool = False  # whether its seed may be of version 3
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"

@@ -9,10 +9,9 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec, refused
 from fleet.hypervisor.host import AARCH64, Host
-from fleet.hypervisor.network_config import macs_of
+from fleet.hypervisor.network_config import macs_of, seed_version
 from fleet.hypervisor.passthrough import functions_of
 from fleet.model.domain import Domain, DomainRecord, DomainState
-from fleet.model.interfaces import SEED_VERSION
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import MEMORY_STEP_MB, Size
 
@@ -73,7 +72,7 @@ def domain_xml(spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequen
         image_sha256=spec.needed_image.file.sha256 if spec.needed_image else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
-        seed_version=str(SEED_VERSION if spec.interfaces else 1),
+        seed_version=str(seed_version(spec)),
         **record_marks(spec.record),
     )
     if spec.own_disk:

@@ -57,6 +57,7 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
         user_data=spec.user_data,
         mac_addresses=macs_of(spec),
         interfaces=spec.interfaces,
+        gateway_routes=spec.gateway_routes,
     )
     with file_errors(f"the disks of {spec.name} cannot be written"):
         folder.mkdir(parents=True, exist_ok=True)
@@ -148,10 +149,11 @@ def seed(
     user_data: str,
     mac_addresses: Sequence[str],
     interfaces: Sequence[Interface] = (),
+    gateway_routes: bool = False,
 ) -> bytes:
     """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes.
 
-    Without `interfaces` it is of version 1, whose bytes must never change: a guest that moves gets its seed anew.
+    Without `interfaces` it is of version 1. No version may change its bytes: a guest that moves gets its seed anew.
     """
     meta: dict[str, Any] = {"instance-id": uuid, "local-hostname": host_name(name)}
     if ssh_keys:
@@ -174,7 +176,7 @@ def seed(
             for index, address in enumerate(mac_addresses)
         }
         for index, interface in enumerate(interfaces):
-            ethernets[f"eth{index}"] |= interface_settings(interface, index)
+            ethernets[f"eth{index}"] |= interface_settings(interface, index, gateway_routes=gateway_routes)
         files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
     disk = pycdlib.PyCdlib()
     disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")

@@ -6,7 +6,6 @@ from enum import StrEnum
 from typing import Any, Self
 
 from fleet.model.features import Feature
-from fleet.model.interfaces import SEED_VERSION
 from fleet.model.lifecycle import RestartPolicy
 
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
@@ -109,7 +108,8 @@ class Domain:
         """What it needs of any other node; values of `Feature`."""
         is_needed = {
             Feature.UEFI: self.has_uefi and not self.adopted,
-            Feature.ADDRESSES: self.seed_version == SEED_VERSION,
+            Feature.ADDRESSES: self.seed_version >= 2,
+            Feature.GATEWAY_ROUTES: self.seed_version >= 3,
             Feature.SNAPSHOTS: self.own_disk,
         }
         return tuple(feature.value for feature in is_needed if is_needed[feature])

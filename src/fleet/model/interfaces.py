@@ -4,14 +4,17 @@
 |---------|-----------------------------|----------------------------------|-------------------------|
 | 1       | without `Feature.ADDRESSES` | `52:54:00` and 24 bits of a hash | what its image chooses  |
 | 2       | with it                     | as named, or `0e` and 40 bits    | its MAC address         |
+
+Version 3 is version 2 with host routes to a gateway outside the guest's subnets. A worker with `Feature.GATEWAY_ROUTES`
+makes it, and only for a guest that has such a gateway.
 """
 
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
+from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
-SEED_VERSION: Final = 2
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
 
 
@@ -21,6 +24,9 @@ class Interface:
     addresses: tuple[str, ...] = ()  # each with the length of its prefix
     gateways: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
+
+    def has_in_subnet(self, gateway: str) -> bool:
+        return any(ip_address(gateway) in ip_interface(address).network for address in self.addresses)
 
 
 def interfaces_of(uuid: str, request: Mapping[str, Any]) -> tuple[Interface, ...]:

@@ -22,7 +22,7 @@ from fleet.model.request import InstanceRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.explaining.explain import explain
 from fleet.services.operations import guests
-from fleet.services.operations.addresses import domain_interfaces
+from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 from fleet.services.operations.create import Created
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.delete import delete_instance
@@ -171,6 +171,16 @@ def test_guest_of_a_new_worker_keeps_its_interfaces_before_and_after_the_report(
 
     for instance in (unreported, reported):
         assert domain_interfaces(db, instance, is_new=False) == interfaces_of(made.uuid, {})
+
+
+@pytest.mark.parametrize("features", [(Feature.ADDRESSES,), (Feature.ADDRESSES, Feature.GATEWAY_ROUTES)])
+def test_guest_gets_gateway_routes_again_only_if_its_first_seed_had_them(db, ctx, features):
+    made = created(ctx, ADDRESS)
+    assert has_gateway_routes(db, instances.get(db, made.uuid), is_new=True)
+
+    reported = report(ctx, made.uuid, GuestInfo(features=features))
+
+    assert has_gateway_routes(db, reported, is_new=False) == (Feature.GATEWAY_ROUTES in features)
 
 
 def test_rebuilt_instance_has_its_addresses_and_gets_its_user_data_back(db, ctx):

@@ -25,14 +25,25 @@ def awaits_first_report(instance: InstanceView) -> bool:
 
 def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
     """Return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
-    if instance.request.get("fixed_addresses"):
-        is_current = True
-    elif "machine" in instance.guest or "macs" in instance.guest:
-        is_current = Feature.ADDRESSES in instance.guest.get("features", ())
-    elif is_new:
-        is_current = True  # an older worker ignores them, and its report then lacks the feature
-    else:  # the node has not reported the guest, but may have started it
-        node = node_registry.get(db, instance.node or "")
-        features = node.worker.get("features", ()) if node and node.worker else ()
-        is_current = instance.origin is Origin.CREATED and Feature.ADDRESSES in features
+    is_current = instance.request.get("fixed_addresses") or _is_made_with(
+        db, instance, Feature.ADDRESSES, is_new=is_new
+    )
     return interfaces_of(instance.uuid, instance.request) if is_current else ()
+
+
+def has_gateway_routes(db: Database, instance: InstanceView, *, is_new: bool) -> bool:
+    """A guest of version 2 gets none: its seed must be the same on each node, because it may be reading it."""
+    if not instance.request.get("fixed_addresses"):
+        return False
+    return _is_made_with(db, instance, Feature.GATEWAY_ROUTES, is_new=is_new)
+
+
+def _is_made_with(db: Database, instance: InstanceView, feature: Feature, *, is_new: bool) -> bool:
+    if "machine" in instance.guest or "macs" in instance.guest:
+        return feature in instance.guest.get("features", ())
+    if is_new:
+        return True  # an older worker ignores it, and its report then lacks the feature
+    # The node has not reported the guest, but may have started it.
+    node = node_registry.get(db, instance.node or "")
+    features = node.worker.get("features", ()) if node and node.worker else ()
+    return instance.origin is Origin.CREATED and feature in features

@@ -38,7 +38,7 @@ from fleet.model.operation import (
 )
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
-from fleet.services.operations.addresses import domain_interfaces
+from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 
 LEASE_SECONDS_MIN: Final = 1.0
 LEASE_SECONDS_MAX: Final = 3600.0
@@ -236,6 +236,7 @@ class HeldOperation:
             user_data=instance.request.get("user_data", ""),
             networks=tuple(instance.request.get("networks", ())),
             interfaces=domain_interfaces(self.db, instance, is_new=is_new),
+            gateway_routes=has_gateway_routes(self.db, instance, is_new=is_new),
             host_name=instance.guest.get("host_name", ""),
             machine=instance.guest.get("machine", ""),
             panic_device=not instance.lacks_panic_device,
