@@ -43,11 +43,11 @@ def places(site: Site, uuids: list[str]) -> list[tuple[str, str]]:
     return [(instance.node, instance.pin) for instance in found]
 
 
-@pytest.mark.parametrize("ignore_pins", [False, True])
-def test_drain_moves_each_to_its_pin(site: Site, ignore_pins: bool) -> None:
+@pytest.mark.parametrize("options", [{}, {"ignore_pins": True}, {"destinations": ["n3"], "allow_any": True}])
+def test_drain_moves_each_to_its_pin(site: Site, options: dict[str, object]) -> None:
     uuids = pinned(site, *PINS)
 
-    task = site.run(site.drain(ignore_pins=ignore_pins))
+    task = site.run(site.drain(**options))
 
     assert (task.state, places(site, uuids)) == ("done", [(pin, pin) for pin in PINS])
     assert broken_constraints(site.db, site.context.configuration()) == []
