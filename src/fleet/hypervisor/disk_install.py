@@ -34,7 +34,8 @@ from fleet.hypervisor.contract import (
     raise_if_cancelled,
     refused,
 )
-from fleet.hypervisor.disk_copy import CALL_SECONDS, DISK_ELEMENT
+from fleet.hypervisor.disk_copy import CALL_SECONDS
+from fleet.hypervisor.disk_reader import DISK_ELEMENT
 from fleet.hypervisor.domain_xml import NAMESPACE, GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
 from fleet.hypervisor.guest_files import IMAGE_DISKS, OWN_DISK, SEED_FILE, require_room
