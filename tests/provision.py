@@ -149,6 +149,14 @@ PROMTOOL = Need(
     override="FLEET_TEST_PROMTOOL",
     serves="deploy tests of the alert rules, by the rules' own tests",
 )
+FENCE_AGENTS = Need(
+    name="fence agents",
+    commands=("fence_redfish",),
+    packages=("fence-agents",),
+    override="FLEET_TEST_FENCE_REDFISH",
+    serves="tests of the options that fleet gives to fence agents",
+    unpacks=False,
+)
 DNSMASQ = Need(
     name="dnsmasq",
     commands=("dnsmasq",),
@@ -199,6 +207,7 @@ SYSTEM_NEEDS = (
     IP,
     SSH,
     PROMTOOL,
+    FENCE_AGENTS,
     DNSMASQ,
     IPTABLES,
     SWTPM,

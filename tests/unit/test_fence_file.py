@@ -28,6 +28,30 @@ def test_values_become_the_agents_text(tmp_path):
     assert "s3cret" not in repr(device)
 
 
+def sent(agent, options):
+    return parse_devices({"nodes": {"n1": {"agent": agent, "options": options}}}, "")["n1"].options
+
+
+@pytest.mark.parametrize("off", [False, 0, "0", "False", "no", "OFF"])
+@pytest.mark.parametrize("flag", ["ssl_insecure", "ssl-insecure", "ssl", "notls", "secure", "sudo", "port_as_ip"])
+def test_flag_that_is_off_is_left_out(flag, off):
+    assert sent("fence_vmware_rest", {flag: off}) == {}
+
+
+@pytest.mark.parametrize(
+    ("agent", "options", "expected"),
+    [
+        ("fence_new", {"new_flag": False}, {}),
+        ("fence_new", {"new_option": "0"}, {"new_option": "0"}),
+        ("fence_apc", {"power_wait": 0, "password": "no"}, {"power_wait": "0", "password": "no"}),
+        ("fence_ilo4", {"lanplus": False}, {"lanplus": "0"}),
+        ("/usr/sbin/fence_zvmip", {"ssl": False}, {"ssl": "0"}),
+    ],
+)
+def test_zero_is_sent_where_the_agent_reads_it(agent, options, expected):
+    assert sent(agent, options) == expected
+
+
 @pytest.mark.parametrize(
     ("entry", "expected"),
     [
@@ -82,6 +106,7 @@ def test_invalid_file_is_refused(tmp_path, text, expected):
         ({"ip": "pdu", "plug": "1"}, {"ip": "pdu"}, True),
         ({"plug": "vm"}, {"plug": "vm"}, True),
         ({}, {}, True),
+        ({"plug": "vm", "port_as_ip": False}, {"plug": "vm"}, True),
         ({"ip": "pdu", "plug": "1"}, {"ip": "pdu", "plug": "2"}, False),
         ({"ip": "a", "plug": "1"}, {"ip": "b", "plug": "1"}, False),
         ({"ip": "bmc", "ipport": 6230}, {"ip": "bmc", "ipport": 6231}, False),

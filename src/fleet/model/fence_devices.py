@@ -22,10 +22,29 @@ _FORBIDDEN: Final = {
     "verbose": _LOGS_SECRETS,
     "verbose_level": _LOGS_SECRETS,
 }
-_FORMER_NAMES: Final = {"ipaddr": "ip", "port": "plug", "passwd": "password", "login": "username"}
+_FORMER_NAMES: Final = {
+    "ipaddr": "ip",
+    "port": "plug",
+    "passwd": "password",
+    "login": "username",
+    "secure": "ssh",
+    "sudo": "use_sudo",
+}
 _QUOTED: Final = ("plug", "password")  # YAML reads 010 as 8, which would be another machine
 # These select one of several devices behind an address.
 _SELECTORS: Final = ("ipport", "switch", "target", "systems_uri", "region")
+# Most agents test only whether a flag is present, so `ssl_insecure=0` would turn the certificate check off.
+# These are the flags of fence-agents 4.12 and 4.16, without the forbidden ones.
+_FLAGS: Final = frozenset(
+    """
+    aptpl baremetalsolution disable_http_filter disable_ssl earlyexit force graceful inet4_only inet6_only insecure
+    instance_filtering lanplus load_on_activate msi network_fencing no_shared_storage notls port_as_ip pve_node_auto
+    quiet readonly skip_race_check ssh ssl ssl_insecure ssl_secure stackdriver_logging suppress_errors use_cookies
+    use_sudo
+    """.split()  # noqa: SIM905  # a list would take a line for each name
+)
+_OFF: Final = ("0", "no", "off", "false")
+_SSL_OFF_NEEDS_ZERO: Final = ("fence_docker", "fence_zvmip")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +66,11 @@ def parse_devices(document: Any, where: str) -> dict[str, FenceDevice]:
         elif reasons := list(_entry_problems(entry)):
             problems += [ConfigProblem(f"nodes.{node}", reason, where) for reason in reasons]
         else:
-            options = {name: _text(value) for name, value in entry.get("options", {}).items()}
+            options = {
+                name: _text(value)
+                for name, value in entry.get("options", {}).items()
+                if not _is_left_out(entry["agent"], _canonical(name), value)
+            }
             devices[node] = FenceDevice(entry["agent"], options, entry.get("manual", False))
     for node, other in _twins(devices):
         problems.append(ConfigProblem(f"nodes.{node}", f"has the same address and plug as {other}", where))
@@ -89,6 +112,13 @@ def _entry_problems(entry: Any) -> Iterator[str]:
 def _arrives_whole(text: str) -> bool:
     """Agents read one option on each line, and strip white space and a pair of double quotes."""
     return text.isprintable() and text == text.strip() and not re.fullmatch('".*"', text)
+
+
+def _is_left_out(agent: str, name: str, value: str | int) -> bool:
+    """An option that is off is left out, unless the agent may have it on by default and reads its value."""
+    if name == "lanplus" or (name == "ssl" and agent.rpartition("/")[2] in _SSL_OFF_NEEDS_ZERO):
+        return False
+    return value is False or (name in _FLAGS and _text(value).lower() in _OFF)
 
 
 def _text(value: str | int) -> str:

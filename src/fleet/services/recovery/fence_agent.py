@@ -30,6 +30,7 @@ _HINTS: Final = {
     b"Ignoring unknown option": "it does not know one of its options",
     b"You have to ": "it lacks a required option",
     b"Unable to connect/login": "it could not connect or log in",
+    b"CERTIFICATE_VERIFY_FAILED": "it does not trust the device's certificate",
     b"Connection timed out": "the device did not answer",
     b"Connection lost": "it lost the connection",
     b"Unable to obtain correct plug status": "it could not read the power state; check address, login and plug",
