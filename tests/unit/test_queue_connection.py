@@ -27,14 +27,14 @@ def test_plain_url_names_host_port_and_database() -> None:
 def test_url_with_tls_uses_tls() -> None:
     client = connect("rediss://127.0.0.1:6380/0")
 
-    assert client.connection_pool.connection_class is redis.SSLConnection
+    assert isinstance(client.connection_pool.make_connection(), redis.SSLConnection)
 
 
 def test_unix_socket_is_path() -> None:
     client = connect("unix:///run/redis/redis.sock?db=2")
     options = options_of(client)
 
-    assert client.connection_pool.connection_class is redis.UnixDomainSocketConnection
+    assert isinstance(client.connection_pool.make_connection(), redis.UnixDomainSocketConnection)
     assert (options["path"], options["db"]) == ("/run/redis/redis.sock", 2)
 
 

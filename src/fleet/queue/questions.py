@@ -1,6 +1,7 @@
 """Synchronous requests to a node's worker over Redis pub/sub. A request fails at once if no worker is subscribed."""
 
 import json
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from fleet.backoff import Backoff
 from fleet.model.errors import WorkerSilent, WorkerUnavailable
 from fleet.queue.connection import queue_errors, unavailable
 from fleet.queue.jobs import queue_name
+from fleet.queue.primary import require_primary
 from fleet.telemetry import get_logger
 
 ANSWER_SECONDS: Final = 5
@@ -23,6 +25,7 @@ MALFORMED: Final = "the node's worker (sf-worker) sent a malformed answer"
 LISTEN_SECONDS: Final = 1.0
 PING_AFTER_TURNS: Final = 6  # pings are most of what an idle fleet costs Redis
 LOST_AFTER_TURNS: Final = 8
+RESP3: Final = 3  # redis-py's default protocol; the older one allows a subscriber only PING
 PAUSE_SECONDS_MIN: Final = 1.0
 PAUSE_SECONDS_MAX: Final = 4.0
 ANSWERING_MAX: Final = 64  # questions that a worker answers at once; it drops further ones
@@ -37,8 +40,8 @@ class Questions:
 
     def ask(self, node_id: int, question: Message) -> Message:
         key = f"{queue_name(node_id)}:answers:{uuid4()}"
-        with suppress(redis.RedisError):
-            self.client.ping()  # drops an idle connection to a former primary
+        with suppress(redis.RedisError):  # drops an idle connection to a former primary, dead or demoted
+            require_primary(self.client, self.client.execute_command("HELLO"))  # type: ignore[no-untyped-call]
         with queue_errors():
             if not self.client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
                 raise WorkerSilent("the node's worker (sf-worker) does not run, or cannot reach the queue")
@@ -79,7 +82,7 @@ def answer_questions(
     while not stop.is_set():
         try:
             with client.pubsub() as listener:  # type: ignore[no-untyped-call]
-                silent_turns = 0
+                subscription = _CheckedSubscription(client, listener)
                 while not stop.is_set():
                     wanted = {_channel(node_id).encode() for node_id in node_ids()}
                     if new := wanted - listener.channels.keys():
@@ -88,14 +91,10 @@ def answer_questions(
                         listener.unsubscribe(*old)
                     if not wanted:
                         stop.wait(LISTEN_SECONDS)
-                    elif message := listener.get_message(timeout=LISTEN_SECONDS):
-                        silent_turns = 0
+                    elif message := subscription.receive():
                         backoff.succeeded()
                         if message["type"] == "message" and answering.acquire(blocking=False):
                             Thread(target=run, args=(message["data"],), name="answer", daemon=True).start()
-                    else:
-                        silent_turns += 1
-                        _check_server(listener, silent_turns)
         except redis.RedisError as error:
             if isinstance(error, redis.TimeoutError | redis.ConnectionError):
                 lost()
@@ -104,12 +103,37 @@ def answer_questions(
             stop.wait(pause)
 
 
-def _check_server(listener: redis.client.PubSub, silent_turns: int) -> None:
-    """A dead host closes no connection, and redis-py's health check of a subscriber never waits for the reply."""
-    if silent_turns == PING_AFTER_TURNS:
-        listener.ping()
-    elif silent_turns >= LOST_AFTER_TURNS:
-        raise redis.TimeoutError("no reply to a ping")
+class _CheckedSubscription:
+    """Raises a RedisError when its server is dead or has become a replica.
+
+    A dead host closes no connection, and redis-py's health check of a subscriber never waits for the reply. A replica
+    still delivers messages, but the primary tells their senders that nobody listens.
+    """
+
+    def __init__(self, client: redis.Redis, listener: redis.client.PubSub) -> None:
+        self._client = client
+        self._listener: Any = listener
+        self._silent_turns = 0
+        self._pinged_at = time.monotonic()
+
+    def receive(self) -> Message | None:
+        """Wait for one turn. The reply to a ping is a message too."""
+        if time.monotonic() - self._pinged_at >= PING_AFTER_TURNS * LISTEN_SECONDS:
+            self._pinged_at = time.monotonic()
+            may_send_hello = self._listener.connection.protocol == RESP3
+            self._listener.execute_command("HELLO" if may_send_hello else "PING")
+        reply = self._listener.parse_response(block=False, timeout=LISTEN_SECONDS)
+        if reply is None:
+            self._silent_turns += 1
+            if self._silent_turns >= LOST_AFTER_TURNS:
+                raise redis.TimeoutError("no reply to a ping")
+            return None
+        self._silent_turns = 0
+        if isinstance(reply, dict):
+            require_primary(self._client, reply)
+            return {"type": "pong"}
+        message: Message | None = self._listener.handle_message(reply)
+        return message
 
 
 def _answer(client: redis.Redis, data: bytes, answer: Callable[[Message], Message]) -> None:
