@@ -9,6 +9,11 @@ tests:
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
       - {series: 'up{job="fleet", instance="b"}', values: '1x120'}
       - {series: 'fleet_ledger_up{instance="a"}', values: '1x120'}
+      - {series: 'fleet_database_server_up{server="db-1", instance="a"}', values: '1x120'}
+      - {series: 'fleet_database_semi_sync{server="db-1", instance="a"}', values: '1x15 0x8 1x95'}
+      - {series: 'fleet_database_server_up{server="db-2", instance="a"}', values: '1x15 0x5 1x98'}
+      - {series: 'fleet_database_replica_applying{server="db-2", instance="a"}', values: '1x15 _x6 0 1x97'}
+      - {series: 'fleet_database_replica_following{server="db-2", instance="a"}', values: '1x15 _x6 0 0 1x96'}
       - {series: 'fleet_http_problems_total{code="not_found", instance="a"}', values: '0+1x120'}
       - {series: 'fleet_http_problems_total{code="internal_error", instance="a"}', values: '2x120'}
       - series: 'fleet_http_request_seconds_bucket{method="POST", path="/instances", status="201", le="0.25"}'
@@ -116,6 +121,51 @@ tests:
         eval_time: 10m
         exp_samples:
           - {labels: '{alertname="FleetLedgerDown", instance="a"}', value: 1}
+
+  - name: the applier of one replica stops, and is repaired
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_replica_applying{server="db-2", instance="a"}', values: '1x4 0x24 1x15'}
+      - {series: 'fleet_database_replica_following{server="db-2", instance="a"}', values: '1x4 0x24 1x15'}
+      - {series: 'fleet_database_replica_applying{server="db-3", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_replica_following{server="db-3", instance="a"}', values: '1x45'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 8m, exp_samples: []}
+      - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="FleetReplicaNotApplying", server="db-2"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
+
+  - name: one replica is down, and another receives nothing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_server_up{server="db-2", instance="a"}', values: '0x45'}
+      - {series: 'fleet_database_server_up{server="db-3", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_replica_applying{server="db-3", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_replica_following{server="db-3", instance="a"}', values: '0x45'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: []}
+      - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="FleetReplicaDetached", server="db-2"}', value: 1}
+          - {labels: '{alertname="FleetReplicaDetached", server="db-3"}', value: 1}
+
+  - name: semi-synchronous replication is left off
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_semi_sync{server="db-1", instance="a"}', values: '1x4 0x24 1x15'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: []}
+      - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="FleetSemiSyncOff", server="db-1"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
 
   - name: the service has a defect
     interval: 1m

@@ -75,6 +75,32 @@ groups:
             A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
           runbook: docs/operator/monitoring.md#fleetcertificateexpiringsoon
 
+  - name: fleet-replication
+    rules:
+      - alert: FleetReplicaNotApplying
+        expr: min by (server) (fleet_database_replica_applying) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "MariaDB on {{ $labels.server }} is read-only and applies no changes: it cannot be promoted."
+          runbook: docs/operator/monitoring.md#fleetreplicanotapplying
+      - alert: FleetReplicaDetached
+        expr: >-
+          min by (server) (fleet_database_server_up) == 0
+          or min by (server) (fleet_database_replica_following) < min by (server) (fleet_database_replica_applying)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "MariaDB on {{ $labels.server }} does not answer, or receives nothing from the primary."
+          runbook: docs/operator/monitoring.md#fleetreplicadetached
+      - alert: FleetSemiSyncOff
+        expr: min by (server) (fleet_database_semi_sync) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Commits on {{ $labels.server }} wait for no replica: a failover can lose acknowledged writes."
+          runbook: docs/operator/monitoring.md#fleetsemisyncoff
+
   - name: fleet-ledger
     rules:
       - alert: FleetReconcilerStale

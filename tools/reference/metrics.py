@@ -9,7 +9,7 @@ from fleet.api.metrics import (
     PROBLEMS,
     REQUEST_SECONDS,
 )
-from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES, YES
+from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES, REPLICATION_GAUGES, YES
 
 COMMAND = "python -m tools.reference.metrics > docs/reference/metrics.md"
 PROCESS_METRICS = [
@@ -20,7 +20,7 @@ PROCESS_METRICS = [
 
 def metric_names() -> frozenset[str]:
     """Return the series names that a query can use."""
-    names = {LEDGER_UP, CERTIFICATE_EXPIRY, *(gauge.name for gauge in GAUGES)}
+    names = {LEDGER_UP, CERTIFICATE_EXPIRY, *(gauge.name for gauge in (*GAUGES, *REPLICATION_GAUGES))}
     names |= {f"{counter.name}_total" for counter in COUNTERS}
     for metric, _ in PROCESS_METRICS:
         suffixes = ("_total",) if metric.type == "counter" else ("_bucket", "_count", "_sum")
@@ -37,6 +37,7 @@ def page() -> str:
     counters = "\n".join(
         f"| `{one.name}_total` | {one.unit} | {one.meaning} | {_code(one.messages)} |" for one in COUNTERS
     )
+    replication = "\n".join(f"| `{one.name}` | {one.unit} | {one.meaning} |" for one in REPLICATION_GAUGES)
     process = ""
     for metric, labels in PROCESS_METRICS:
         suffix, unit = ("_total", "requests") if metric.type == "counter" else ("", "seconds")
@@ -58,6 +59,15 @@ not `sum`. Removed objects have no series. While the database is unavailable, on
 |---|---|---|---|
 | `{LEDGER_UP}` | | {YES} | {LEDGER_UP_MEANING} |
 {gauges}
+
+## The database servers
+
+If `DATABASE_URL` names several servers, each `sf-api` asks all of them, also while none accepts writes. The label
+`server` has the address and port. A replica here is any server that is read-only.
+
+| gauge | unit | meaning |
+|---|---|---|
+{replication}
 
 ## Counted from events
 

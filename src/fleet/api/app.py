@@ -54,6 +54,7 @@ from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
 from fleet.services.monitoring.metrics import Gauges
+from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from fleet.telemetry import get_logger
 
 THREADS: Final = 8
@@ -102,6 +103,7 @@ def create_app(
     app.state.lane_threads = LaneThreads()
     app.state.batcher = Batcher(context)
     app.state.gauges = Gauges(context.database)
+    app.state.replication = ReplicationGauges(context.database)
     app.state.certificate_expiry = certificate_expiry
     app.state.explain_quota = ExplainQuota()
     app.state.whole_list_quota = ExplainQuota("whole lists")

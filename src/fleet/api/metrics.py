@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 from fleet.api.problems import CODES
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.monitoring.metrics import Gauges
+from fleet.services.monitoring.replication_metrics import ReplicationGauges
 
 LEDGER_UP = "fleet_ledger_up"
 LEDGER_UP_MEANING = "Whether the ledger's database answered the scrape."
@@ -51,14 +52,14 @@ def observe_decision(seconds: float, outcome: str) -> None:
     _decision_seconds(outcome).observe(seconds)
 
 
-def exposition(gauges: Gauges, certificate_expiry: int | None) -> list[bytes]:
-    """Return the metrics of the fleet and of the API in Prometheus's text format, in parts."""
+def exposition(gauges: Gauges, replication: ReplicationGauges, certificate_expiry: int | None) -> list[bytes]:
+    """Return the metrics of the fleet, its database servers and the API in Prometheus's text format, in parts."""
     try:
         of_fleet = gauges.exposition()
     except DatabaseUnavailable:
         of_fleet = []
     of_api = _ApiCollector(is_ledger_up=bool(of_fleet), certificate_expiry=certificate_expiry)
-    return [*of_fleet, generate_latest(of_api)]
+    return [*of_fleet, generate_latest(replication), generate_latest(of_api)]
 
 
 @dataclass

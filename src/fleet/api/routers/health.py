@@ -53,4 +53,5 @@ def metrics(request: Request, ctx: ContextDep, bearer: BearerDep) -> Response:
     if token and not (bearer and hmac.compare_digest(bearer.credentials.encode(), token.encode())):
         raise Unauthenticated("the metrics require the bearer token that METRICS_TOKEN sets on this control host")
     state = request.app.state
-    return response_in_parts(exposition(state.gauges, state.certificate_expiry), CONTENT_TYPE_PLAIN_0_0_4)
+    parts = exposition(state.gauges, state.replication, state.certificate_expiry)
+    return response_in_parts(parts, CONTENT_TYPE_PLAIN_0_0_4)

@@ -49,7 +49,8 @@ class Database:
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._servers = Servers(url)
-        self.url = self._servers.urls[0]
+        self.urls = self._servers.urls
+        self.url = self.urls[0]
         self.is_sqlite = self.url.get_backend_name() == "sqlite"
         self._sleep = sleep
         self._monotonic = monotonic

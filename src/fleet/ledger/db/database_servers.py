@@ -23,6 +23,7 @@ CONNECT_TIMEOUT_SECONDS = 2
 ANSWER_TIMEOUT_SECONDS = 5
 PING_AFTER_IDLE_SECONDS = 45
 PORT = 3306
+WRITABLE = {0, "OFF"}  # values of read_only: a number before MariaDB 12, a word since
 _log = get_logger(__name__)
 
 
@@ -34,7 +35,11 @@ def urls_of(text: str) -> list[URL]:
     return [url if "charset" in url.query else url.update_query_dict({"charset": "utf8mb4"}) for url in urls]
 
 
-def _driver_options(url: URL) -> dict[str, Any]:
+def address_of(url: URL) -> str:
+    return f"{url.host}:{url.port or PORT}"
+
+
+def driver_options(url: URL) -> dict[str, Any]:
     is_local = url.host in {None, "127.0.0.1", "::1"} or "unix_socket" in url.query
     wants_tls = any(name.startswith("ssl") and name != "ssl_disabled" for name in url.query)
     return {
@@ -60,21 +65,21 @@ class Servers:
     def connect(self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any]) -> Any:
         """Connect to the current server, or to the next one that accepts writes."""
         if len(self.urls) == 1:
-            return dialect.connect(*arguments, **{**options, **_driver_options(self.urls[0])})
+            return dialect.connect(*arguments, **{**options, **driver_options(self.urls[0])})
         start = self._current
         error = None
         for index in [*range(start, len(self.urls)), *range(start)]:
             url = self.urls[index]
             address = {"host": url.host, "port": url.port or PORT}
             try:
-                connection = dialect.connect(*arguments, **{**options, **_driver_options(url), **address})
+                connection = dialect.connect(*arguments, **{**options, **driver_options(url), **address})
                 with connection.cursor() as cursor:
                     cursor.execute("SELECT @@global.read_only")
                     (read_only,) = cursor.fetchone()
             except pymysql.OperationalError as refused:
                 error = refused
                 continue
-            if read_only in {0, "OFF"}:  # a number before MariaDB 12, a word since
+            if read_only in WRITABLE:
                 self._switch(index, str(error))
                 record.info["server"] = index
                 return connection
@@ -122,5 +127,5 @@ class Servers:
             previous = self._current
             self._current = index
         if index != previous:
-            new, old = (f"{url.host}:{url.port or PORT}" for url in (self.urls[index], self.urls[previous]))
+            new, old = (address_of(url) for url in (self.urls[index], self.urls[previous]))
             _log.warning("database.server_changed", server=new, former=old, reason=reason, first_of_the_list=index == 0)

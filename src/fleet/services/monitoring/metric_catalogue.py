@@ -103,6 +103,13 @@ GAUGES = (
     GaugeSpec("scheduler_operations_overdue_seconds", "Longest wait of a due operation.", "seconds", ("kind",)),
 )
 
+_SERVER = ("server",)
+SERVER_UP = GaugeSpec("fleet_database_server_up", "Whether the server answered.", YES, _SERVER)
+SEMI_SYNC = GaugeSpec("fleet_database_semi_sync", "Whether the primary's commits wait for a replica.", YES, _SERVER)
+APPLYING = GaugeSpec("fleet_database_replica_applying", "Whether the replica's applier runs.", YES, _SERVER)
+FOLLOWING = GaugeSpec("fleet_database_replica_following", "Whether the replica receives and applies.", YES, _SERVER)
+REPLICATION_GAUGES = (SERVER_UP, SEMI_SYNC, APPLYING, FOLLOWING)
+
 COUNTERS = (
     CounterSpec(CAPACITY + "passes", "Successful reconciler passes.", "passes", (reconcile_history.ENDED,)),
     CounterSpec(CAPACITY + "pass_failures", "Failed reconciler passes.", "passes", (reconcile_history.FAILED,)),

@@ -1,0 +1,44 @@
+"""Prometheus metrics of the database servers. They matter most during a failover, so they do not need the primary."""
+
+import math
+import threading
+import time
+from typing import Final
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from fleet.ledger.db import replication
+from fleet.ledger.db.database import Database
+from fleet.services.monitoring.metric_catalogue import APPLYING, FOLLOWING, REPLICATION_GAUGES, SEMI_SYNC, SERVER_UP
+
+KEPT_SECONDS: Final = 5.0  # a scrape may need no login, and must not use up the account's connections
+
+
+class ReplicationGauges:
+    """Keep one for each process: it remembers the last answers."""
+
+    def __init__(self, database: Database) -> None:
+        self._urls = database.urls
+        self._lock = threading.Lock()
+        self._gauges: list[Metric] = []
+        self._read_at = -math.inf
+
+    def collect(self) -> list[Metric]:
+        if len(self._urls) == 1:
+            return []
+        with self._lock:
+            if time.monotonic() - self._read_at >= KEPT_SECONDS:
+                self._gauges = self._read()
+                self._read_at = time.monotonic()
+            return self._gauges
+
+    def _read(self) -> list[Metric]:
+        gauges = {spec: GaugeMetricFamily(spec.name, spec.meaning, labels=spec.labels) for spec in REPLICATION_GAUGES}
+        for server, state in replication.read(self._urls).items():
+            gauges[SERVER_UP].add_metric([server], state is not None)
+            if isinstance(state, replication.Primary):
+                gauges[SEMI_SYNC].add_metric([server], state.waits_for_replica)
+            elif isinstance(state, replication.Replica):
+                gauges[APPLYING].add_metric([server], state.applies)
+                gauges[FOLLOWING].add_metric([server], state.receives_and_applies)
+        return list(gauges.values())
