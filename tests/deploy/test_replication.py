@@ -1,7 +1,6 @@
 """Semi-synchronous replication with the settings and accounts of the role sf_mariadb, on private servers."""
 
 import json
-import re
 from contextlib import ExitStack, closing
 from hashlib import sha256
 from pathlib import Path
@@ -13,8 +12,8 @@ import yaml
 from fleet.ledger.db.database import Database
 from fleet.model.errors import DatabaseUnavailable
 from tests.deploy.roots import PLAYBOOKS, playbook
-from tests.servers import HOST, MariaDBServer, wait_until
-from tests.soak.runbooks import shell, sql
+from tests.servers import HOST, wait_until
+from tests.soak.runbooks import mariadb_of_role, shell, sql
 
 pytestmark = pytest.mark.system
 
@@ -42,17 +41,11 @@ def accounts_sql(tmp_path):
     return json.loads((tmp_path / "rendered.json").read_text())["accounts"].replace("REQUIRE SSL", "")
 
 
-def mariadb(server_id):
-    settings = re.findall(r"(?m)^(\w+) = (\w+)$", (ROLE / "templates/90-fleet.cnf.j2").read_text())
-    options = [f"--{name}={value}" for name, value in settings if name != "require_secure_transport"]
-    return MariaDBServer(options=[*options, f"--server-id={server_id}", f"--max-connections={MAX_CONNECTIONS}"])
-
-
 @pytest.fixture
 def servers(accounts_sql):
     with ExitStack() as stack:
-        primary = stack.enter_context(mariadb(1))
-        replica = stack.enter_context(mariadb(2))
+        primary = stack.enter_context(mariadb_of_role(1, f"--max-connections={MAX_CONNECTIONS}"))
+        replica = stack.enter_context(mariadb_of_role(2, f"--max-connections={MAX_CONNECTIONS}"))
         (primary.folder / "accounts.sql").write_text(accounts_sql)
         shell(primary, "mariadb < accounts.sql")
         grants = [f"GRANT INSERT ON fleet.* TO sf_{account}" for account in WRITERS]

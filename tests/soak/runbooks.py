@@ -6,7 +6,7 @@ import textwrap
 from pathlib import Path
 
 from tests.provision import MARIADB_DUMP, required
-from tests.servers import HOST, STATEMENT_SECONDS_MAX
+from tests.servers import HOST, STATEMENT_SECONDS_MAX, MariaDBServer
 
 ROOT = Path(__file__).parents[2]
 ROLES = ROOT / "deploy/ansible/roles"
@@ -15,6 +15,13 @@ ROLES = ROOT / "deploy/ansible/roles"
 def blocks(page, heading):
     section = (ROOT / "docs/operator" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return [textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?) *```", section)]
+
+
+def mariadb_of_role(server_id, *more_options):
+    """A server with the settings of the role sf_mariadb, without TLS."""
+    settings = re.findall(r"(?m)^(\w+) = (\w+)$", (ROLES / "sf_mariadb/templates/90-fleet.cnf.j2").read_text())
+    options = [f"--{name}={value}" for name, value in settings if name != "require_secure_transport"]
+    return MariaDBServer(options=[*options, f"--server-id={server_id}", *more_options])
 
 
 def shell(server, script, *, dumped=None):

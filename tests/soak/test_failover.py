@@ -22,8 +22,8 @@ from fleet.queue.questions import Questions
 from tests.faults.api_load import Api, Soak, assert_ledger_is_consistent, wait_until_all_is_done
 from tests.faults.cluster import NODE_CPUS, NODES, SETTINGS
 from tests.faults.rig import METRICS, WAIT_SECONDS_MAX, Rig
-from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
-from tests.soak.runbooks import ROLES, add_account, blocks, shell, sql
+from tests.servers import HOST, RedisServer, wait_until
+from tests.soak.runbooks import ROLES, add_account, blocks, mariadb_of_role, shell, sql
 from tests.support.fleet_setup import execute, rows
 
 pytestmark = pytest.mark.timeout(900)
@@ -55,9 +55,7 @@ def wait(done, what):
 
 
 def start_mariadb(stack, server_id):
-    settings = re.findall(r"(?m)^(\w+) = (\w+)$", (ROLES / "sf_mariadb/templates/90-fleet.cnf.j2").read_text())
-    options = [f"--{name}={value}" for name, value in settings if name != "require_secure_transport"]
-    server = stack.enter_context(MariaDBServer(options=[*options, f"--server-id={server_id}", "--read-only"]))
+    server = stack.enter_context(mariadb_of_role(server_id, "--read-only"))
     add_account(server, "fleet", "ALL ON fleet.*")  # root could write to a read-only server
     add_account(server, "sf_backup", "SELECT, TRIGGER ON fleet.*", "BINLOG MONITOR ON *.*")
     add_account(server, "sf_replication", "REPLICATION SLAVE ON *.*")
