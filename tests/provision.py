@@ -144,10 +144,17 @@ SSH = Need(
 PROMTOOL = Need(
     name="promtool",
     commands=("promtool",),
-    # The tool is part of the server's package; the server is never started.
+    # The tool is part of the server's package.
     packages=("prometheus",),
     override="FLEET_TEST_PROMTOOL",
     serves="deploy tests of the alert rules, by the rules' own tests",
+)
+PROMETHEUS = Need(
+    name="Prometheus",
+    commands=("prometheus",),
+    packages=("prometheus", "curl"),
+    override="FLEET_TEST_PROMETHEUS",
+    serves="the soak test of the installation guide",
 )
 FENCE_AGENTS = Need(
     name="fence agents",
@@ -207,6 +214,7 @@ SYSTEM_NEEDS = (
     IP,
     SSH,
     PROMTOOL,
+    PROMETHEUS,
     FENCE_AGENTS,
     DNSMASQ,
     IPTABLES,

@@ -1,9 +1,13 @@
-# What Prometheus needs to watch fleet, as a start: every control host, the alerts beside this file.
+# Watches the fleet of docs/operator/install.md; see docs/operator/monitoring.md. Paths are relative to this file.
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: fleet
     scrape_interval: 15s
+    # Remove these two lines for an API without TLS, such as that of `fleet run`.
+    scheme: https
+    tls_config: {ca_file: fleet-ca.pem}  # a copy of ca.pem in sf_secrets_dir
     # Where METRICS_TOKEN is set on the control hosts:
-    # authorization: {credentials_file: /etc/prometheus/fleet.token}
+    # authorization: {credentials_file: fleet.token}
     static_configs:
-      - targets: ["127.0.0.1:13000"]
+      # Every control host, by a name or address that its certificate has.
+      - targets: ["192.0.2.10:13000"]

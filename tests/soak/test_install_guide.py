@@ -1,4 +1,7 @@
-"""Run the commands of docs/operator/install.md on empty machines. With -s, print how long each step took."""
+"""Run the commands of docs/operator/install.md on empty machines, and monitor them as monitoring.md says.
+
+With -s, print how long each step took.
+"""
 
 import json
 import re
@@ -11,10 +14,41 @@ from tests.deploy.container_hosts import boot
 from tests.deploy.images import run
 from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
+from tests.provision import PROMETHEUS, required
 from tests.soak.debian_image import debian_image
+from tests.soak.runbooks import blocks
 
 # The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
+PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
+API_ADDRESS = "192.0.2.10:13000"
+
+
+def assert_prometheus_scrapes(site, shell):
+    """Prometheus gets the shipped files unchanged. It ends with the site."""
+    folder = site.folder / "prometheus"
+    folder.mkdir()
+    [set_up] = blocks("monitoring.md", "Set it up")
+    [ask_api] = blocks("monitoring.md", "The service")
+    shell(f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
+    options = f"--config.file=prometheus.yml --web.listen-address={PROMETHEUS_ADDRESS} --storage.tsdb.path=data"
+    shell(f"(cd {folder}; {required(PROMETHEUS).path} {options} &> log < /dev/null &)")
+
+    def ask(path):
+        answer = site.run("curl", "--silent", "--fail", f"http://{PROMETHEUS_ADDRESS}/api/v1/{path}", check=False)
+        return json.loads(answer)["data"] if answer else {}
+
+    def scraped():
+        return [target for target in ask("targets").get("activeTargets", []) if target["health"] != "unknown"]
+
+    wait_until(scraped, "Prometheus tries to scrape")
+    assert [(target["labels"]["instance"], target["lastError"]) for target in scraped()] == [(API_ADDRESS, "")]
+    wait_until(lambda: len(ask("query?query=node_sample_age_seconds")["result"]) == 2, "Prometheus has both nodes")
+    assert [series["value"][1] for series in ask("query?query=fleet_ledger_up")["result"]] == ["1"]
+    assert "FleetApiDown" in [rule["name"] for group in ask("rules")["groups"] for rule in group["rules"]]
+    ready = shell(ask_api.replace("/etc/prometheus", str(folder)).replace("INSTANCE", API_ADDRESS))
+    assert json.loads(ready)["database"] == "ok"
+    print("Prometheus scrapes the API", flush=True)
 
 
 @pytest.mark.timeout(3600)
@@ -48,6 +82,8 @@ def test_guide_leads_from_empty_machines_to_migrated_guest():
             # Only the first step downloads, so it runs outside the site's network.
             output = shell(step, ("env", f"HOME={home}") if number == 1 else site.enter)
             print(f"{output[-1500:]}\nstep {number}: {time.monotonic() - began:.0f} s", flush=True)
+            if "fleet node list" in step:
+                assert_prometheus_scrapes(site, shell)
 
         login = r"ssh -J root@192.0.2.12 root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
         wait_until(lambda: shell(f"{login} || true") == "web", "the guest accepts the SSH key", 900)
