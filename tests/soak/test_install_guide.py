@@ -22,17 +22,71 @@ from tests.soak.runbooks import blocks
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
 API_ADDRESS = "192.0.2.10:13000"
+GUIDE = (REPOSITORY / "docs/operator/install.md").read_text()
+*INSTALLATION, FIRST_GUEST = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
+
+pytestmark = pytest.mark.timeout(3600)
 
 
-def assert_prometheus_scrapes(site, shell):
+def shell(site, script, enter=None):
+    """Continue the workstation's shell session."""
+    save = "declare -p PWD PATH ${!FLEET_@} > ~/shell"
+    return run(*(enter or site.enter), "bash", "-ec", f'. ~/shell; cd "$PWD"\n{script}\n{save}')
+
+
+def follow(site, step, enter=None):
+    began = time.monotonic()
+    output = shell(site, step, enter)
+    print(f"{output[-1500:]}\n{step.splitlines()[0]} ...: {time.monotonic() - began:.0f} s", flush=True)
+
+
+@pytest.fixture(scope="module")
+def site():
+    """The fleet of the guide, before its first guest."""
+    with boot({"c1": 12, "h1": 12, "h2": 13}, empty=True) as site:
+        home = site.folder
+        site.inventory = home / "fleet-site"
+        (site.inventory / "group_vars").mkdir(parents=True)
+        (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES))
+        (home / ".ssh").mkdir()
+        shutil.copy(home / "key.pub", home / ".ssh/id_ed25519.pub")
+        (home / "shell").write_text(f"PWD='{REPOSITORY}'")
+        # Only the first step downloads, so it runs outside the site's network.
+        follow(site, INSTALLATION[0], ("env", f"HOME={home}"))
+        for step in INSTALLATION[1:]:
+            if "site.yml" in step:
+                shell(site, "(" + step.replace("site.yml", "site.yml --check --diff") + ")")
+                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in site.hosts.values()] == [""] * 3
+            if "node check" in step:
+                # Container hosts have no /dev/kvm, and the guide says that it works without.
+                report = shell(site, f"{step.rstrip()} || true")
+                assert re.findall(r"^failed +(\w+)", report, re.MULTILINE) == ["kvm", "kvm"], report
+            else:
+                follow(site, step)
+        yield site
+
+
+def test_guide_leads_from_empty_machines_to_migrated_guest(site):
+    (site.folder / "debian-12.img").symlink_to(debian_image(12))
+
+    follow(site, FIRST_GUEST)
+
+    login = r"ssh -J root@192.0.2.12 root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
+    wait_until(lambda: shell(site, f"{login} || true") == "web", "the guest accepts the SSH key", 900)
+    again = site.play("site.yml")
+    assert again.returncode == 0, again.output[-6000:]
+    assert [again.counts(name)["changed"] for name in site.hosts] == [0, 0, 0], again.output
+
+
+def test_prometheus_scrapes_the_api(site):
     """Prometheus gets the shipped files unchanged. It ends with the site."""
     folder = site.folder / "prometheus"
     folder.mkdir()
     [set_up] = blocks("monitoring.md", "Set it up")
     [ask_api] = blocks("monitoring.md", "The service")
-    shell(f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
+    shell(site, f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
     options = f"--config.file=prometheus.yml --web.listen-address={PROMETHEUS_ADDRESS} --storage.tsdb.path=data"
-    shell(f"(cd {folder}; {required(PROMETHEUS).path} {options} &> log < /dev/null &)")
+    shell(site, f"(cd {folder}; {required(PROMETHEUS).path} {options} &> log < /dev/null &)")
 
     def ask(path):
         answer = site.run("curl", "--silent", "--fail", f"http://{PROMETHEUS_ADDRESS}/api/v1/{path}", check=False)
@@ -46,47 +100,5 @@ def assert_prometheus_scrapes(site, shell):
     wait_until(lambda: len(ask("query?query=node_sample_age_seconds")["result"]) == 2, "Prometheus has both nodes")
     assert [series["value"][1] for series in ask("query?query=fleet_ledger_up")["result"]] == ["1"]
     assert "FleetApiDown" in [rule["name"] for group in ask("rules")["groups"] for rule in group["rules"]]
-    ready = shell(ask_api.replace("/etc/prometheus", str(folder)).replace("INSTANCE", API_ADDRESS))
+    ready = shell(site, ask_api.replace("/etc/prometheus", str(folder)).replace("INSTANCE", API_ADDRESS))
     assert json.loads(ready)["database"] == "ok"
-    print("Prometheus scrapes the API", flush=True)
-
-
-@pytest.mark.timeout(3600)
-def test_guide_leads_from_empty_machines_to_migrated_guest():
-    guide = (REPOSITORY / "docs/operator/install.md").read_text()
-    steps = re.findall(r"^```sh\n(.*?)^```", guide, re.MULTILINE | re.DOTALL)
-    with boot({"c1": 12, "h1": 12, "h2": 13}, empty=True) as site:
-        home = site.folder
-        site.inventory = home / "fleet-site"
-        (site.inventory / "group_vars").mkdir(parents=True)
-        (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES))
-        (home / "debian-12.img").symlink_to(debian_image(12))
-        (home / ".ssh").mkdir()
-        shutil.copy(home / "key.pub", home / ".ssh/id_ed25519.pub")
-        (home / "shell").write_text(f"PWD='{REPOSITORY}'")
-
-        def shell(script, enter=site.enter):
-            save = "declare -p PWD PATH ${!FLEET_@} > ~/shell"
-            return run(*enter, "bash", "-ec", f'. ~/shell; cd "$PWD"\n{script}\n{save}')
-
-        for number, step in enumerate(steps, 1):
-            if "site.yml" in step:
-                shell("(" + step.replace("site.yml", "site.yml --check --diff") + ")")
-                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in site.hosts.values()] == [""] * 3
-            if "node check" in step:
-                # Container hosts have no /dev/kvm, and the guide says that it works without.
-                report = shell(f"{step.rstrip()} || true")
-                assert re.findall(r"^failed +(\w+)", report, re.MULTILINE) == ["kvm", "kvm"], report
-                continue
-            began = time.monotonic()
-            # Only the first step downloads, so it runs outside the site's network.
-            output = shell(step, ("env", f"HOME={home}") if number == 1 else site.enter)
-            print(f"{output[-1500:]}\nstep {number}: {time.monotonic() - began:.0f} s", flush=True)
-            if "fleet node list" in step:
-                assert_prometheus_scrapes(site, shell)
-
-        login = r"ssh -J root@192.0.2.12 root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
-        wait_until(lambda: shell(f"{login} || true") == "web", "the guest accepts the SSH key", 900)
-        again = site.play("site.yml")
-        assert again.returncode == 0, again.output[-6000:]
-        assert [again.counts(name)["changed"] for name in site.hosts] == [0, 0, 0], again.output
