@@ -4,8 +4,10 @@ from contextlib import closing
 
 import pytest
 
+from fleet.api.metrics import exposition
 from fleet.ledger.db.database import Database
 from fleet.services.monitoring import replication_metrics
+from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from tests.servers import HOST, wait_until
 from tests.soak.runbooks import add_account, blocks, mariadb_of_role, shell, sql
@@ -145,6 +147,16 @@ def test_metrics_follow_the_servers(servers, monkeypatch):
 
     primary.pause()
     assert with_value(0) == {("primary", "server_up"), *of_replica}
+
+
+def test_scrape_reports_the_replica_while_the_primary_is_down(servers):
+    primary, replica = servers
+    primary.kill()
+    with closing(Database(f"mysql+pymysql://sf_api@{HOST}:{primary.port},{HOST}:{replica.port}/fleet")) as db:
+        lines = b"".join(exposition(Gauges(db), ReplicationGauges(db), None)).decode().splitlines()
+
+    assert "fleet_ledger_up 0.0" in lines
+    assert f'fleet_database_replica_applying{{server="{HOST}:{replica.port}"}} 1.0' in lines
 
 
 def test_single_server_has_no_metrics_of_replication(tmp_path):

@@ -12,6 +12,7 @@ from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import leases, operations
 from fleet.model.cluster_config import ClusterConfig
+from fleet.services.monitoring.metric_catalogue import REPLICATION_GAUGES
 from fleet.services.monitoring.rule_check import store_count
 from tests.e2e.served import As, Served, served_on
 from tests.support.attempts import settle
@@ -60,7 +61,9 @@ def scrape(caller: As) -> Series:
 
 
 def test_every_metric_that_is_described_is_in_scrape(admin: As) -> None:
-    assert metric_names() - {name for name, _ in scrape(admin)} == {CERTIFICATE_EXPIRY}  # this API has no TLS
+    absent = {CERTIFICATE_EXPIRY, *(gauge.name for gauge in REPLICATION_GAUGES)}  # no TLS, and one database server
+
+    assert metric_names() - {name for name, _ in scrape(admin)} == absent
 
 
 def test_refusals_and_decisions_are_counted_across_workers(admin: As) -> None:

@@ -122,12 +122,13 @@ def test_question_and_answer_meet_on_the_new_primary(pair):
     assert [entry for entry in pair.old.acl_log() if not entry["object"].startswith("client")] == []
 
 
-def test_subscriber_that_never_idles_moves_too(pair):
+def test_subscriber_that_never_idles_moves_too(pair, monkeypatch):
+    monkeypatch.setattr(questions, "ANSWERING_MAX", 0)  # an answer would meet READONLY
     pair.answer(pair.node())
     pair.fail_over()
 
     def has_moved():
-        pair.old.publish("node:1:questions", '{"answer_to": "forbidden"}')  # its answer fails for another reason
+        pair.old.publish("node:1:questions", "{}")
         return pair.new.pubsub_channels()
 
     wait_until(has_moved, seconds=WAIT_SECONDS, what="the node subscribes on the new primary", poll_seconds=0.002)
@@ -138,6 +139,7 @@ def test_with_the_older_protocol_the_subscriber_follows_the_inbox(pair):
     pair.answer(node)
     asking = Questions(pair.client(query="?protocol=2", blocking=True))
     assert asking.ask(1, {}) == {"is": "here"}
+    open_connections(node)
     inbox = Inbox(node)
     inbox.serve([1])
     pair.fail_over()

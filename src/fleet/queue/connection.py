@@ -14,7 +14,7 @@ from redis.sentinel import Sentinel
 from redis.utils import str_if_bytes
 
 from fleet.model.errors import InvalidRequest, QueueUnavailable
-from fleet.queue.primary import primary_pool
+from fleet.queue.primary import PrimaryPool
 
 CONNECT_SECONDS: Final = 1.0
 PRODUCER_SECONDS: Final = 1.0  # short, because the sweeper repeats a lost wake-up
@@ -40,7 +40,7 @@ def connect(url: str, *, blocking: bool = False, hasty_seconds: float | None = N
             options |= parse_url(url)  # type: ignore[no-untyped-call]
             if _pop_flag(options, "ssl", default=False):
                 options["connection_class"] = redis.SSLConnection
-            pool = primary_pool(**options)
+            pool = PrimaryPool(**options)
         pool.connection_class(**pool.connection_kwargs)  # else an unknown option would fail at the first command
     except (ValueError, TypeError, KeyError, redis.RedisError):
         # The original error repeats the value, which may be a secret.

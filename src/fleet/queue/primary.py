@@ -21,9 +21,7 @@ IS_REPLICA: Final = "the server at REDIS_URL is a replica, not the primary"
 
 
 class _PrimaryConnection(AbstractConnection):
-    def __init__(self, *, pool: redis.ConnectionPool, **options: Any) -> None:
-        super().__init__(**options)
-        self._pool = pool
+    pool: redis.ConnectionPool
 
     def on_connect_check_health(self, check_health: bool = True) -> None:  # noqa: FBT001, FBT002  # as in redis-py
         super().on_connect_check_health(check_health)
@@ -35,7 +33,7 @@ class _PrimaryConnection(AbstractConnection):
             return super().read_response(*arguments, **options)  # type: ignore[no-untyped-call]
         except redis.ResponseError as error:
             if isinstance(error, redis.ReadOnlyError) or str(error).startswith("UNBLOCKED "):
-                _leave(self._pool)
+                _leave(self.pool)
             raise
 
 
@@ -51,16 +49,19 @@ class _Unix(_PrimaryConnection, redis.UnixDomainSocketConnection):
     pass
 
 
-def primary_pool(connection_class: type = redis.Connection, **options: Any) -> redis.ConnectionPool:
-    """Takes the arguments of redis.ConnectionPool."""
-    classes: dict[type, Any] = {
-        redis.Connection: _Tcp,
-        redis.SSLConnection: _Tls,
-        redis.UnixDomainSocketConnection: _Unix,
-    }
-    pool = redis.ConnectionPool(classes[connection_class], **options)
-    pool.connection_kwargs["pool"] = weakref.proxy(pool)
-    return pool
+class PrimaryPool(redis.ConnectionPool):
+    def __init__(self, connection_class: type = redis.Connection, **options: Any) -> None:
+        classes: dict[type, Any] = {
+            redis.Connection: _Tcp,
+            redis.SSLConnection: _Tls,
+            redis.UnixDomainSocketConnection: _Unix,
+        }
+        super().__init__(classes[connection_class], **options)
+
+    def make_connection(self) -> Any:
+        connection: Any = super().make_connection()
+        connection.pool = weakref.proxy(self)
+        return connection
 
 
 def require_primary(client: redis.Redis, hello_reply: Any) -> None:
