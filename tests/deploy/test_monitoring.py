@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 import yaml
 
 from fleet.api.app import application
 from fleet.api.problems import CODES
 from fleet.ledger.checks import reconcile_history
-from tests.provision import PROMTOOL, required
+from tests.provision import PROMETHEUS, PROMTOOL, required
+from tests.servers import HOST, Server, wait_until
+from tests.support.tls_api import ServedWithTls
 from tools.reference.metrics import metric_names
 
 pytestmark = pytest.mark.system
@@ -153,6 +157,39 @@ def test_prometheus_accepts_rules_and_scrape() -> None:
     for what, name in (("rules", "alerts.yml"), ("config", "prometheus.yml")):
         done = ran(promtool.path, "check", what, str(FOLDER / name))
         assert done.returncode == 0, done.stdout + done.stderr
+
+
+class Prometheus(Server):
+    name = "prometheus"
+
+    def _command(self, port: int) -> list[str]:
+        options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={HOST}:{port}"]
+        return [str(self.program.path), *options]
+
+    def _answers(self, port: int) -> bool:
+        try:
+            return httpx.get(f"http://{HOST}:{port}/-/ready").is_success
+        except httpx.HTTPError:
+            return False
+
+
+def test_shipped_configuration_scrapes_an_api_with_tls(tmp_path: Path) -> None:
+    api = ServedWithTls(tmp_path)
+    prometheus = Prometheus(required(PROMETHEUS))
+    config = yaml.safe_load((FOLDER / "prometheus.yml").read_text(encoding="utf-8"))
+    config["scrape_configs"][0]["static_configs"] = [{"targets": [f"{HOST}:{api.port}"]}]
+    (prometheus.folder / "prometheus.yml").write_text(yaml.safe_dump(config), encoding="utf-8")
+    shutil.copy(FOLDER / "alerts.yml", prometheus.folder)
+    shutil.copy(api.ca_file, prometheus.folder / "fleet-ca.pem")
+
+    def values(metric: str) -> list[str]:
+        answer = httpx.get(f"http://{HOST}:{prometheus.port}/api/v1/query", params={"query": metric})
+        return [series["value"][1] for series in answer.json()["data"]["result"]]
+
+    with api, prometheus:
+        wait_until(lambda: bool(values("up")), seconds=60, what="Prometheus tries to scrape", poll_seconds=0.5)
+
+        assert values('up{job="fleet"}') == values("fleet_ledger_up") == ["1"]
 
 
 def test_each_alert_fires_when_it_should_and_no_other_does() -> None:
