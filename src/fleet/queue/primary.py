@@ -30,7 +30,7 @@ class _PrimaryConnection(AbstractConnection):
 
     def read_response(self, *arguments: Any, **options: Any) -> Any:
         try:
-            return super().read_response(*arguments, **options)  # type: ignore[no-untyped-call]
+            return super().read_response(*arguments, **options)
         except redis.ResponseError as error:
             if isinstance(error, redis.ReadOnlyError) or str(error).startswith("UNBLOCKED "):
                 _leave(self.pool)
