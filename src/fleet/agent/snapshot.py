@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -10,6 +11,7 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskCopyOut, HypervisorError, SizeCheck, file_errors, raise_if_cancelled
 from fleet.model.disk_snapshot import Part
+from fleet.model.errors import DatabaseUnavailable
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import snapshot
@@ -54,10 +56,13 @@ def _room_check(attempt: OperationAttempt) -> SizeCheck:
 
     def check(size_bytes: int) -> None:
         nonlocal allowed_bytes
-        if size_bytes > allowed_bytes:
-            with transfer_errors():
-                room_bytes = attempt.call(snapshot.room, size_bytes)
-            allowed_bytes = min(room_bytes, size_bytes + ROOM_STEP_BYTES)
+        if size_bytes <= allowed_bytes:
+            return
+        allowed_bytes = size_bytes + ROOM_STEP_BYTES
+        # A long copy outlives an outage of the API or the database. `reserve` checks its final size in any case.
+        with transfer_errors(), suppress(DatabaseUnavailable):
+            room_bytes = attempt.control.call(snapshot.room, attempt.leased, size_bytes)
+            allowed_bytes = min(allowed_bytes, room_bytes)
 
     return check
 

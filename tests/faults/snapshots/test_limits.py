@@ -9,10 +9,11 @@ import pytest
 
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.records import cluster_config, namespaces
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.request import InstanceRequest
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.monitoring.metrics import Gauges
+from fleet.services.operations import snapshot
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.snapshot import take_snapshot
 from tests.faults import sites
@@ -142,6 +143,23 @@ def test_schedule_repeats_a_copy_that_did_not_fit_only_when_it_might(
     store.holds = 10
     attempt()
     assert (copies[2:], len(listed(site))) == (["complete"], 1)
+
+
+def test_copy_outlives_an_outage_while_it_asks_for_room(
+    site: Outage, copies: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (uuid,) = site.fill(1)
+    requested = take_snapshot(site.context, uuid, None, None)
+    proven_store = snapshot.proven_store
+
+    def lose_database_during_copy(ctx):
+        if copies == ["stopped"]:  # it has begun, and is not complete yet
+            raise DatabaseUnavailable("gone")
+        return proven_store(ctx)
+
+    monkeypatch.setattr(snapshot, "proven_store", lose_database_during_copy)
+
+    assert (site.carry_out(requested.operation_id), copies) == ("done", ["complete"])
 
 
 def test_user_may_try_a_disk_that_has_shrunk_and_so_frees_its_schedule(site: Outage, store: Store) -> None:
