@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +20,7 @@ from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.host import read_host
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, sum_domains
+from fleet.time_limit import TimeLimit
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until
 
@@ -240,6 +242,21 @@ def test_daemon_starts_while_libvirt_is_down(tmp_path: Path) -> None:
 
     with pytest.raises(HypervisorError, match="cannot be reached"):
         driver.domains()
+
+
+def test_libvirt_is_not_sent_to_disks_whose_storage_hangs(
+    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver.create(SPEC)
+    storage_answers = threading.Event()
+    monkeypatch.setattr(os, "statvfs", lambda _path: storage_answers.wait())
+    monkeypatch.setattr(driver, "_file_limit", TimeLimit(0.05))
+
+    try:
+        with pytest.raises(HypervisorError, match=r"the storage at .* does not answer"):
+            driver.disk_sizes()
+    finally:
+        storage_answers.set()
 
 
 @pytest.mark.usefixtures("connection")

@@ -400,6 +400,7 @@ class LibvirtHypervisor(Hypervisor):
         return sizes
 
     def disk_sizes(self) -> Mapping[str, int]:
+        self._require_answer()
         return self._link.call(partial(resizing.read_disk_sizes, self._link))
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
