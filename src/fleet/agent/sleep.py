@@ -54,6 +54,7 @@ class IdleWatcher:
         earlier = self._timers
         self._timers = {}
         idle = []
+        cpu_percent = float(self.worker.settings.node_idle_cpu_percent)
         for node, awake in groupby(watched, lambda instance: instance.node):
             with logged_errors(_log, "idleness.unknown", node=node):
                 activity = self.worker.hypervisor_of(node).activity()
@@ -62,7 +63,7 @@ class IdleWatcher:
                     if instance.uuid not in activity:
                         continue
                     key = (instance.uuid, instance.updated_at_us)
-                    timer = earlier.get(key) or IdleTimer(instance.idle_seconds)
+                    timer = earlier.get(key) or IdleTimer(instance.idle_seconds, cpu_percent)
                     self._timers[key] = timer
                     if timer.observe(now, activity[instance.uuid]):
                         idle.append(instance)

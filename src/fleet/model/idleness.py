@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-CPU_NS_PER_SECOND: Final = 20_000_000  # 2 % of one CPU
+CPU_NS_PER_PERCENT: Final = 10_000_000  # in each second
 PACKETS_PER_SECOND: Final = 10
 WINDOW_SECONDS_MAX: Final = 30  # the rates are averages, so that a timer in the guest does not keep it awake
 
@@ -29,6 +29,7 @@ class Activity(NamedTuple):
 @dataclass(slots=True)
 class IdleTimer:
     seconds: int
+    cpu_percent: float  # of one CPU
     _idle_since: float = 0
     _window_since: float = 0
     _window_base: Activity | None = None
@@ -41,7 +42,7 @@ class IdleTimer:
         # Counters that fall belong to a guest that was started again.
         is_idle = (
             base is not None
-            and 0 <= activity.cpu_ns - base.cpu_ns < CPU_NS_PER_SECOND * window
+            and 0 <= activity.cpu_ns - base.cpu_ns < self.cpu_percent * CPU_NS_PER_PERCENT * window
             and 0 <= activity.packets - base.packets < PACKETS_PER_SECOND * window
         )
         if not is_idle:

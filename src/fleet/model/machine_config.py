@@ -130,6 +130,9 @@ class NodeKeys(ReservationKeys):
     )
     node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
     node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
+    node_idle_cpu_percent: Decimal = key(
+        "2", decimal(0, 100, above_low=True), "a sleepy guest is idle below this percentage of one CPU"
+    )
     api_url: str = key("", _TEXT, "the API's addresses, separated by commas, such as https://10.0.0.1:13000")
     api_ca_file: str = key("", or_empty(_PATH), "CA certificates that verify API_URL; empty: those of the system")
     node_token_file: str = key("", or_empty(_PATH), "file with the node's API token (fleet node token)")

@@ -52,6 +52,7 @@ sf_keys:
   - {key: NODE_STORAGE, kind: text}
   - {key: NODE_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
+  - {key: NODE_IDLE_CPU_PERCENT, kind: number, minimum: 0.001, maximum: 100}
   - {key: API_URL, kind: text}
   - {key: API_CA_FILE, kind: path}
   - {key: NODE_TOKEN_FILE, kind: path}
