@@ -37,6 +37,10 @@ EMPTIED = 1
 PROCESSES_MAX = 8
 """Each process starts its own servers."""
 
+LAB = Path(__file__).with_name("lab")
+LAB_TEST_SECONDS_MAX = 5400
+"""The first test's time includes building the lab."""
+
 MEMORY = Path("/dev/shm")
 MEMORY_FREE_MIN = 4 * 2**30
 
@@ -44,12 +48,16 @@ MEMORY_FREE_MIN = 4 * 2**30
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", action="store_true", help="leave out the tests marked slow or system")
     parser.addoption("--system", action="store_true", help="run the tests marked system instead of the others")
+    parser.addoption("--lab", action="store_true", help="run the tests of tests/lab instead of the others")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Most tests wait for a while, so there are more processes than cores; a few files are quicker in one."""
+    """Most tests wait for a while, so there are more processes than cores; a few files are quicker in one.
+
+    The lab needs the whole machine.
+    """
     few = config.option.keyword or all(".py" in argument for argument in config.args)
-    return 0 if few else min(2 * len(os.sched_getaffinity(0)), PROCESSES_MAX)
+    return 0 if few or config.option.lab else min(2 * len(os.sched_getaffinity(0)), PROCESSES_MAX)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -79,6 +87,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if item.path.is_relative_to(Path(__file__).with_name("faults")):
             item.add_marker(pytest.mark.system)
+        if item.path.is_relative_to(LAB):
+            item.add_marker(pytest.mark.timeout(LAB_TEST_SECONDS_MAX))
     deselected = {
         item
         for item in items
@@ -88,7 +98,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in deselected]
 
 
-def pytest_ignore_collect(collection_path: Path) -> bool | None:
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if collection_path.is_relative_to(LAB) != config.option.lab:
+        return True
     return True if collection_path == Path(__file__).with_name("soak") and not SOAK else None
 
 

@@ -130,7 +130,7 @@ IP = Need(
     commands=("ip",),
     packages=("iproute2",),
     override="FLEET_TEST_IP",
-    serves="deploy tests on booted hosts",
+    serves="deploy tests on container hosts",
     unpacks=False,
 )
 SSH = Need(
@@ -138,7 +138,7 @@ SSH = Need(
     commands=("ssh",),
     packages=("openssh-client",),
     override="FLEET_TEST_SSH",
-    serves="deploy tests on booted hosts",
+    serves="deploy tests on container hosts",
     unpacks=False,
 )
 PROMTOOL = Need(
@@ -222,6 +222,7 @@ SYSTEM_NEEDS = (
     CHROMIUM,
     OPENTOFU,
 )
+LAB_NEEDS = (MMDEBSTRAP, SYSTEMD_NSPAWN, IP, SSH, DNSMASQ)
 
 
 def find(need: Need) -> Program | Missing:
@@ -416,9 +417,11 @@ def _no_service_starts() -> Iterator[None]:
 
 if __name__ == "__main__":
     print("what the tests need:", flush=True)
-    provide(SYSTEM_NEEDS if "--system" in sys.argv else NEEDS)
     if "--system" in sys.argv:
+        provide(SYSTEM_NEEDS)
         from tests.support.outside_tools import provide_all  # it imports this module
 
         provide_all()
+    else:
+        provide(LAB_NEEDS if "--lab" in sys.argv else NEEDS)
     sys.exit(0)

@@ -1,0 +1,79 @@
+"""A guest in the lab, as its user, its hypervisor's kernel and the DHCP server see it."""
+
+import contextlib
+import shlex
+from collections.abc import Iterator
+
+from tests.deploy.images import run
+from tests.lab.lab import Lab, wait_for
+from tests.lab.machines import Machine
+
+# A fork has the host key of its source, and a lease can pass to another guest.
+SSH = ("ssh", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oConnectTimeout=60", "-oBatchMode=yes")
+
+
+class Guest:
+    def __init__(self, lab: Lab, name: str) -> None:
+        self.lab = lab
+        self.name = name
+        self.uuid = self.shown()["uuid"]
+
+    def shown(self):
+        return self.lab.json(f"instance show {self.name}")
+
+    def operations(self):
+        return self.lab.json(f"operation list --instance {self.uuid}")["items"]
+
+    def wait_for_state(self, state: str) -> None:
+        wait_for(lambda: self.shown()["state"] == state, f"{self.name} is {state}")
+
+    def address(self) -> str:
+        """From the DHCP server; empty before the first lease."""
+        (mac,) = self.shown()["mac_addresses"]
+        return self.lab.site.run("awk", f'$2 == "{mac}" {{ print $3 }}', "/run/leases")
+
+    def run(self, script: str, *, check: bool = True) -> str:
+        """Run a script in the guest, over the bridge."""
+        return run(*self.lab.site.enter, *SSH, self.address(), script, check=check)
+
+    def wait_for_boot(self) -> None:
+        wait_for(self.address, f"{self.name} gets an address")
+        wait_for(lambda: self.run("hostname", check=False) == self.name, f"{self.name} answers on SSH")
+
+    def boot_id(self) -> str:
+        return self.run("cat /proc/sys/kernel/random/boot_id")
+
+    def write(self, text: str) -> None:
+        self.run(f"echo {shlex.quote(text)} >/data/note && sync")
+
+    def read(self) -> str:
+        """Read from the disk, not from the page cache."""
+        return self.run("echo 3 >/proc/sys/vm/drop_caches; cat /data/note")
+
+    def qemu_pid(self, machine: Machine) -> str:
+        """Empty if the guest does not run there."""
+        return machine.run(f"pgrep -f '^[^ ]*qemu-system.* guest={self.uuid}'", check=False)
+
+    def assert_confined_kvm(self, machine: Machine) -> None:
+        pid = self.qemu_pid(machine)
+        assert pid, f"{self.name} does not run on {machine.name}"
+        assert machine.run(f"cat /proc/{pid}/attr/current") == f"libvirt-{self.uuid} (enforce)"
+        assert "anon_inode:kvm-vcpu:0" in machine.run(f"readlink /proc/{pid}/fd/*", check=False).split()
+
+
+@contextlib.contextmanager
+def created(lab: Lab, name: str, options: str, *, image: str = "tiny", memory: str = "128M") -> Iterator[Guest]:
+    """A guest that is running, but may still boot."""
+    size = f"--image {image} --memory {memory} --disk 1G"
+    with deleted_afterwards(lab, name):
+        lab.complete(f"instance create {name} {size} --ssh-key /root/.ssh/authorized_keys {options}")
+        yield Guest(lab, name)
+
+
+@contextlib.contextmanager
+def deleted_afterwards(lab: Lab, name: str) -> Iterator[None]:
+    try:
+        yield
+    finally:
+        if lab.attempt(f"instance show {name}").returncode == 0:
+            lab.complete(f"instance delete {name}")

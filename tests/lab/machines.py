@@ -1,0 +1,147 @@
+"""Lab machines: Debian with a kernel of its own, on a processor that QEMU emulates together with its AMD-V."""
+
+import contextlib
+import shlex
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.deploy.images import run
+from tests.deploy.site import Site, wait_until
+from tests.lab import images
+
+BOOT_SECONDS_MAX = 900
+# These spare the emulator work, or keep the kernel from distrusting its clock.
+KERNEL_OPTIONS = "no_timer_check mitigations=off tsc=reliable norandmaps nokaslr numa_balancing=disable init_on_alloc=0"
+SSH_OPTIONS = ("-oControlMaster=auto", "-oControlPersist=600", "-oControlPath=/run/ssh-%h", "-oServerAliveInterval=30")
+GUEST_BRIDGE = "guests"
+CARD_ADDRESS = "0000:01:00.0"
+"""QEMU's teaching device `edu`, in an IOMMU group of its own."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Hardware:
+    options: str
+    kernel_options: str
+    bridges: tuple[str, ...]  # one for each interface
+
+
+def hypervisor(cpu_model: str) -> Hardware:
+    # Without xsaveopt, the emulator refuses XSAVE too, and Linux hangs at boot.
+    options = f"""
+        -cpu {cpu_model},+svm,+npt,+xsaveopt -smp 2,sockets=2 -m 3G
+        -object memory-backend-ram,id=cell0,size=1536M -numa node,nodeid=0,cpus=0,memdev=cell0
+        -object memory-backend-ram,id=cell1,size=1536M -numa node,nodeid=1,cpus=1,memdev=cell1
+        -device intel-iommu,intremap=on,caching-mode=on
+        -device pcie-root-port,id=slot1,chassis=1 -device edu,bus=slot1
+    """
+    return Hardware(options=options, kernel_options="intel_iommu=on iommu=pt", bridges=("site", GUEST_BRIDGE))
+
+
+FILE_SERVER = Hardware(
+    options="-cpu qemu64 -m 512M",
+    kernel_options="systemd.mask=libvirtd.service systemd.mask=libvirt-guests.service",
+    bridges=("site",),
+)
+
+
+class Machine:
+    """All its state is in the site's folder, so another process can work with a machine that runs."""
+
+    def __init__(self, site: Site, name: str, hardware: Hardware) -> None:
+        self.site = site
+        self.name = name
+        self.address = site.addresses[name]
+        self.hardware = hardware
+        self.disk = site.folder / f"{name}.qcow2"
+        self._pid_file = site.folder / f"{name}.pid"
+        self._log = site.folder / f"{name}.log"  # QEMU's messages
+        self._console = site.folder / f"{name}.console"
+
+    def create(self, backing_file: Path) -> None:
+        options = ("-q", "-f", "qcow2", "-F", backing_file.suffix[1:], "-b", backing_file)
+        run(*images.qemu_command("qemu-img"), "create", *options, self.disk)
+        for bridge in self.hardware.bridges:
+            self.site.run("ip", "tuntap", "add", "mode", "tap", "name", f"{self.name}-{bridge}")
+            self.site.run("ip", "link", "set", "dev", f"{self.name}-{bridge}", "master", bridge, "up")
+
+    def start(self) -> None:
+        folder = self.site.folder
+        firmware = images.emulator() / "usr/share"
+        kernel_options = (
+            f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 {KERNEL_OPTIONS} {self.hardware.kernel_options}"
+            f" systemd.hostname={self.name} systemd.machine_id={uuid.uuid5(uuid.NAMESPACE_DNS, self.name).hex}"
+            f" systemd.setenv=LAB_ADDRESS={self.address}"
+        )
+        command = [
+            *images.qemu_command("qemu-system-x86_64"),
+            *("-L", firmware / "qemu", "-L", firmware / "seabios", "-nodefaults", "-display", "none"),
+            *("-machine", "q35,kernel-irqchip=split,sata=off,smbus=off,i8042=off"),
+            # Never KVM: a test must find the same processor on every machine.
+            *("-accel", "tcg,thread=multi,tb-size=1024", *self.hardware.options.split(), "-device", "virtio-rng-pci"),
+            *("-drive", f"file={self.disk},if=virtio,cache=writeback", "-pidfile", self._pid_file),
+            *("-chardev", f"file,id=console,path={self._console},append=on", "-serial", "chardev:console"),
+            *("-kernel", folder / "vmlinuz", "-initrd", folder / "initrd", "-append", kernel_options),
+        ]
+        for number, bridge in enumerate(self.hardware.bridges):
+            mac = f"02:00:00:01:{number:02}:{self.address.rpartition('.')[2]}"
+            command += ["-netdev", f"tap,id={bridge},ifname={self.name}-{bridge},script=no,downscript=no"]
+            command += ["-device", f"virtio-net-pci,netdev={bridge},mac={mac},romfile="]
+        self._pid_file.unlink(missing_ok=True)
+        self.site.run("sh", "-c", f"{shlex.join(map(str, command))} </dev/null >>{self._log} 2>&1 &")
+        wait_until(self._pid_file.exists, f"QEMU starts; see {self._log}", 60)
+
+    @property
+    def is_on(self) -> bool:
+        return self.site.run("sh", "-c", f"kill -0 $(cat {self._pid_file}) && echo on", check=False) == "on"
+
+    def wait_for_boot(self) -> None:
+        def booted() -> bool:
+            assert self.is_on, self._log.read_text() + self._console.read_text(errors="replace")[-2000:]
+            return self.run("systemctl is-system-running --wait", check=False) in {"running", "degraded"}
+
+        wait_until(booted, f"{self.name} boots", BOOT_SECONDS_MAX)
+
+    def run(self, script: str, *, check: bool = True, stdin: str = "") -> str:
+        """Run a script as root."""
+        ssh = ("ssh", *SSH_OPTIONS, self.name, f"bash -ec {shlex.quote(script)}")
+        return run(*self.site.enter, *ssh, check=check, stdin=stdin)
+
+    def reboot(self) -> None:
+        boot_id = "cat /proc/sys/kernel/random/boot_id"
+        before = self.run(boot_id)
+        self.run("systemctl reboot", check=False)
+        self._forget_connection()
+        wait_until(lambda: self.run(boot_id, check=False) not in {before, ""}, f"{self.name} reboots", BOOT_SECONDS_MAX)
+        self.wait_for_boot()
+
+    def shut_down(self) -> None:
+        self.run("systemctl poweroff", check=False)
+        wait_until(lambda: not self.is_on, f"{self.name} shuts down", BOOT_SECONDS_MAX)
+
+    @contextlib.contextmanager
+    def powered_off(self) -> Iterator[None]:
+        self._signal("KILL")
+        wait_until(lambda: not self.is_on, f"{self.name} is off")
+        self._forget_connection()
+        try:
+            yield
+        finally:
+            self.start()
+            self.wait_for_boot()
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        self._signal("STOP")
+        try:
+            yield
+        finally:
+            self._signal("CONT")
+            self._forget_connection()
+
+    def _signal(self, name: str) -> None:
+        self.site.run("sh", "-c", f"kill -{name} $(cat {self._pid_file})")
+
+    def _forget_connection(self) -> None:
+        self.site.run("ssh", *SSH_OPTIONS, "-O", "exit", self.name, check=False)

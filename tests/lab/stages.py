@@ -1,0 +1,177 @@
+"""Labs on which fleet is rolled out. A stage is the cached state of all hosts after a clean shutdown.
+
+| stage | starts from | adds |
+|---|---|---|
+| `disk` | `images.machine_root` | the wheel with its dependencies and their byte code; nothing has booted yet |
+| `local` | `disk` | `site.yml`, with local disks; the images `tiny` and `tiny-uefi` |
+| `nfs` | `local` | the NFS server, its export on both hypervisors, and `site.yml` again with `sf_node_storage` |
+
+A running lab writes only to copies and overlays. A change of `INPUTS` builds all stages anew. Any other change of
+fleet's code is copied into the lab after its boot.
+"""
+
+import contextlib
+import filecmp
+import hashlib
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+from fleet.trial.embedded_hosts.nodes import packages_folder
+from fleet.trial.embedded_hosts.packages import fetch
+from tests.deploy.images import build_wheel, cached, run
+from tests.deploy.roots import PLAYBOOKS, REPOSITORY, cache
+from tests.deploy.site import new_site
+from tests.lab import images
+from tests.lab.lab import NAMES, Lab
+from tests.lab.machines import CARD_ADDRESS, Machine
+from tests.provision import DNSMASQ, UNPACKED, required
+
+STAGES = ("local", "nfs")
+INPUTS = (
+    PLAYBOOKS,
+    REPOSITORY / "systemd",
+    REPOSITORY / "src/fleet/ledger/db/schema.py",
+    REPOSITORY / "src/fleet/trial/embedded_hosts/tiny.py",
+    images.PINS,
+    Path(images.__file__),
+    Path(__file__),
+)
+BUILDS_KEPT = 3  # each takes about 2 GiB
+NFS_MOUNT = "/mnt/nfs-1"
+LEASE_SECONDS = 240
+"""The NFS server keeps a dead host's locks for this long: until well after fleet has seen that the host is missing."""
+
+INVENTORY = {
+    "sf_api_workers": 1,
+    "sf_ksm": True,
+    "sf_user_id": 64900,
+    "sf_bridges": {"lan": "eth1"},
+    "sf_node_ram_reservation_gb": 0.25,
+    "sf_node_cpu_reservation_threads": 0,
+    "sf_node_disk_reservation_gb": 0,
+    # An emulated machine is always busy, and needs ten to twenty times as long for everything.
+    "sf_cluster_config": {"SCHEDULER_TARGET_LOAD": 0, "SCHEDULER_CACHE_TIMEOUT": 0},  # settings apply at once
+    "sf_node_idle_cpu_percent": 15,
+    "sf_health_seconds": 900,
+    "sf_guest_shutdown_seconds": 300,
+    "ansible_ssh_args": "-o ControlMaster=auto -o ControlPersist=300s -o ServerAliveInterval=30",
+    "ansible_ssh_timeout": 120,
+}
+H1 = {"sf_gpu_inventory": {"gpus": [{"uuid": "GPU-edu", "model": "QEMU edu", "pci_bus_id": CARD_ADDRESS}]}}
+SLOW_UNITS = r"""
+for unit in sf-resources sf-worker; do
+    printf '[Service]\nTimeoutStartSec=600\nWatchdogSec=180\n' |
+        install -D -m 644 /dev/stdin /etc/systemd/system/$unit.service.d/90-lab.conf
+done
+"""
+EXPORT = rf"""
+printf '[nfsd]\nvers3=n\nlease-time={LEASE_SECONDS}\ngrace-time={LEASE_SECONDS}\n' |
+    install -D -m 644 /dev/stdin /etc/nfs.conf.d/lab.conf
+install -d /srv/nfs-1
+echo '/srv/nfs-1 192.0.2.0/24(rw,sync,no_subtree_check,no_root_squash)' >>/etc/exports
+systemctl enable --now nfs-server
+"""
+MOUNT = f"""
+install -d {NFS_MOUNT}
+echo 's1:/srv/nfs-1 {NFS_MOUNT} nfs4 hard,retry=10,x-systemd.mount-timeout=600 0 0' >>/etc/fstab
+systemctl daemon-reload
+mount {NFS_MOUNT}
+"""
+
+
+@contextlib.contextmanager
+def boot(stage: str) -> Iterator[Lab]:
+    """Boot a lab in the state of that stage, which is built first if the cache lacks it."""
+    required(DNSMASQ)
+    build = build_folder()
+    disk = cached(build, "disk", images.build_disk)
+    local = cached(build, "local", lambda target: build_local(disk, target))
+    saved = cached(build, "nfs", lambda target: build_nfs(disk, local, target)) if stage == "nfs" else local
+    with resumed(disk, saved, with_server=stage == "nfs") as lab:
+        wheel = build_wheel(lab.site.folder)
+        if not filecmp.cmp(wheel, wheel_in(disk), shallow=False):
+            lab.replace_code(wheel)
+        lab.wait_for_nodes()
+        yield lab
+
+
+def build_folder() -> str:
+    """Return the cache's folder for the stages of today's inputs, and remove those that were used least recently."""
+    digest = hashlib.sha256(images.machine_root().name.encode())
+    for path in INPUTS:
+        for file in sorted([path, *path.rglob("*")]):
+            if file.is_file() and "__pycache__" not in file.parts:
+                digest.update(file.read_bytes())
+    name = f"lab/{digest.hexdigest()[:16]}"
+    cache(name).touch()
+    newest_first = sorted(cache("lab").iterdir(), key=lambda folder: folder.stat().st_mtime, reverse=True)
+    for folder in newest_first[BUILDS_KEPT:]:
+        shutil.rmtree(folder)
+    return name
+
+
+def wheel_in(disk: Path) -> Path:
+    (wheel,) = disk.glob("*.whl")
+    return wheel
+
+
+@contextlib.contextmanager
+def resumed(disk: Path, saved: Path | None, *, with_server: bool = False) -> Iterator[Lab]:
+    """Boot the hosts as they were saved. One that was not saved is new."""
+    with new_site(NAMES) as site:
+        for name in ("vmlinuz", "initrd", "key"):
+            shutil.copy(disk / name, site.folder)
+        (site.folder / "key.pub").write_text(run("ssh-keygen", "-y", "-f", disk / "key"))
+        lab = Lab(site)
+        machines = [lab.h1, lab.h2, lab.server] if with_server else [lab.h1, lab.h2]
+        disks: dict[Machine, Path] = dict.fromkeys(machines, disk / "root.raw")
+        if saved:
+            run("cp", "--archive", f"{saved}/site/.", site.folder)
+            disks |= {
+                machine: saved / machine.disk.name for machine in machines if (saved / machine.disk.name).exists()
+            }
+        lab.start(disks)
+        yield lab
+
+
+def save(lab: Lab, machines: list[Machine], target: Path) -> None:
+    for machine in machines:
+        machine.shut_down()
+    lab.control.shut_down()
+    (target / "site/c1").mkdir(parents=True)
+    for machine in machines:
+        shutil.move(machine.disk, target)
+    run("cp", "--archive", lab.site.folder / "c1/upper", target / "site/c1")
+    run("cp", "--archive", lab.site.inventory, target / "site")
+
+
+def build_local(disk: Path, target: Path) -> None:
+    wheel = wheel_in(disk)
+    tiny = fetch(packages_folder(UNPACKED), print)
+    with resumed(disk, None) as lab:
+        lab.site.write_inventory(**INVENTORY, sf_fleet_wheel=f"{{{{ inventory_dir }}}}/{wheel.name}")
+        shutil.copy(wheel, lab.site.inventory)
+        (lab.site.inventory / "host_vars").mkdir()
+        (lab.site.inventory / "host_vars/h1.json").write_text(json.dumps(H1))
+        for machine in lab.hypervisors.values():
+            machine.run(SLOW_UNITS)
+            machine.run("cat >/etc/hosts", stdin=(lab.site.folder / "hosts").read_text())
+        lab.roll_out()
+        for name in ("vmlinuz", "initramfs"):
+            shutil.copy(tiny / name, lab.control.path("/root"))
+        lab.fleet("image add tiny /root/vmlinuz --initrd /root/initramfs")
+        lab.fleet("image add tiny-uefi /root/vmlinuz --initrd /root/initramfs --firmware uefi")
+        save(lab, [lab.h1, lab.h2], target)
+
+
+def build_nfs(disk: Path, local: Path, target: Path) -> None:
+    with resumed(disk, local, with_server=True) as lab:
+        lab.server.run(EXPORT)
+        for machine in lab.hypervisors.values():
+            machine.run(MOUNT)
+        storage = {"sf_node_storage": "nfs-1", "sf_instances_path": f"{NFS_MOUNT}/instances"}
+        (lab.site.inventory / "group_vars/hypervisors.json").write_text(json.dumps(storage))
+        lab.roll_out()
+        save(lab, [lab.h1, lab.h2, lab.server], target)

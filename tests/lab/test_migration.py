@@ -1,0 +1,87 @@
+"""Live migration with local disks, between h1 and the older processor of h2."""
+
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.deploy.wire import CAPTURE, CAPTURING
+from tests.lab.guests import created
+from tests.lab.lab import wait_for
+
+COMMON_MODEL = "Nehalem"
+NEWER_FEATURE = "avx2"
+
+
+def cpu_flags(guest) -> list[str]:
+    return guest.run("grep -m1 ^flags /proc/cpuinfo").split()
+
+
+@contextlib.contextmanager
+def cpu_model(lab, model):
+    lab.fleet(f"ctl set-config CPU_MODEL {model}")
+    try:
+        yield
+    finally:
+        lab.fleet("ctl unset-config CPU_MODEL")
+
+
+def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
+    with cpu_model(lab, COMMON_MODEL), created(lab, "web", "--node h1") as web:
+        web.wait_for_boot()
+        assert COMMON_MODEL in web.run("grep -m1 'model name' /proc/cpuinfo")
+        web.write("on h1")
+        boot_id = web.boot_id()
+
+        with ThreadPoolExecutor() as pool:
+            capture = pool.submit(lab.site.run, "python3", "-c", CAPTURE, "h2-site")
+            wait_for(lambda: lab.site.run("ls", CAPTURING, check=False), "the capture starts")
+            try:
+                lab.complete("instance migrate web --to h2")
+            finally:
+                lab.site.run("rm", CAPTURING)
+        size, readable = map(int, capture.result().split())
+
+        assert size > 10_000_000
+        assert readable == 0
+        web.assert_confined_kvm(lab.h2)
+        assert web.read() == "on h1"
+        assert lab.h1.run("virsh list --all --name; ls /var/lib/sf/instances") == ""
+
+        web.write("on h2")
+        lab.complete("instance migrate web --to h1")
+
+        web.assert_confined_kvm(lab.h1)
+        assert web.read() == "on h2"
+        assert web.boot_id() == boot_id
+
+
+def test_guest_of_the_older_processor_migrates_to_the_newer_and_back(lab):
+    with created(lab, "old", "--node h2") as old:
+        old.wait_for_boot()
+        boot_id = old.boot_id()
+        assert NEWER_FEATURE not in cpu_flags(old)
+
+        for machine in (lab.h1, lab.h2):
+            lab.complete(f"instance migrate old --to {machine.name}")
+            old.assert_confined_kvm(machine)
+            assert old.boot_id() == boot_id
+
+
+def test_guest_of_the_newer_processor_is_refused_beforehand_and_moves_when_stopped(lab):
+    with created(lab, "new", "--node h1") as new:
+        new.wait_for_boot()
+        assert NEWER_FEATURE in cpu_flags(new)
+        new.write("on h1")
+
+        refused = lab.attempt("instance migrate new --to h2")
+
+        assert refused.returncode != 0
+        assert NEWER_FEATURE in refused.stderr
+        assert [operation["kind"] for operation in new.operations()] == ["create"]
+
+        lab.complete("instance stop new")
+        lab.complete("instance migrate new --to h2")
+        lab.complete("instance start new")
+        new.wait_for_boot()
+
+        assert NEWER_FEATURE not in cpu_flags(new)
+        assert new.read() == "on h1"
