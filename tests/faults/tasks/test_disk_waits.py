@@ -109,6 +109,22 @@ def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site:
     assert site.run(task).state == "done"
 
 
+def test_move_that_is_withdrawn_from_an_offline_storage_uses_no_attempt(site: Outage) -> None:
+    site.publish("n1", "n2", storage="nfs")
+    (uuid,) = site.fill(1)
+    task = site.evacuate()
+
+    for _ in range(steps.ATTEMPTS_MAX + 1):
+        for _ in range(3):  # to withdraw the earlier move, to let it wait, and to start the next one
+            task = site.step(task)
+        (move,) = task.moves
+        assert (task.state, move.state, move.attempts) == ("running", "moving", 1)
+        assert site.carry_out(move.operation_id or "", require_storage=offline) is WorkResult.WAITS
+        execute(site.db, "UPDATE task_moves SET retry_at = 0")
+
+    assert (site.run(task).state, ledger_state(site, uuid)) == ("done", ("running", "n2", 1))
+
+
 def test_create_leaves_a_node_whose_storage_has_just_gone_offline(site: Outage) -> None:
     created = site.create()
 

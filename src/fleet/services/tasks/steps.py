@@ -16,7 +16,7 @@ from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import MigrationStep, OperationView
+from fleet.model.operation import MigrationStep, OperationView, disk_wait
 from fleet.model.task import (
     DEADLINE_SECONDS,
     PARALLEL,
@@ -108,12 +108,16 @@ def waiting(task: Task, move: Move, why: str) -> Move:
 
 def retries(task: Task) -> list[Move]:
     """Give failed moves another attempt. A fence cancels moves too, but only an operator's cancel is final."""
-    return [
-        waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}")
-        for move in task.having(MoveState.FAILED, MoveState.CANCELLED)
-        if move.operation_id and move.attempts < ATTEMPTS_MAX
-        if move.state is MoveState.FAILED or not move.was_cancel_requested
-    ]
+    again = []
+    for move in task.having(MoveState.FAILED, MoveState.CANCELLED):
+        if not move.operation_id or (move.state is MoveState.CANCELLED and move.was_cancel_requested):
+            continue
+        if disk_wait(move.why):  # it was withdrawn while it waited, so that another destination gets a chance
+            why = f"it was taken back from {move.destination}, where it {move.why}"
+            again.append(waiting(task, replace(move, attempts=move.attempts - 1), why))
+        elif move.attempts < ATTEMPTS_MAX:
+            again.append(waiting(task, move, f"attempt {move.attempts} of {ATTEMPTS_MAX} failed: {move.why}"))
+    return again
 
 
 def instance_to_move(ctx: Context, task: Task, uuid: str) -> InstanceView | None:
