@@ -2,6 +2,7 @@
 
 import random
 import statistics
+from collections import Counter
 from contextlib import ExitStack
 from itertools import count
 from uuid import uuid4
@@ -76,12 +77,8 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
         for fill, rules, state in ((0.5, 0, "half full"), (0.85, 0.25, "85 % full, with rules")):
             for built in stages.values():
                 fill_up(built, fill, rules)
-            for variant in variants.values():  # a worker reads all new guests at its first create
-                wait_until(
-                    lambda on=variant: drive(on.port, on.token, clients=CLIENTS, seconds=1, bodies=on.bodies).times,
-                    seconds=60,
-                    what="creates succeed",
-                )
+            for name, variant in variants.items():
+                _warm_up(variant, f"{name}, {state}")
             measured = in_turns(server, variants, CLIENTS, (min(ROUNDS_MAX, pace[0]), pace[1]))
             title = f"processor time of a create with SURVIVE=node, {NODES:,} nodes, {state}"
             figure = against_peer(title, measured[FLEET].processor_time, measured[PEER].processor_time)
@@ -90,6 +87,22 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
             )
             figures.append(figure)
     return figures
+
+
+def _warm_up(variant: Variant, title: str) -> None:
+    """A worker reads all new guests at its first create."""
+    refusals: Counter[str] = Counter()
+
+    def has_created() -> bool:
+        load = drive(variant.port, variant.token, clients=CLIENTS, seconds=1, bodies=variant.bodies)
+        refusals.update(load.other)
+        return bool(load.times)
+
+    try:
+        wait_until(has_created, seconds=60, what=f"creates succeed ({title})")
+    except TimeoutError as error:
+        error.add_note(f"refusals: {dict(refusals)}" if refusals else "no answer came within a second")
+        raise
 
 
 def fill_up(built: Stage, fill: float, rules_share: float) -> None:
