@@ -65,6 +65,17 @@ def test_only_the_admin_gets_similar_names_for_an_unknown_node(owner, admin, nod
             assert answer.json().get("nearest", [])[:1] == nearest
 
 
+def test_command_shows_that_a_forced_pin_does_not_hold(served, fleet, node, new_name):
+    name = new_name("web")
+    other = new_name("other")
+    served.node(other)
+    assert fleet("instance", "create", name, "--cpus", "1", "--memory", "64", "--node", node).code == 0
+
+    assert fleet("instance", "update", name, "--node", other, "--force").code == 0
+
+    assert re.search(rf"^pin +{other} \(does not hold\)$", fleet("instance", "show", name).out, re.MULTILINE)
+
+
 def test_command_changes_and_shows_pin_labels_and_rules(fleet, node, new_name):
     name = new_name("web")
     create = ("instance", "create", name, "--cpus", "1", "--memory", "64", "--node", node, "--unique-name")

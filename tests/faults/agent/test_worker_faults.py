@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import node_names, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
 from fleet.model.lifecycle import InstanceState, OperationState
@@ -219,6 +219,17 @@ def test_pinned_create_is_never_redirected(rig: Rig) -> None:
 
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.homes(created.uuid) == [created.node]
+
+
+def test_create_that_is_pinned_elsewhere_is_redirected_to_its_pin(rig: Rig) -> None:
+    created = rig.create()
+    pin = next(name for name in node_names.ids(rig.db) if name != created.node)
+    rig.pin(created.uuid, pin)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+
+    assert rig.carry_out(created.operation_id) is WorkResult.REDIRECTED
+    assert rig.carry_out(created.operation_id) is WorkResult.DONE
+    assert rig.homes(created.uuid) == [pin]
 
 
 def test_delete_ends_unstarted_create(rig: Rig) -> None:
