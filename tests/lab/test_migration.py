@@ -7,7 +7,7 @@ from tests.deploy.wire import CAPTURE, CAPTURING
 from tests.lab.guests import created
 from tests.lab.lab import wait_for
 
-COMMON_MODEL = "Nehalem"
+COMMON_MODEL = "qemu64"  # the emulator lacks some feature of each model of a real processor
 NEWER_FEATURE = "avx2"
 
 
@@ -27,7 +27,7 @@ def cpu_model(lab, model):
 def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
     with cpu_model(lab, COMMON_MODEL), created(lab, "web", "--node h1") as web:
         web.wait_for_boot()
-        assert COMMON_MODEL in web.run("grep -m1 'model name' /proc/cpuinfo")
+        assert "QEMU Virtual CPU" in web.run("grep -m1 'model name' /proc/cpuinfo")
         web.write("on h1")
         boot_id = web.boot_id()
 
