@@ -1,0 +1,47 @@
+"""What a read makes of an instance whose pin differs from the state's."""
+
+from types import SimpleNamespace
+
+import pytest
+from tf.utils import Diagnostics
+
+from fleet.terraform.connection import SETTINGS, Connection
+from fleet.terraform.instance import InstanceResource
+from tests.support.scripted_api import scripted_api
+
+UUID = "0b1d6f0e-5a0c-4c5e-9d57-3f1f6f6a7c11"
+SHOWN = {
+    "uuid": UUID,
+    "name": "web",
+    "state": "running",
+    "cpus": 1,
+    "memory_mb": 64,
+    "disk_gb": 1,
+    "image": "",
+    "pending_resize": None,
+    "metadata": {},
+    "placement_rules": [],
+    "affinity": None,
+    "user_data_sha256": None,
+}
+
+
+@pytest.mark.parametrize(
+    ("node", "pin", "warnings"),
+    [("n2", "n1", []), ("n1", "n2", ["instance web is pinned to n2, but is on n1"])],
+    ids=["moved with its instance", "forced"],
+)
+def test_read_keeps_the_configured_pin_unless_the_new_one_does_not_hold(node, pin, warnings):
+    context = SimpleNamespace(diagnostics=Diagnostics())
+    with scripted_api() as api:
+        api.answers.append((200, SHOWN | {"node": node, "placement": {"node": "n2", "labels": {}}}, {}))
+        connection = Connection({"FLEET_URL": api.url, "FLEET_KEY": "key"})
+        connection.open(dict.fromkeys(setting.name for setting in SETTINGS))
+        resource = InstanceResource(connection)
+        unset = dict.fromkeys(attribute.name for attribute in resource.get_schema().attributes)
+
+        with connection.client:
+            state = resource.read(context, unset | {"id": UUID, "pin": "n1"})
+
+    assert [diagnostic.summary for diagnostic in context.diagnostics.to_pb()] == warnings
+    assert state["pin"] == pin
