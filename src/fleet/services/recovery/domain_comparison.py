@@ -25,7 +25,7 @@ from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes
+from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node_queries import ask_domains
@@ -138,8 +138,8 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
     payload = {"node": node.name, "previous_node": instance.node, "previous_state": str(entry.state)}
     change = replace(_as_read(entry), to_state=state)
     size = instance.size
-    if entry.charged_node is None and instance.sizes.charged != size:  # a move had reserved a size that it never got
-        size = instance.sizes.charged
+    if entry.charged_node is None and instance.next_size:
+        size = _size_to_charge(instance.sizes, domain)
         change = replace(change, size=Amounts(*size))
     rows = Plan(changes=(change,), events=_events(node, entry.uuid, FOUND, payload, by))
     if entry.charged_node == node.node_id:
@@ -147,6 +147,14 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
     request = PlacementRequest.model_validate({**instance.request, **size._asdict()})
     charge = charge_for(ctx, node.node_id, domain, instance.namespace, request)
     return observed_domains.record(ctx.database, charge, rows)
+
+
+def _size_to_charge(sizes: GuestSizes, domain: Domain) -> Size:
+    """Leave out what a resize had reserved but never applied. Only a domain that is off shows its next size."""
+    if domain.state.holds_capacity:
+        return sizes.charged
+    defined = Size(domain.vcpus, domain.memory_mb, domain.real_disk_gb or domain.disk_gb)
+    return smaller(sizes.charged, larger(sizes.current, defined))
 
 
 def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, by: str = "") -> bool:

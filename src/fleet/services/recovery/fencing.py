@@ -30,7 +30,7 @@ from fleet.model.operation import (
 )
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
-from fleet.services.operations import clean
+from fleet.services.operations import clean, migrate
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -147,8 +147,7 @@ def _end_move(
     if move.step == MigrationStep.SETTLE:
         # The guest has run on the fenced node. The source's older disk may be the only one that survives.
         clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
-        sizes = instance.sizes.as_json() if move.resizes else None  # the charge grows, but the guest has not
-        arrived = InstanceChange(uuid=instance.uuid, node_id=reservation.destination, next_size=sizes)
+        arrived = migrate.arrival(instance, move, reservation)
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
     leftovers = Leftovers.DELETED
     if move.node_id == reservation.source:

@@ -146,13 +146,11 @@ def _leave_to_destination(
 ) -> Plan:
     """The silent destination may have all that is left of the guest, so the instance is lost there, with its charge."""
     queue = operations.unfinished(ctx.database, instance.uuid)
-    lost = InstanceChange(
-        uuid=instance.uuid,
+    lost = replace(
+        migrate.arrival(instance, move, reservation),
         states={instance.state},
         to_state=InstanceState.LOST,
         lost_from=fencing.wanted_state(instance, queue),
-        node_id=reservation.destination,
-        next_size=instance.sizes.as_json() if move.resizes else None,  # the charge grows, but the guest has not
         error=ending.reason,
     )
     behind = _ended([operation for operation in queue if operation.uuid != move.uuid], ending.reason)
