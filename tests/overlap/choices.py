@@ -10,7 +10,6 @@ from fleet.services.operations.kinds import KINDS
 from tests.overlap.daemons import ROUNDS
 from tests.overlap.world import RENAMED, World
 
-INSTANCES_MAX = 4  # with few instances, operations meet on the same one
 BUSY = 5  # how much more likely an instance with open operations is
 
 Choices = Callable[[World], Sequence[str]]
@@ -24,7 +23,7 @@ def one_of(*values: str) -> Choices:
 
 
 def new_names(world: World) -> list[str]:
-    if sum(row["state"] not in {"lost", "error"} for row in world.instances()) >= INSTANCES_MAX:
+    if sum(row["state"] not in {"lost", "error"} for row in world.instances()) >= world.instances_max:
         return []
     return [letter for letter in ascii_lowercase if letter not in world.uuids][:1]
 
@@ -37,6 +36,17 @@ def guests(world: World) -> list[str]:
     return [row["name"] for row in _weighted_instances(world) if row["state"] in {"creating", "running", "stopped"}]
 
 
+def guests_with_false_size(world: World) -> list[str]:
+    if not world.invariants.has_unguarded_disks:
+        return []
+    return [
+        row["name"]
+        for row in world.instances()
+        for node in world.nodes.values()
+        if node.node_id == row["node_id"] and node.host.disk_sizes().get(row["uuid"], 0) > row["disk_gb"]
+    ]
+
+
 def resizes(world: World) -> list[str]:
     """Some ask for one vCPU more than the instance's node has left, so that the instance must move."""
     free = _free_cpus(world)
@@ -44,7 +54,8 @@ def resizes(world: World) -> list[str]:
     found = []
     for row in world.instances():
         if row["state"] in {"running", "stopped"} and row["uuid"] not in busy:
-            changes = ["cpus=1", "cpus=1", "cpus=2", "memory_mb=256", "memory_mb=1024", "disk_gb=6"]
+            changes = ["cpus=1", "cpus=1", "cpus=2", "memory_mb=256", "memory_mb=1024"]
+            changes += [f"disk_gb={row['disk_gb'] + 1}"] * 3
             too_many = row["cpus"] + free.get(row["node_id"], 0) + 1
             if too_many <= max(free.values(), default=0):
                 changes += [f"cpus={too_many}"] * 12
@@ -78,16 +89,33 @@ def _weighted_instances(world: World):
     return [row for row in world.instances() for _ in range(BUSY if row["uuid"] in busy else 1)]
 
 
+# Snapshots.
+
+
+def snapshots(world: World) -> list[str]:
+    """Also those of deleted instances."""
+    rows = world.db.rows("SELECT uuid FROM disk_snapshots WHERE state = 'ready' ORDER BY created_at")
+    return [world.invariants.contents.snapshots[row["uuid"]].name for row in rows]
+
+
+def guests_to_snapshot(world: World) -> list[str]:
+    """Those with fewer than two open snapshots."""
+    names = open_operations(world)
+    return [name for name in guests(world) if names.count(f"{name}.snapshot") < 2]
+
+
 def restores(world: World) -> list[str]:
-    """The stopped instances whose namespace has a snapshot."""
-    owners = {row["namespace"] for row in world.db.rows("SELECT namespace FROM disk_snapshots WHERE state = 'ready'")}
-    return [row["name"] for row in world.instances() if row["state"] == "stopped" and row["namespace"] in owners]
-
-
-def instances_with_snapshot(world: World) -> list[str]:
-    """Also deleted ones."""
-    rows = world.db.rows("SELECT instance_name FROM disk_snapshots WHERE state = 'ready' ORDER BY created_at")
-    return [row["instance_name"].removesuffix(RENAMED) for row in rows]
+    """A stopped instance that is not being restored, with any snapshot of its namespace."""
+    busy = {row["instance_uuid"] for row in world.operations("pending", "running") if row["kind"] == "restore"}
+    rows = world.db.rows("SELECT uuid, namespace FROM disk_snapshots WHERE state = 'ready' ORDER BY created_at")
+    return [
+        f"{instance['name']} {world.invariants.contents.snapshots[snapshot['uuid']].name}"
+        for snapshot in rows
+        for instance in world.instances()
+        if instance["state"] == "stopped"
+        and instance["namespace"] == snapshot["namespace"]
+        and instance["uuid"] not in busy
+    ]
 
 
 # Work.
@@ -95,6 +123,11 @@ def instances_with_snapshot(world: World) -> list[str]:
 
 def open_operations(world: World) -> list[str]:
     return [operation["name"] for operation in world.operations("pending", "running")]
+
+
+def operations_to_cancel(world: World) -> list[str]:
+    rows = world.operations("pending", "running")
+    return [row["name"] for row in rows if row["kind"] != "delete" and not row["cancel_requested_at"]]
 
 
 def failed_operations(world: World) -> list[str]:
@@ -173,17 +206,25 @@ def nodes_without_worker(world: World) -> list[str]:
     return [name for name, node in world.nodes.items() if node.host.is_on and not node.worker]
 
 
+def nodes_without_storage(world: World) -> list[str]:
+    return [name for name, node in world.nodes.items() if node.is_storage_offline]
+
+
 def working_nodes(world: World) -> list[str]:
     return [name for name, node in world.nodes.items() if node.processes]
 
 
 def nodes_to_switch_off(world: World) -> list[str]:
-    """A node that takes part in an operation. Little happens without nodes, so a second one dies only during work."""
+    """A node that takes part in an operation, or has an instance that a snapshot could bring back.
+
+    Little happens without nodes, so a second one dies only during work.
+    """
     if switched_off_nodes(world) and not working_nodes(world):
         return []
     involved = world.db.rows(
         """SELECT node_id FROM operations WHERE finished_at IS NULL UNION ALL
-        SELECT c.node_id FROM charges c JOIN operations o USING (instance_uuid) WHERE o.finished_at IS NULL"""
+        SELECT c.node_id FROM charges c JOIN operations o USING (instance_uuid) WHERE o.finished_at IS NULL UNION ALL
+        SELECT node_id FROM charges WHERE namespace IN (SELECT namespace FROM disk_snapshots WHERE state = 'ready')"""
     )
     nodes = [world.node_with(row["node_id"]) for row in involved]
     return [node.name for node in nodes if node.host.is_on]
@@ -197,6 +238,23 @@ def nodes_to_evacuate(world: World) -> list[str]:
     )
     names = {world.node_with(row["node_id"]).name for row in involved}
     return [name for name in dead_nodes(world) if name in names - under_way]
+
+
+def evacuation_options(world: World) -> Sequence[str]:
+    if snapshots(world):
+        return ("", "rebuild", "restore", "restore", "restore", "restore+rebuild")
+    return ("", "rebuild", "restore", "restore+rebuild")
+
+
+def snapshots_for_lost(world: World) -> list[str]:
+    """A node to evacuate, one of its instances, and any snapshot."""
+    return [
+        f"{name} {instance['name']} {snapshot}"
+        for name in nodes_to_evacuate(world)
+        for instance in world.instances()
+        if instance["node_id"] == world.nodes[name].node_id
+        for snapshot in snapshots(world)
+    ]
 
 
 def nodes_to_remove(world: World) -> list[str]:

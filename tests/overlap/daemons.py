@@ -25,10 +25,13 @@ from fleet.hypervisor.contract import Fault, HypervisorError, refused
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.errors import ApiUnavailable, FleetError
+from fleet.model.sample import STORAGE_OFFLINE
 from fleet.services.base.calls import NodeScope
+from fleet.storage_folder import StorageOffline
 from tests.overlap.hosts import Host
 from tests.overlap.processes import Process
 
+OFFLINE = "the storage does not answer"
 ROUNDS = ("watcher", "comparison", "idleness", "sampler")
 CALL_TROUBLES = ("lost-reply", "lost-request")
 HYPERVISOR_TROUBLES = ("refusal", "no-connection", "timeout")  # a call that times out has taken effect
@@ -131,6 +134,7 @@ class Node:
         self.is_registered = False
         self.was_removed = False
         self.is_frozen = False  # its guests run, but its daemons do not
+        self.is_storage_offline = False
         self.sampled_at = float("-inf")
         self.worker: WorkerContext | None = None  # None: it is dead
         self.wake_ups: dict[str, None] = {}  # the uuids of operations; Redis keeps them while the node is dead
@@ -163,6 +167,7 @@ class Node:
             heartbeat=Heartbeat(self._control),
             owner=self.name,
             node=self.name,
+            require_storage=self._require_storage,
             monotonic=clock,
             sleep=clock.sleep,
         )
@@ -226,8 +231,14 @@ class Node:
             body()
         del self.processes[key]
 
+    def _require_storage(self) -> None:
+        if self.is_storage_offline:
+            raise StorageOffline(OFFLINE)
+
     def _measure(self, name: str):
         sample = self._machine.sample(name)
         if self.storage:
             sample.metrics["storage"] = self.storage
+        if self.is_storage_offline:
+            sample.metrics[STORAGE_OFFLINE] = OFFLINE
         return sample

@@ -10,7 +10,7 @@ from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import Power
 from fleet.services.recovery import fence_agent
 from fleet.services.tasks.fence import Fencer
-from tests.overlap.invariants import Violation
+from tests.overlap.violation import Violation
 
 DUE_SECONDS = 421  # without a sample
 LEASE_SECONDS = 16

@@ -1,8 +1,7 @@
 """A model of libvirt and of the guests' folders. It follows the libvirt driver in `fleet.hypervisor`.
 
-A disk is its history: a tuple that grows by a new number whenever a guest starts to write to it. A copy holds all the
-data of another disk exactly if it begins with that disk's history. A blank disk begins a new history, and so does
-one from a snapshot, which may be given only to a guest whose restore or evacuation has asked for it.
+A disk has its own size and content (`disks.py`), and a domain its own vCPUs and memory. A definition from the ledger
+gives them to a new disk or domain. After that, only the calls of the driver change them, as the real ones would.
 
 libvirt carries a migration out by itself, so it continues when the worker dies:
 
@@ -16,6 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from fleet.hypervisor.contract import (
     Abilities,
@@ -28,35 +28,43 @@ from fleet.hypervisor.contract import (
     HypervisorError,
     MigrationSpec,
     never,
+    no_progress,
     raise_if_cancelled,
     refused,
 )
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReason, StopCause
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
-from fleet.model.sizes import GuestSizes, Size, live_size
+from fleet.model.sizes import GuestSizes, Size
+from tests.overlap.disks import Disk, History, read_file, write_file
 
-History = tuple[int, ...]
-POLLS = ("copying", "saving", "stopping", "migrating")  # the pauses inside long calls
+POLLS = ("copying", "saving", "stopping", "growing", "migrating")  # the pauses inside long calls
 MACHINE = "pc-q35-7.2"
+LEASE_SECONDS = 90  # of NFS 4
+LOCKED = "another host has locked the disk"
+
+
+class Shape(NamedTuple):
+    cpus: int
+    memory_mb: int
 
 
 @dataclass
 class Folder:
-    disk: History | None = None
+    disk: Disk | None = None
     own_disk: bool = False  # it comes from a snapshot, and has no base
     mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
+    lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
 
 
 @dataclass(kw_only=True)
 class Guest:
     """A domain in libvirt."""
 
-    spec: DomainSpec
-    current: Size
-    target: Size
+    spec: DomainSpec  # counts only as its metadata, of which `disk_gb` is a part
+    live: Shape  # of its process or its saved memory; without either, the same as `defined`
+    defined: Shape
     state: DomainState = DomainState.SHUT_OFF
     stopped_by: StopCause | None = StopCause.HOST
     paused_by: PauseReason | None = None  # counts only while it is paused
@@ -78,9 +86,9 @@ class Guest:
             uuid=self.spec.uuid,
             name=self.spec.name,
             state=self.state,
-            vcpus=min(self.current.cpus, self.target.cpus),
-            memory_mb=self.current.memory_mb,
-            disk_gb=self.current.disk_gb,
+            vcpus=min(self.live.cpus, self.defined.cpus),
+            memory_mb=self.live.memory_mb,
+            disk_gb=self.spec.disk_gb,
             owned=self.owned,
             disk_occupied_mb=0,
             stopped_by=self.stopped_by,
@@ -112,6 +120,7 @@ class Host(Hypervisor):
     peers: dict[str, "Host"]  # by migration URI
     numbers: Iterator[int]  # for the histories of disks
     poll: Callable[[str], None]  # lets others act in the middle of a long call
+    clock: Callable[[], float]
     scratch: Path
     before_restore: Callable[["Host", str, History], None]  # a guest is about to get this disk in place of its own
     copies: set[str] = field(default_factory=set)  # the guests that have a copy for a snapshot here
@@ -126,12 +135,25 @@ class Host(Hypervisor):
 
     # What happens without a worker.
 
-    def power_off(self) -> None:
+    def power_off(self, lease_seconds: int = LEASE_SECONDS) -> None:
         self.is_on = False
         for uuid, guest in list(self.guests.items()):
+            if self.shares_folder and guest.state is DomainState.RUNNING and uuid in self.folders:
+                self.folders[uuid].lock = (self.name, self.clock() + lease_seconds)
             self.halt(uuid, StopCause.HOST)
             if not guest.is_saved:  # libvirt forgets why a guest stopped
                 guest.stopped_by = StopCause.HOST
+
+    def power_on(self) -> None:
+        self.is_on = True
+        for uuid in list(self.transfers):
+            self.advance_transfer(uuid)  # they ended with the power
+        for folder in self.folders.values():
+            if folder.lock and folder.lock[0] == self.name:
+                folder.lock = None
+
+    def grow_disk(self, uuid: str, size_gb: int) -> None:
+        self.folders[uuid].disk = replace(self.disk(uuid), size_gb=size_gb)
 
     def halt(self, uuid: str, cause: StopCause) -> None:
         guest = self.guests.get(uuid)
@@ -141,7 +163,7 @@ class Host(Hypervisor):
         guest.stopped_by = cause
         guest.saved_spec = guest.spec if cause is StopCause.SAVED else None
         if cause is not StopCause.SAVED:
-            guest.current = guest.target
+            guest.live = guest.defined
         if not guest.is_defined:
             del self.guests[uuid]
 
@@ -167,12 +189,24 @@ class Host(Hypervisor):
         else:
             self._abort_transfer(uuid)
 
-    def disk(self, uuid: str) -> History | None:
+    def disk(self, uuid: str) -> Disk | None:
         return self.folders[uuid].disk if uuid in self.folders else None
 
-    def write(self, uuid: str) -> None:
-        if self.disk(uuid) is not None:
-            self.folders[uuid].disk += (next(self.numbers),)
+    def history(self, uuid: str) -> History | None:
+        disk = self.disk(uuid)
+        return disk and disk.history
+
+    def disk_gb(self, uuid: str) -> int | None:
+        """Return the size of a domain's disk. That of a foreign one is outside the folders, and never changes."""
+        guest = self.guests[uuid]
+        if guest.adopted or not guest.owned:
+            return guest.spec.disk_gb
+        disk = self.disk(uuid)
+        return disk and disk.size_gb
+
+    def write(self, uuid: str, kind: str = "write") -> None:
+        if disk := self.disk(uuid):
+            self.folders[uuid].disk = disk.after(self._entry(kind))
 
     # The driver's contract.
 
@@ -214,17 +248,20 @@ class Host(Hypervisor):
         spec = replace(spec, own_disk=has_own_disk)
         self._mark_creating(spec.uuid)
         self._write_files(spec)
-        if self.refuses_to_boot:
+        failure = refused("QEMU did not start") if self.refuses_to_boot else None
+        if failure is None and spec.starts:
+            failure = self._lock_conflict(spec.uuid)
+        if failure is not None:
             if not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid)):
                 del self.folders[spec.uuid]
-            raise refused("QEMU did not start")
-        size = Size(spec.cpus, spec.memory_mb, spec.disk_gb)
-        self.guests[spec.uuid] = Guest(spec=spec, current=size, target=size)
+            raise failure
+        shape = Shape(spec.cpus, spec.memory_mb)
+        self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape)
         if spec.starts:
             self.start(spec.uuid)
 
     def copy_disk(self, source, spec, progress, cancelled):
-        if source in self.guests and self.guests[source].current.disk_gb > spec.disk_gb:
+        if source in self.guests and min(self.guests[source].spec.disk_gb, self.disk_gb(source)) > spec.disk_gb:
             raise refused("the source's disk is larger than the fork has reserved")
         self._mark_creating(spec.uuid)
         if self.disk(spec.uuid) is not None:
@@ -238,20 +275,21 @@ class Host(Hypervisor):
         self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
         self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
-    def copy_out(self, uuid, progress, cancelled, _check_size):
-        """The file is an empty disk of the right size."""
+    def copy_out(self, uuid, progress, cancelled, check_size):
         self._existing(uuid)
+        self._require_lock(uuid)
         self.copies.add(uuid)
+        path = self.scratch / f"{next(self.numbers)}.qcow2"
         try:
             self.poll("copying")
             raise_if_cancelled(cancelled)
-            disk_gb = self._existing(uuid).current.disk_gb
+            disk_gb = self.sizes(uuid).current.disk_gb
+            self.write(uuid, "snapshot")
+            write_file(path, self.disk(uuid))
+            check_size(path.stat().st_size)
         except HypervisorError:
             self.discard_copy(uuid)
             raise
-        path = self.scratch / f"{disk_gb}.qcow2"
-        if not path.exists():
-            write_empty_qcow2(path, disk_gb * GIB)
         return DiskCopyOut(disk=path, variables=None, disk_gb=disk_gb, frozen=False)
 
     def discard_copy(self, uuid):
@@ -264,18 +302,19 @@ class Host(Hypervisor):
         uuid = spec.uuid
         if not replaces and uuid in self.guests:
             return
-        if sum(map(len, source.disk.chunks())) != source.disk.size_bytes:
-            raise refused("the snapshot is cut")
+        draft = self.scratch / f"{next(self.numbers)}.qcow2"
+        receive_file(source.disk, draft, no_progress, never)  # it would call these two by the real clock
+        check_disk(draft, spec.disk_gb)
         raise_if_cancelled(cancelled)
         self.poll("copying")
-        disk = (next(self.numbers),)
+        disk = replace(read_file(draft), size_gb=spec.disk_gb).after(self._entry("install"))
         if replaces:
             guest = self._existing(uuid)
             if guest.is_active:
                 raise refused("the guest is running")
-            self.before_restore(self, uuid, disk)
+            self.before_restore(self, uuid, disk.history)
             self.stop(uuid, force=True)  # discards its saved memory
-            guest.spec = replace(guest.spec, own_disk=True)
+            guest.spec = replace(guest.spec, own_disk=True, disk_gb=spec.disk_gb)
         elif uuid in self.guests:
             return
         else:
@@ -299,6 +338,7 @@ class Host(Hypervisor):
             raise refused("the domain is being migrated")
         if self.disk(uuid) is None and not guest.adopted:
             raise refused("the guest's disk is missing")
+        self._require_lock(uuid)
         if guest.state is DomainState.CRASHED:
             self.halt(uuid, StopCause.FORCED)
         if guest.is_saved:
@@ -326,7 +366,7 @@ class Host(Hypervisor):
             return
         if force and guest.is_saved:
             guest.stopped_by = StopCause.FORCED
-            guest.current = guest.target
+            guest.live = guest.defined
         elif guest.is_saved:
             self.start(uuid)
         if not force and guest.is_active:
@@ -344,15 +384,31 @@ class Host(Hypervisor):
         guest = self._existing(uuid)
         if guest.is_saved:
             raise refused("the guest is asleep; start it first")
-        target = target._replace(disk_gb=max(target.disk_gb, guest.current.disk_gb))
-        if not guest.is_active and target.disk_gb > guest.current.disk_gb:
-            guest.stopped_by = StopCause.FORCED  # the driver starts it paused to grow the disk
-        guest.target = target
-        guest.current = live_size(guest.current, target, guest.spec.request) if guest.is_active else target
+        if target.disk_gb > self.sizes(uuid).current.disk_gb:
+            self._require_lock(uuid)
+            self.grow_disk(uuid, target.disk_gb)
+            if not guest.is_active:
+                guest.stopped_by = StopCause.FORCED  # the driver starts it paused to grow the disk
+            self.poll("growing")
+        guest.spec = replace(guest.spec, disk_gb=self.sizes(uuid).current.disk_gb)
+        guest.defined = Shape(target.cpus, target.memory_mb)
+        if not guest.is_active:
+            guest.live = guest.defined
+        # A running guest takes what its empty slots hold, and gives nothing back.
+        if guest.live.cpus < target.cpus <= guest.spec.request.get("max_cpus", 0):
+            guest.live = guest.live._replace(cpus=target.cpus)
+        if guest.live.memory_mb < target.memory_mb <= guest.spec.request.get("max_memory_mb", 0):
+            guest.live = guest.live._replace(memory_mb=target.memory_mb)
 
     def sizes(self, uuid):
         guest = self._existing(uuid)
-        return GuestSizes(guest.current, guest.target)
+        disk_gb = self.disk_gb(uuid)
+        if disk_gb is None:
+            raise refused("the guest's disk is missing")
+        return GuestSizes(Size(*guest.live, disk_gb), Size(*guest.defined, disk_gb))
+
+    def disk_sizes(self):
+        return {uuid: disk_gb for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
 
     def adopt(self, uuid, name, namespace):
         guest = self._existing(uuid)
@@ -392,7 +448,10 @@ class Host(Hypervisor):
             raise refused("the folder holds a disk of the guest already")
         self._mark(spec.uuid, "shared" if shared else "copy")
         if not shared:
-            self.folders[spec.uuid].own_disk = spec.own_disk
+            folder = self.folders[spec.uuid]
+            if spec.own_disk or folder.own_disk:  # only an overlay of the image may stay
+                folder.disk = None
+            folder.own_disk = spec.own_disk
         self._write_files(spec)
 
     def migrate(self, spec: MigrationSpec):
@@ -428,6 +487,7 @@ class Host(Hypervisor):
         if not original.is_active:
             if spec.running or self.disk(spec.uuid) is None:
                 raise refused("the guest has just stopped")
+            self._require_lock(spec.uuid)
             original.state = DomainState.PAUSED
             original.paused_by = PauseReason.USER
             original.stopped_by = None
@@ -436,10 +496,12 @@ class Host(Hypervisor):
             raise refused("the destination does not take the guest")
         if destination.folders[spec.uuid].own_disk != original.spec.own_disk:
             raise refused("the destination has prepared another kind of disk")
+        if destination.disk(spec.uuid).size_gb != self.disk_gb(spec.uuid):
+            raise refused("the source and the target of the copy have different sizes")
         copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         destination.guests[spec.uuid] = copy
         if not spec.shared:
-            destination.folders[spec.uuid].disk = (next(self.numbers),)  # half a copy is worth nothing
+            destination.folders[spec.uuid].disk = Disk(self.disk_gb(spec.uuid), (self._entry("partial"),))
         self.transfers[spec.uuid] = Transfer(destination, original, copy, spec.shared)
 
     def _abort_transfer(self, uuid: str) -> None:
@@ -452,10 +514,23 @@ class Host(Hypervisor):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return self.guests[uuid]
 
+    def _lock_conflict(self, uuid: str) -> HypervisorError | None:
+        lock = self.folders.get(uuid, Folder()).lock
+        if lock is None or self.clock() >= lock[1]:
+            return None
+        return HypervisorError(Fault.DISK_LOCKED, LOCKED, by_request=True)
+
+    def _require_lock(self, uuid: str) -> None:
+        if conflict := self._lock_conflict(uuid):
+            raise conflict
+
     def _write_files(self, spec: DomainSpec) -> None:
         folder = self.folders.setdefault(spec.uuid, Folder())
         if folder.disk is None:
-            folder.disk = (next(self.numbers),)
+            folder.disk = Disk(spec.disk_gb, (self._entry("blank"),))
+
+    def _entry(self, kind: str) -> str:
+        return f"{kind} {next(self.numbers)}"
 
     def _is_free(self, uuid: str) -> bool:
         return self.disk(uuid) is None or self.has_own_copy(uuid)

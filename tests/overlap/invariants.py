@@ -5,11 +5,15 @@ from fleet.model.domain import DomainState
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import promises
-from tests.overlap.hosts import History, Host
+from tests.overlap.contents import Contents
+from tests.overlap.disks import History, descends
+from tests.overlap.hosts import Host
 from tests.overlap.ledger import Row
 from tests.overlap.neighbours import Arrivals
+from tests.overlap.sizes import Sizes
+from tests.overlap.violation import Violation
 
-MISSING = (0,)  # no disk has this history
+MISSING = ("missing",)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' IN ('rebuild', 'restore')
     GROUP BY instance_uuid"""
@@ -17,7 +21,8 @@ UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('de
     SELECT 1 FROM operations WHERE instance_uuid = i.uuid
         AND (kind = 'restore' OR params ->> 'method' IN ('rebuild', 'restore'))
         AND (finished_at IS NULL OR created_at > i.revision)))"""
-RESTORING = """SELECT 1 FROM operations o JOIN instances i ON i.uuid = o.instance_uuid JOIN nodes n ON n.id = o.node_id
+RESTORING = """SELECT o.uuid FROM operations o
+    JOIN instances i ON i.uuid = o.instance_uuid JOIN nodes n ON n.id = o.node_id
     WHERE i.uuid = ? AND n.name = ? AND o.kind = 'restore' AND o.state = 'running' AND o.step = 'replace'
         AND i.state IN ('stopped', 'deleting') AND NOT i.protected"""
 READING_DELETED = """SELECT i.name FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
@@ -26,18 +31,13 @@ READING_DELETED = """SELECT i.name FROM operations o JOIN instances i ON i.uuid 
         AND o.params ->> 'snapshot' NOT IN (SELECT uuid FROM disk_snapshots WHERE state = 'ready')"""
 
 
-class Violation(BaseException):
-    """An invariant is broken. It is no `Exception`, so that no handler in the code under test swallows it."""
-
-    def __init__(self, rule: str, detail: str) -> None:
-        super().__init__(f"{rule}: {detail}")
-        self.rule = rule
-
-
 class Invariants:
     def __init__(self, world) -> None:
         self.needed: dict[str, History] = {}  # by uuid: the newest disk of each live instance that has had a guest
         self.deleted_snapshots: set[str] = set()  # by users
+        self.has_unguarded_disks = False  # one was grown by hand, and its charge follows whatever the limit
+        self.sizes = Sizes(world)
+        self.contents = Contents(world)
         self._snapshots: dict[str, Row] = {}
         self._may_exceed = False  # in the current step
         self._unguarded: set[str] = set()
@@ -56,23 +56,29 @@ class Invariants:
 
     def follow_restore(self, host: Host, uuid: str, disk: History) -> None:
         """A host replaces a guest's disk. Only an open restore may give the old one up."""
-        if not self._world.db.rows(RESTORING, uuid, host.name):
+        restores = self._world.db.rows(RESTORING, uuid, host.name)
+        if not restores:
             raise Violation("a disk was replaced without a restore", f"that of {self._names[uuid]}")
+        self.contents.follow_replacement(restores[0]["uuid"])
         if uuid in self.needed:
             self.needed[uuid] = disk
 
     def check(self) -> None:
+        self.contents.check()  # first, while `needed` still has the disks from before this step
         if self._world.db.has_changed:
             self._world.db.has_changed = False
             self._check_ledger()
             self._check_promises()
             self._check_snapshots()
             self._follow_instances()
+            self.contents.follow_disks(self.needed)
+            self.sizes.follow_ledger()
             if problem := self._arrivals.problem():
                 raise Violation("a neighbour's rule was broken", problem)
         self._may_exceed = False
         self._check_single_guests()
         self._check_disks()
+        self.sizes.check()
 
     def _check_ledger(self) -> None:
         for row in self._world.db.rows(UNPROTECTED):
@@ -83,7 +89,8 @@ class Invariants:
         for over in found.over_limit:
             # Use that has not grown is above a limit that was lowered or first set, or was excused when it grew.
             has_grown = over.used > self._used.get((over.node, over.dimension), over.used)
-            if has_grown and not self._may_exceed and not self._returns_with_unguarded(over):
+            may_exceed = self._may_exceed or (self.has_unguarded_disks and over.dimension == "disk_gb")
+            if has_grown and not may_exceed and not self._returns_with_unguarded(over):
                 raise Violation("a node is over its limit", str(over))
         self._returning = {row["name"] for row in self._world.db.rows("SELECT name FROM nodes WHERE state = 'created'")}
         self._used = {}
@@ -116,6 +123,9 @@ class Invariants:
             return
         for uuid in ready.keys() - DiskSnapshotStore(self._world.ctx.settings).uuids():
             raise Violation("a snapshot has no files", ready[uuid]["name"])
+        for uuid, snapshot in ready.items():
+            if uuid not in self.contents.snapshots:
+                self.contents.follow_snapshot(snapshot)
         for row in db.rows(READING_DELETED):
             raise Violation("a snapshot was deleted while it is read", f"by {row['name']}")
 
@@ -145,7 +155,7 @@ class Invariants:
             if instance["state"] in {"running", "stopped"}:
                 host = world.node_with(instance["node_id"]).host
                 if uuid not in needed or (uuid in host.guests and self.newest_disk_was_given_up(uuid)):
-                    needed[uuid] = host.disk(uuid) or MISSING
+                    needed[uuid] = host.history(uuid) or MISSING
         self.needed = needed
         self._rebuilds = rebuilds
 
@@ -154,7 +164,7 @@ class Invariants:
         warnings = self._world.db.rows("SELECT payload FROM events WHERE object_id = ? AND level = 'warning'", uuid)
         if not any(OLDER_DISK in warning["payload"] for warning in warnings):
             return False
-        holders = [node for node in self._world.nodes.values() if node.host.disk(uuid) == self.needed[uuid]]
+        holders = [node for node in self._world.nodes.values() if node.host.history(uuid) == self.needed[uuid]]
         if not holders or not all(node.was_removed for node in holders):
             return False
         charges = self._world.db.rows("SELECT node_id FROM charges WHERE instance_uuid = ?", uuid)
@@ -174,8 +184,8 @@ class Invariants:
             for name, folder in node.host.folders.items():
                 uuid = name.partition(".")[0]
                 known = newest.get(uuid, self.needed.get(uuid))
-                if known is not None and folder.disk is not None and folder.disk[: len(known)] == known:
-                    newest[uuid] = folder.disk
+                if known is not None and folder.disk is not None and descends(folder.disk.history, known):
+                    newest[uuid] = folder.disk.history
         for uuid in self.needed:
             if uuid not in newest:
                 raise Violation("a needed disk was deleted", f"that of {self._names[uuid]}")

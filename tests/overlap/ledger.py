@@ -95,6 +95,10 @@ class MemoryDatabase(Database):
         """Read for the simulation itself, which is many times quicker than the ledger's views."""
         return self._sqlite.execute(statement, values).fetchall()
 
+    @property
+    def writes(self) -> int:
+        return self._sqlite.total_changes
+
     def contents(self) -> list[tuple]:
         tables = [table for table in metadata.tables if table != "snapshot_hosts"]  # it names a temporary folder
         return [tuple(row) for table in tables for row in self.rows(f"SELECT * FROM {table}")]

@@ -1,4 +1,4 @@
-"""Running the simulation: random steps from a seed, a written script, and the shrinking of a failure."""
+"""Running the simulation from a seed or from a written script, and the shrinking of a failure."""
 
 import logging
 import random
@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
-from itertools import islice
 
 import structlog
 from hypothesis import HealthCheck, Phase, find, settings
@@ -15,29 +14,11 @@ from hypothesis import strategies as st
 from hypothesis.database import InMemoryExampleDatabase, choices_to_bytes
 
 from fleet.model.errors import FleetError
-from tests.overlap.choices import jobs
-from tests.overlap.invariants import Violation
 from tests.overlap.settling import settle_and_check
 from tests.overlap.steps import STEPS, Impossible
+from tests.overlap.swarm import random_lines
+from tests.overlap.violation import Violation
 from tests.overlap.world import World
-
-LINES_MAX = 100
-DRAWS_MAX = 500  # most drawn steps make no sense once a run has stalled, so this ends it early
-# A run has only a few of the optional steps, so that those meet often ("swarm testing").
-OPTIONAL_PER_RUN = (3, 4, 5, 6, 8, 20)
-# Most faults need a move and a death. A share of the runs always has these, however many other steps are added.
-DYING_MOVES = {"resize": 3, "migrate": 3, "power_off": 1}  # each multiplies the step's weight
-DYING_MOVES_SHARE = 0.3
-EMPHASES = (0.5, 1, 2)  # each run multiplies the weight of each step by one of these
-CPUS = ((2, 4), (2, 2, 3), (2, 4, 4), (3, 4, 4), (2, 6, 6))  # of each node
-STORAGES = (
-    ("", "", ""),
-    ("", "", ""),
-    ("nfs", "nfs", "nfs"),
-    ("nfs", "nfs", "nfs"),
-    ("nfs", "nfs", ""),
-    ("", "nfs", "nfs"),
-)
 
 
 @dataclass
@@ -65,33 +46,6 @@ def play(script: str) -> dict[str, str]:
         for line in script.strip().splitlines():
             take(world, line.partition("#")[0])
         return settle_and_check(world)
-
-
-def random_lines(world: World, chance: random.Random) -> Iterator[str]:
-    """Yield each step after the previous one was taken, so that it suits the world as it is then."""
-    # The first instances land on the smallest node, so that they can outgrow it.
-    for name, cpus, storage in zip(("n1", "n2", "n3"), chance.choice(CPUS), chance.choice(STORAGES), strict=False):
-        yield f"node {name} {cpus} {storage}".strip()
-        if name == "n1" or chance.random() < 0.3:
-            yield _line(world, chance, "create")
-            yield from (f"run {job}" for job in jobs(world))
-    optional = [name for name, step in STEPS.items() if step.is_optional]
-    wanted = chance.choices(optional, [STEPS[name].weight for name in optional], k=chance.choice(OPTIONAL_PER_RUN))
-    focus = DYING_MOVES if chance.random() < DYING_MOVES_SHARE else {}
-    if focus:
-        wanted = [*focus, wanted[0]]
-    weights = [
-        0 if step.is_optional and name not in wanted else step.weight * chance.choice(EMPHASES) * focus.get(name, 1)
-        for name, step in STEPS.items()
-    ]
-    lines = (_line(world, chance, name) for name in chance.choices(list(STEPS), weights, k=DRAWS_MAX))
-    yield from islice(filter(None, lines), LINES_MAX)
-
-
-def _line(world: World, chance: random.Random, name: str) -> str:
-    """Empty: the step makes no sense now."""
-    choices = [word(world) for word in STEPS[name].words]
-    return " ".join([name, *map(chance.choice, choices)]).strip() if all(choices) else ""
 
 
 def take(world: World, line: str) -> str:

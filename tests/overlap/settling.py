@@ -11,9 +11,10 @@ from fleet.placement.storage.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay
-from fleet.services.operations.held_operation import record_of
+from fleet.services.operations.held_operation import has_own_disk, record_of
 from tests.overlap import choices, steps
-from tests.overlap.invariants import Violation
+from tests.overlap.hosts import LOCKED
+from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
 # Between the rounds. The long ones outlast every back-off and deadline.
@@ -33,6 +34,7 @@ COUNTERS = {
 def settle_and_check(world: World) -> dict[str, str]:
     """Return how each instance had settled before it was deleted, such as `running on n1`."""
     for name, node in world.nodes.items():
+        steps.regain_storage(world, name)
         if node.is_registered and not node.host.is_on:
             steps.power_on(world, name)
         elif node.is_registered and not node.worker:
@@ -43,6 +45,8 @@ def settle_and_check(world: World) -> dict[str, str]:
     settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
     for instance in settled:
         _check_instance(world, instance)
+    world.invariants.sizes.check_events()
+    _check_locked_restarts(world)
     _check_rebalances(world)
     _check_store(world)
     _check_domains(world)
@@ -135,7 +139,9 @@ def _check_instance(world: World, instance) -> None:
     charged = [(row["node_id"], row["cpus"], row["memory_mb"], row["disk_gb"]) for row in charges]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
         raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
-    is_outdated = needed is not None and node.host.disk(instance.uuid) != needed
+    if not guest.adopted and has_own_disk(instance) != node.host.folders[instance.uuid].own_disk:
+        raise Violation("the ledger has the wrong kind of disk", f"{shown}: {instance.guest}")
+    is_outdated = needed is not None and node.host.history(instance.uuid) != needed
     if is_outdated and not world.invariants.newest_disk_was_given_up(instance.uuid):
         raise Violation("a guest has an outdated disk", shown)
 
@@ -148,6 +154,11 @@ def _was_given_up(world: World, instance) -> bool:
     if world.nodes[instance.node].was_removed and not holders:
         return True
     return bool(world.db.rows(DOUBT_CUT_SHORT, instance.uuid))
+
+
+def _check_locked_restarts(world: World) -> None:
+    if world.db.rows("SELECT 1 FROM operations WHERE kind = 'evacuate' AND state = 'failed' AND error = ?", LOCKED):
+        raise Violation("a restart did not wait for a lock", LOCKED)
 
 
 def _check_rebalances(world: World) -> None:

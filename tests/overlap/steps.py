@@ -6,23 +6,24 @@ that makes no sense, as after shrinking, raises `Impossible` or a `FleetError` a
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import cluster_config, disk_snapshots, instances, operations
 from fleet.model.backtest import BacktestRequest
+from fleet.model.disk_snapshot import Part
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
-from fleet.model.sizes import Size
 from fleet.model.update import InstanceUpdate
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.backtest.comparison import compare
 from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.store import FILE_NAMES, DiskSnapshotStore
 from fleet.services.inventory import nodes
 from fleet.services.operations import snapshot_schedule
 from fleet.services.operations.cancel import cancel as cancel_operation
@@ -37,7 +38,7 @@ from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.retry import retry as retry_operation
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.update import update_instance
-from fleet.services.recovery import fencing, lost_node, removed_node
+from fleet.services.recovery import domain_audit, fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.survival import UNPROTECTED
@@ -50,9 +51,9 @@ from tests.overlap import choices, neighbours
 from tests.overlap.choices import Choices, one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
 from tests.overlap.fencer import fencing_turn
-from tests.overlap.hosts import POLLS, Guest
-from tests.overlap.invariants import Violation
+from tests.overlap.hosts import LEASE_SECONDS, POLLS, Guest, Shape
 from tests.overlap.ledger import TENANTS
+from tests.overlap.violation import Violation
 from tests.overlap.world import RENAMED, World
 
 ADMIN = Caller(namespace="system", key="admin")
@@ -216,7 +217,7 @@ def migrate(world, name, destination=None):
     _placed(migrate_instance(world.ctx, _instance(world, name), destination))
 
 
-@step(3, choices.guests, one_of("", "", "stopped", "scheduled", "scheduled"))
+@step(3, choices.guests_to_snapshot, one_of("", "stopped", "scheduled"))
 def snapshot(world, name, how=""):
     """`stopped`: a stop comes first, so that a restore can follow. `scheduled`: the time of its schedule has come."""
     instance = _instance(world, name)
@@ -231,31 +232,51 @@ def snapshot(world, name, how=""):
     snapshot_schedule.start_due(world.ctx)
 
 
-def _latest_snapshot(world: World, name: str):
-    found = disk_snapshots.latest(world.db, _instance(world, name).uuid)
+def _snapshot(world: World, name: str):
+    """`a.2` is the second snapshot of instance a, and `a` its latest one."""
+    taken = world.invariants.contents.snapshots
+    named = [uuid for uuid, snapshot in taken.items() if name in {snapshot.name, snapshot.name.partition(".")[0]}]
+    found = named and disk_snapshots.get(world.db, named[-1])
     require(found)
     return found
 
 
-@step(8, choices.restores, choices.instances_with_snapshot, is_optional=False)
+@step(8, choices.restores, is_optional=False)
 def restore(world, name, source):
     instance = _instance(world, name)
-    restore_instance(world.ctx, instance.uuid, instance.namespace, _latest_snapshot(world, source).uuid)
+    found = _snapshot(world, source)
+    accepted = restore_instance(world.ctx, instance.uuid, instance.namespace, found.name)
+    world.invariants.contents.asked_for[accepted.operation_id] = found.uuid
 
 
-@step(2, choices.new_names, choices.instances_with_snapshot, is_optional=False)
+@step(2, choices.new_names, choices.snapshots, is_optional=False)
 def create_from(world, name, source):
     require(name not in world.uuids)
-    found = _latest_snapshot(world, source)
-    request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.uuid)
+    found = _snapshot(world, source)
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.name)
     world.uuids[name] = _placed(create_instance(world.ctx, found.namespace, request)).uuid
+    world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
 
 
-@step(1.5, choices.instances_with_snapshot, is_optional=False)
+@step(1, choices.snapshots, is_optional=False)
 def delete_snapshot(world, source):
-    found = _latest_snapshot(world, source)
+    found = _snapshot(world, source)
     catalogue.delete(world.ctx, found, by=ADMIN.by)
     world.invariants.deleted_snapshots.add(found.uuid)
+
+
+@step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
+def damage(world, source, how):
+    """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
+    path = DiskSnapshotStore(world.ctx.settings).folder / _snapshot(world, source).uuid / FILE_NAMES[Part.DISK]
+    require(path.exists())
+    content = path.read_bytes()
+    if how == "altered":
+        path.write_bytes(content.replace(b"snapshot", b"garbage!"))
+    elif how == "cut":
+        path.write_bytes(content[:-1])
+    else:
+        path.unlink()
 
 
 # Operators.
@@ -286,7 +307,7 @@ def claim(world, tenant, lifetime):
         claims.create(world.db, ADMIN, tenant, Amounts(1, 512, 3), lifetime, uuid=world.new_uuid(), retry_key=None)
 
 
-@step(2, choices.open_operations)
+@step(2, choices.operations_to_cancel)
 def cancel(world, name):
     cancel_operation(world.ctx, _operation(world, name, "pending", "running"), by=ADMIN.by)
 
@@ -311,14 +332,45 @@ def drain(world, name, ignore_pins=""):
     drain_task.start(world.ctx, drain_task.preview(world.ctx, name, ignore_pins=bool(ignore_pins)), by=ADMIN.by)
 
 
-@step(5, choices.nodes_to_evacuate, one_of("", "rebuild", "restore", "restore+rebuild"), is_optional=False)
+@step(5, choices.nodes_to_evacuate, choices.evacuation_options, is_optional=False)
 def evacuate(world, name, options=""):
+    _evacuate(world, name, rebuild="rebuild" in options, restore="restore" in options)
+
+
+@step(1.5, choices.snapshots_for_lost, is_optional=False)
+def evacuate_choosing(world, name, instance_name, source):
+    """The operator chooses the snapshot of one instance."""
+    chosen = {_instance(world, instance_name).uuid: _snapshot(world, source).uuid}
+    _evacuate(world, name, snapshots=chosen)
+
+
+def _evacuate(world: World, name: str, **options) -> None:
     """The operator waits until the node has been silent for long enough."""
     node = _node(world, name)
     require(not node.host.is_on)
     world.wait(max(0, node.sampled_at + SILENT_SECONDS - world.clock()))
-    planned = evacuate_task.preview(world.ctx, name, rebuild="rebuild" in options, restore="restore" in options)
-    evacuate_task.start(world.ctx, planned, ADMIN)
+    planned = evacuate_task.preview(world.ctx, name, **options)
+    task = evacuate_task.start(world.ctx, planned, ADMIN)
+    world.invariants.contents.follow_dry_run(replace(planned, id=task.id), options.get("snapshots", {}))
+
+
+@step(0.7, choices.guests)
+def grow_disk(world, name):
+    """Somebody grows the disk of a running guest with virsh."""
+    instance = _instance(world, name)
+    host = _node(world, instance.node).host
+    guest = host.guests.get(instance.uuid)
+    require(guest and guest.state is DomainState.RUNNING and not guest.adopted and instance.uuid not in host.transfers)
+    host.grow_disk(instance.uuid, host.disk_gb(instance.uuid) + 1)
+    host.write(instance.uuid, "grown")
+    world.invariants.has_unguarded_disks = True
+
+
+@step(1, choices.guests_with_false_size, is_optional=False)
+def correct_size(world, name):
+    instance = _instance(world, name)
+    found = domain_audit.audit(world.ctx, instance.node).false_size(instance.uuid, None)
+    domain_audit.correct_size(world.ctx, found, ADMIN.by)
 
 
 @step(0.7)
@@ -370,8 +422,8 @@ def adopt(world, name, domain):
     node = _node(world, name)
     require(node.worker and node.is_registered and domain not in world.uuids)
     spec = DomainSpec(uuid=world.new_uuid(), name=domain, cpus=1, memory_mb=512, disk_gb=3)
-    size = Size(spec.cpus, spec.memory_mb, spec.disk_gb)
-    guest = Guest(spec=spec, current=size, target=size, state=DomainState.RUNNING, stopped_by=None, owned=False)
+    shape = Shape(spec.cpus, spec.memory_mb)
+    guest = Guest(spec=spec, live=shape, defined=shape, state=DomainState.RUNNING, stopped_by=None, owned=False)
     node.host.guests[spec.uuid] = guest
     world.invariants.excuse(spec.uuid)
     world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0]).uuid
@@ -539,11 +591,23 @@ def start_worker(world, name):
     node.start_worker()
 
 
-@step(6, choices.nodes_to_switch_off)
-def power_off(world, name):
+@step(1, choices.nodes_with_worker)
+def lose_storage(world, name):
+    """The node's probe finds its storage offline. The calls that are under way still end."""
+    _node(world, name).is_storage_offline = True
+
+
+@step(3, choices.nodes_without_storage, is_optional=False)
+def regain_storage(world, name):
+    _node(world, name).is_storage_offline = False
+
+
+@step(6, choices.nodes_to_switch_off, one_of("", "", "", "200"))
+def power_off(world, name, lease_seconds=LEASE_SECONDS):
+    """A shared storage keeps the node's locks for that long."""
     node = _node(world, name)
     node.kill_worker()
-    node.host.power_off()
+    node.host.power_off(int(lease_seconds))
 
 
 @step(2, choices.switched_off_nodes, one_of("", "", "unheard"), is_optional=False)
@@ -551,9 +615,7 @@ def power_on(world, name, unheard=""):
     """`unheard`: its worker starts before its first sample arrives."""
     node = _node(world, name)
     require(not node.host.is_on)
-    node.host.is_on = True
-    for uuid in list(node.host.transfers):
-        node.host.advance_transfer(uuid)  # they ended with the power
+    node.host.power_on()
     node.start_worker()
     if not unheard:
         node.sample()

@@ -227,3 +227,62 @@ def test_a_rename_during_the_copy_reaches_the_domain_on_the_new_node():
     """)
 
     assert settled == {"a-renamed": "running on n2"}
+
+
+def test_a_fork_behind_a_cancelled_resize_has_the_size_of_its_disk():
+    """With a false size, the copy to the other node would be refused."""
+    settled = play("""
+        node n1 2
+        create a
+        run n1 a.create
+        node n2 2
+        resize a disk_gb=4
+        fork a b
+        cancel a.resize
+        run n1 b.fork
+        migrate b n2
+    """)
+
+    assert settled == {"a": "running on n1", "b": "running on n2"}
+
+
+def test_an_evacuation_keeps_a_rollback():
+    settled = play("""
+        node n1 2
+        create a
+        run n1 a.create
+        node n2 2
+        snapshot a
+        run n1 a.snapshot
+        snapshot a stopped
+        run n1 a.stop
+        run n1 a.snapshot
+        restore a a.1
+        run n1 a.restore
+        power_off n1
+        evacuate n1 restore
+        lead
+        run n2 a.evacuate
+    """)
+
+    assert settled == {"a": "stopped on n2"}
+
+
+@pytest.mark.parametrize(
+    "death",
+    [
+        "run n1 a.migrate \n power_off n2 \n evacuate n2 \n lead",
+        "run n1 a.migrate migrate.sent \n power_off n1 \n power_off n2 \n remove_lost n1 \n cancel a.clean",
+    ],
+    ids=["fenced", "given-up"],
+)
+def test_a_guest_that_is_lost_while_it_moves_to_grow_shows_the_resize_that_it_is_charged_for(death):
+    play(f"""
+        node n1 2
+        create a 2
+        run n1 a.create
+        node n2 4
+        resize a cpus=3
+        run n2 a.migrate
+        {death}
+    """)

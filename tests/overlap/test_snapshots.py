@@ -65,3 +65,23 @@ def test_a_node_dies_during_a_snapshot_and_its_guest_returns_from_the_earlier_on
         run n2 a.evacuate
     """)
     assert settled == {"a": "running on n2"}
+
+
+@pytest.mark.parametrize("how", ["altered", "cut", "missing"])
+def test_an_operator_chooses_an_older_snapshot_after_the_newest_proved_damaged(how):
+    settled = play(f"""{TAKEN.rstrip()}
+        snapshot a
+        run n1 a.snapshot
+        damage a.2 {how}
+        power_off n1
+        evacuate n1 restore
+        lead
+        run n2 a.evacuate
+        cancel_task evacuate
+        wait 20
+        run n2 a.clean
+        evacuate_choosing n1 a a.1
+        lead
+        run n2 a.evacuate
+    """)
+    assert settled == {"a": "stopped on n2"}

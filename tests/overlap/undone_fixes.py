@@ -1,11 +1,13 @@
-"""Three faults of release 5c5a996, put back into today's code. They show that the simulation can find such faults."""
+"""Faults of earlier releases, put back into today's code. They show that the simulation can find such faults."""
 
 from dataclasses import replace
 from types import SimpleNamespace
 
 from fleet.ledger.nodes import returning
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import disk_snapshots, migration, operations
 from fleet.model.lifecycle import OperationKind
+from fleet.services.disk_snapshots import history
+from fleet.services.operations import fork
 from fleet.services.recovery import fencing, lost_node, removed_node
 
 
@@ -28,8 +30,23 @@ def a_returning_node_opens_at_once(monkeypatch):
     monkeypatch.setattr(returning, "awaits_comparison", lambda _source, _node_id: False)
 
 
+def a_fork_keeps_the_size_of_a_cancelled_resize(monkeypatch):
+    monkeypatch.setattr(fork, "smaller", lambda _of_source, reserved: reserved)
+
+
+def an_evacuation_undoes_a_rollback(monkeypatch):
+    def latest(db, instance):
+        snapshot = disk_snapshots.latest(db, instance.uuid)
+        return history.Ancestor(snapshot, is_certain=True) if snapshot else newest_ancestor(db, instance)
+
+    newest_ancestor = history.newest_ancestor
+    monkeypatch.setattr(history, "newest_ancestor", latest)
+
+
 UNDONE_FIXES = (
     recovery_takes_the_first_move_for_the_holder,
     removing_a_node_strands_its_work,
     a_returning_node_opens_at_once,
+    a_fork_keeps_the_size_of_a_cancelled_resize,
+    an_evacuation_undoes_a_rollback,
 )

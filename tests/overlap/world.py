@@ -42,6 +42,7 @@ class World:
         self.nodes: dict[str, Node] = {}
         self.paused_by_operator: set[str] = set()  # uuids
         self.uuids: dict[str, str] = {}  # of the instances, by name
+        self.instances_max = 4  # random steps create no more
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.invariants = Invariants(self)
         self._random = random.Random(0)
@@ -89,6 +90,7 @@ class World:
             peers=self._hosts,
             numbers=self._numbers,
             poll=self._poll,
+            clock=self.clock,
             scratch=Path(self._files.name),
             before_restore=self.invariants.follow_restore,
         )

@@ -1,0 +1,140 @@
+"""Whose data a disk gets, against what the command announced. The right content comes from the hosts and the files."""
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+
+from fleet.model.disk_snapshot import Part
+from fleet.model.task import Move, Task
+from fleet.services.disk_snapshots.store import FILE_NAMES, DiskSnapshotStore
+from fleet.services.operations.restore import IN_DOUBT
+from fleet.services.tasks.evacuate import UNKNOWN_DESCENT
+from tests.overlap.disks import History, descends, installed, read_file
+from tests.overlap.ledger import Row
+from tests.overlap.violation import Violation
+
+ENDED = """SELECT o.*, i.name, i.state AS instance_state FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+    WHERE o.kind IN ('create', 'fork', 'restore', 'evacuate') AND o.finished_at > ? ORDER BY o.finished_at"""
+RESTORES_IN_DOUBT = "SELECT 1 FROM operations WHERE kind = 'restore' AND step = 'replace' AND state <> 'done'"
+
+
+@dataclass(frozen=True)
+class Taken:
+    """A snapshot, as its file was when it became ready."""
+
+    name: str  # in steps: `a.2` is the second one of instance a
+    history: History
+
+
+class Contents:
+    def __init__(self, world) -> None:
+        self.snapshots: dict[str, Taken] = {}  # by uuid, oldest first; also deleted ones
+        self.asked_for: dict[str, str] = {}  # snapshots, by the uuid of the restore or of the new instance
+        self._world = world
+        self._counts: Counter[str] = Counter()  # of snapshots, by the name of their instance
+        self._announced: dict[tuple[str, str], Move] = {}  # by dry runs; by the task's id and the instance's uuid
+        self._replacing: set[str] = set()  # the restores that have replaced a disk
+        self._origins: dict[str, set[str]] = defaultdict(set)  # the first entries of all its disks, by instance
+        self._checked_until = 0
+
+    def follow_snapshot(self, snapshot: Row) -> None:
+        """A snapshot has become ready. It must be a copy of its instance's disk, and describe that truly."""
+        world = self._world
+        store = DiskSnapshotStore(world.ctx.settings)
+        uuid = snapshot["instance_uuid"]
+        copy = read_file(store.folder / snapshot["uuid"] / FILE_NAMES[Part.DISK])
+        instance = next(name for name, known in world.uuids.items() if known == uuid)
+        self._counts[instance] += 1
+        name = f"{instance}.{self._counts[instance]}"
+        self.snapshots[snapshot["uuid"]] = Taken(name, copy.history)
+        ((node_id,),) = world.db.rows("SELECT node_id FROM instances WHERE uuid = ?", uuid)
+        if not descends(world.node_with(node_id).host.history(uuid) or (), copy.history):
+            raise Violation("a snapshot is not of its instance's disk", f"{name} has {copy.history}")
+        for record in (snapshot, asdict(store.manifest(snapshot["uuid"]).snapshot)):
+            world.invariants.sizes.check_record(f"snapshot {name}", uuid, record)
+            if record["disk_gb"] != copy.size_gb:
+                raise Violation("a recorded size was never true", f"the file of {name} has {copy.size_gb} GiB")
+
+    def follow_replacement(self, restore_uuid: str) -> None:
+        self._replacing.add(restore_uuid)
+
+    def follow_disks(self, needed: Mapping[str, History]) -> None:
+        for uuid, history in needed.items():
+            self._origins[uuid].add(history[0])
+
+    def follow_dry_run(self, evacuation: Task, chosen: Mapping[str, str]) -> None:
+        """`chosen` has the operator's snapshots, by instance."""
+        for move in evacuation.moves:
+            action = move.details["action"]
+            if action != "none":  # otherwise it is on another node, or has no disk
+                self._announced[evacuation.id, move.instance_uuid] = move
+            if move.instance_uuid in chosen:
+                if move.details.get("snapshot") != chosen[move.instance_uuid]:
+                    raise Violation("an evacuation ignores the chosen snapshot", f"{move.name}: {move.details}")
+            elif evacuation.details["restore"] and action in {"restore", "rebuild"}:
+                self._check_choice(move)
+
+    def check(self) -> None:
+        for operation in self._world.db.rows(ENDED, self._checked_until):
+            self._checked_until = operation["finished_at"]
+            if operation["instance_state"] in {"deleting", "deleted"}:
+                continue
+            if operation["state"] == "done":
+                self._check_done(operation)
+            elif operation["uuid"] in self._replacing and IN_DOUBT not in operation["error"]:
+                ending = f"{operation['name']}: {operation['state']}, {operation['error']}"
+                raise Violation("a restore replaced the disk and does not say so", ending)
+
+    def _check_choice(self, move: Move) -> None:
+        """The instance must get the newest snapshot that its lost disk descends from, unless fleet cannot know it."""
+        db = self._world.db
+        lost = self._world.invariants.needed.get(move.instance_uuid)
+        if lost is None or (UNKNOWN_DESCENT in move.details["data_lost"] and db.rows(RESTORES_IN_DOUBT)):
+            return
+        ready = [
+            self.snapshots[row["uuid"]] for row in db.rows("SELECT uuid FROM disk_snapshots WHERE state = 'ready'")
+        ]
+        ancestors = [snapshot for snapshot in ready if descends(lost, snapshot.history)]
+        newest = max(ancestors, key=lambda snapshot: len(snapshot.history), default=None)
+        taken = self.snapshots.get(move.details.get("snapshot"))
+        found = f"{move.name} gets {taken and taken.name} instead of {newest and newest.name}"
+        if taken is not None and taken not in ancestors:
+            raise Violation("an evacuation brings back rejected data", found)
+        if taken != newest:
+            raise Violation("an evacuation passes over a snapshot", found)
+
+    def _check_done(self, operation: Row) -> None:
+        uuid = operation["instance_uuid"]
+        params = json.loads(operation["params"] or "{}")
+        history = self._world.node_with(operation["node_id"]).host.history(uuid) or ("no disk",)
+        method = params.get("method", operation["kind"])
+        if operation["kind"] == "evacuate":
+            self._check_as_announced(operation, params)
+        if operation["kind"] == "restore":
+            # The guest has stayed off, so nothing follows the entry of the installation.
+            is_right = history[:-1] == installed(history) == self.snapshots[self.asked_for[operation["uuid"]]].history
+        elif method == "restore":
+            is_right = installed(history) == self.snapshots[params["snapshot"]].history
+        elif method == "create" and uuid in self.asked_for:
+            is_right = installed(history) == self.snapshots[self.asked_for[uuid]].history
+        elif method in {"create", "rebuild"}:
+            is_new = method == "create" or history[0] not in self._origins[uuid]
+            is_right = is_new and history[0].startswith("blank ") and installed(history) is None
+        elif method == "fork":
+            is_right = history[0] in self._origins[params["source"]]
+        else:
+            is_right = descends(history, self._world.invariants.needed.get(uuid, ()))
+        if not is_right:
+            found = f"after the {operation['kind']} of {operation['name']} ({method}) it has {history}"
+            raise Violation("a disk lacks the announced content", found)
+
+    def _check_as_announced(self, operation: Row, params: dict[str, str]) -> None:
+        """An evacuation does what its dry run said, unless a user has deleted that snapshot since."""
+        tasks = self._world.db.rows("SELECT task_id FROM task_moves WHERE operation_id = ?", operation["uuid"])
+        move = self._announced.get((tasks[0]["task_id"], operation["instance_uuid"]))
+        if move is None or move.details.get("snapshot") in self._world.invariants.deleted_snapshots:
+            return
+        announced = (move.details["action"], move.details.get("snapshot"))
+        if announced != (params["method"], params.get("snapshot")):
+            raise Violation("an evacuation differs from its dry run", f"{move.name}: {move.details}, then {params}")

@@ -1,0 +1,42 @@
+"""The checks of sizes and contents notice a host that does something else than the ledger records."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.overlap.hosts import Host
+from tests.overlap.runs import play
+from tests.overlap.violation import Violation
+
+CREATED = """
+    node n1 2
+    create a
+    run n1 a.create
+"""
+
+
+@pytest.mark.parametrize("dimension", ["cpus", "memory_mb", "disk_gb"])
+def test_a_guest_of_another_size_is_noticed(dimension, monkeypatch):
+    create = Host.create
+    monkeypatch.setattr(Host, "create", lambda host, spec, _progress: create(host, replace(spec, **{dimension: 2})))
+    with pytest.raises(Violation, match=f"false size: a is shown with {dimension}"):
+        play(CREATED)
+
+
+def test_a_restore_that_keeps_the_old_disk_is_noticed(monkeypatch):
+    monkeypatch.setattr(Host, "install_disk", lambda *_args, **_kwargs: None)
+    with pytest.raises(Violation, match="a disk lacks the announced content"):
+        play(f"""{CREATED} snapshot a stopped
+            run n1 a.stop
+            run n1 a.snapshot
+            restore a a.1
+        """)
+
+
+def test_a_disk_that_was_grown_by_hand_can_move_after_its_correction():
+    settled = play(f"""{CREATED} node n2 2
+        grow_disk a
+        correct_size a
+        migrate a n2
+    """)
+    assert settled == {"a": "running on n2"}
