@@ -5,7 +5,7 @@ If every run drew from all steps alike, a rare order of three or four of them wo
 
 import random
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import islice
 
@@ -17,14 +17,14 @@ LINES_MAX = 90
 DRAWS_MAX = 500  # most drawn steps make no sense once a run has stalled, so this ends it early
 OPTIONAL_PER_RUN = (3, 4, 5, 6, 8, 20)
 INSTANCES_PER_RUN = (1, 2, 2, 3, 4, 4)  # with few instances, operations meet on the same one
-# Steps that work on the same thing, each with a factor for its weight. A run with a subject has only one optional step
-# besides these. So they keep meeting, however many other steps are added.
+# Steps and words that concern the same thing, each with a factor for its weight. A run with a subject has only one
+# optional step besides these. So they keep meeting, however many other steps are added.
 SUBJECTS = (
     {"resize": 3, "migrate": 3, "power_off": 1},  # where a guest is
-    {"resize": 5, "fork": 8, "snapshot": 0.7, "cancel": 5, "delete": 0.5, "run": 0.3},  # what is copied from a guest
+    {"resize": 5, "disk_gb": 4, "fork": 8, "snapshot": 0.7, "cancel": 5, "delete": 0.5, "run": 0.3},  # what is copied from a guest
     {"snapshot": 4, "restore": 2, "power_off": 0.7},  # whose data a disk has
 )
-SUBJECT_SHARES = (0.3, 0.1, 0.15)
+SUBJECT_SHARES = (0.3, 0.15, 0.15)
 EMPHASES = (0.5, 1, 2)  # each run multiplies the weight of each step by one of these
 TASTES = (1, 1, 6)  # and the weight of each word, such as `force` or `disk_gb`, by one of these
 # The chance that the workers do all that is due before the next step. Slow ones let requests pile up, and prompt ones
@@ -44,6 +44,7 @@ STORAGES = (
 def random_lines(world: World, chance: random.Random) -> Iterator[str]:
     """Yield each step after the previous one was taken, so that it suits the world as it is then."""
     world.instances_max = chance.choice(INSTANCES_PER_RUN)
+    (subject,) = chance.choices([*SUBJECTS, {}], [*SUBJECT_SHARES, 1 - sum(SUBJECT_SHARES)])
     tastes: dict[tuple[str, str], int] = defaultdict(partial(chance.choice, TASTES))
 
     def line(name: str) -> str:
@@ -53,7 +54,8 @@ def random_lines(world: World, chance: random.Random) -> Iterator[str]:
             values = choices(world)
             if not values:
                 return ""
-            words += chance.choices(values, [tastes[name, _last_word(value)] for value in values])
+            weights = [tastes[name, word] * subject.get(word, 1) for word in map(_last_word, values)]
+            words += chance.choices(values, weights)
         return " ".join(words).strip()
 
     # The first instances land on the smallest node, so that they can outgrow it.
@@ -63,7 +65,7 @@ def random_lines(world: World, chance: random.Random) -> Iterator[str]:
             yield from filter(None, [line("create")])
             yield from (f"run {job}" for job in jobs(world))
     promptness = chance.choice(PROMPTNESS)
-    names = chance.choices(list(STEPS), _weights(chance), k=DRAWS_MAX)
+    names = chance.choices(list(STEPS), _weights(chance, subject), k=DRAWS_MAX)
     for drawn in islice(filter(None, map(line, names)), LINES_MAX):
         yield drawn
         if not drawn.startswith("run ") and chance.random() < promptness:
@@ -75,11 +77,10 @@ def _last_word(value: str) -> str:
     return value.rpartition(" ")[2].partition("=")[0]
 
 
-def _weights(chance: random.Random) -> list[float]:
+def _weights(chance: random.Random, subject: Mapping[str, float]) -> list[float]:
     """Return the weight of each step in one run."""
     optional = [name for name, step in STEPS.items() if step.is_optional]
     wanted = chance.choices(optional, [STEPS[name].weight for name in optional], k=chance.choice(OPTIONAL_PER_RUN))
-    (subject,) = chance.choices([*SUBJECTS, {}], [*SUBJECT_SHARES, 1 - sum(SUBJECT_SHARES)])
     if subject:
         wanted = [*subject, wanted[0]]
     return [
