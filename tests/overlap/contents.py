@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
 from fleet.model.disk_snapshot import Part
+from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
 from fleet.services.disk_snapshots.store import FILE_NAMES, DiskSnapshotStore
-from fleet.services.operations.restore import IN_DOUBT
 from fleet.services.tasks.evacuate import UNKNOWN_DESCENT
 from tests.overlap.disks import History, descends, installed, read_file
 from tests.overlap.ledger import Row
@@ -82,7 +82,7 @@ class Contents:
                 continue
             if operation["state"] == "done":
                 self._check_done(operation)
-            elif operation["uuid"] in self._replacing and IN_DOUBT not in operation["error"]:
+            elif operation["uuid"] in self._replacing and RESTORE_IN_DOUBT not in operation["error"]:
                 ending = f"{operation['name']}: {operation['state']}, {operation['error']}"
                 raise Violation("a restore replaced the disk and does not say so", ending)
 

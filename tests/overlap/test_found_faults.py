@@ -286,3 +286,39 @@ def test_a_guest_that_is_lost_while_it_moves_to_grow_shows_the_resize_that_it_is
         run n2 a.migrate
         {death}
     """)
+
+
+@pytest.mark.parametrize("giving_up", ["evacuate n1 \n lead", "remove_lost n1 \n register n1"])
+def test_a_restore_that_is_cancelled_after_the_swap_says_that_the_disk_may_be_replaced(giving_up):
+    """The checks accept the new disk only with that note."""
+    settled = play(f"""
+        node n1
+        create a
+        run n1 a.create
+        snapshot a stopped
+        run n1 a.stop
+        run n1 a.snapshot
+        restore a a.1
+        run n1 a.restore restore.done
+        power_off n1
+        {giving_up}
+    """)
+
+    assert settled == {"a": "stopped on n1"}
+
+
+def test_an_announced_restart_does_not_become_a_rebuild():
+    settled = play("""
+        node n1 3 nfs
+        create a
+        run n1 a.create
+        node n2 3 nfs
+        node n3 3
+        power_off n1
+        evacuate n1 rebuild
+        remove n2
+        lead
+        lead
+    """)
+
+    assert settled == {"a": "running on n1"}

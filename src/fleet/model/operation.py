@@ -14,6 +14,7 @@ DELETE_DISKS = "delete_disks"  # a delete of an adopted guest
 FORCED = "force"  # a stop or a reboot that does not ask the guest
 SCHEDULED = "scheduled"  # a snapshot that no user asked for
 REPLACING_STEP = "replace"  # of a restore: from now on, the guest may have the new disk
+RESTORE_IN_DOUBT: Final = "an earlier attempt may have replaced the disk, so restore it again"
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row

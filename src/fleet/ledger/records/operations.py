@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, newest_of_states, to_json
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import LeasedOperation, OperationView
+from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
@@ -133,8 +133,10 @@ RETRY = Sql(f"""
         cancel_requested_at = NULL, deadline_at = {{now}} + (deadline_at - created_at), created_at = {{now}}
     WHERE uuid = :uuid AND state = 'failed' AND lease_number = :lease_number
 """)
+# A restore can reach the step at which it swaps the disks until this very statement, so only the row can decide.
 END = Sql(f"""
-    {_END_LEASE}, state = :state, lease_number = lease_number + 1, error = :error, finished_at = {{now}},
+    {_END_LEASE}, state = :state, lease_number = lease_number + 1, finished_at = {{now}},
+        error = CASE WHEN kind = 'restore' AND step = '{REPLACING_STEP}' THEN :error_in_doubt ELSE :error END,
         cancel_requested_at = CASE WHEN :by_operator = 1 THEN COALESCE(cancel_requested_at, {{now}})
             ELSE cancel_requested_at END
     WHERE uuid = :uuid [AND node_id = :on_node] [AND lease_number = :lease_number] [AND step = :at_step]
@@ -269,7 +271,8 @@ def change(target: Connection | Batch, wanted: OperationUpdate) -> None:
         case Retrying():
             RETRY.into(target, vars(wanted))
         case Ending():
-            END.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX])
+            in_doubt = f"{wanted.reason}; {RESTORE_IN_DOUBT}"[:ERROR_CHARACTERS_MAX]
+            END.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX], error_in_doubt=in_doubt)
         case OperationChange(leased=leased, error=error):
             values = {**vars(wanted), "uuid": leased.uuid, "number": leased.number, "uncounted": not wanted.counted}
             delay_us = round(wanted.retry_seconds * 1e6)

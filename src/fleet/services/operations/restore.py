@@ -6,7 +6,6 @@ ends with this step and is not done, the descent of the disk is unknown (`ledger
 """
 
 from dataclasses import dataclass, replace
-from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.db.database import Database
@@ -20,7 +19,7 @@ from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, WorkResult
+from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, WorkResult
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations.held_operation import (
@@ -38,9 +37,6 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.snapshot import deadline_seconds, require_own_disk
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, AcceptedRequest, own_instance, submit
-
-IN_DOUBT: Final = "an earlier attempt may have replaced the disk, so restore it again"
-
 
 # The request
 
@@ -193,4 +189,4 @@ def failed(operation: HeldOperation, error: Text, guest: GuestInfo | None, *, is
     plan = Plan(disk_snapshot=LeavingRotation(operation.instance_uuid))
     if guest is not None:  # it says whether the disk has a base
         plan = replace(plan, changes=(operation.change(guest=facts_of(guest)),))
-    return operation.end(OperationState.FAILED, f"{error}; {IN_DOUBT}", plan)
+    return operation.end(OperationState.FAILED, f"{error}; {RESTORE_IN_DOUBT}", plan)

@@ -45,6 +45,8 @@ LOST: Final = "lost"  # the other values of a move's `action` are those of `Evac
 NO_ACTION: Final = "none"
 NOTHING: Final = "Nothing."
 LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
+REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
+NOT_ANNOUNCED: Final = "it would now lose its disk, which this evacuation has not announced; evacuate again"
 CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
 UNKNOWN_DESCENT: Final = (
     "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
@@ -275,7 +277,11 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if instance is not None:
         shared = disk_survives(source, peers.values())
         verdict = _verdict(ctx, task, node, instance, shared=shared)
-    if move.details.get("action") == verdict.action and not verdict.details:
+    announced = move.details.get("action")
+    if announced in {EvacuationMethod.RESTART, LOST} and verdict.action in REPLACING_METHODS:
+        # For example, the last other node on its storage was removed. Nobody has agreed to give this disk up.
+        verdict = Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
+    if announced == verdict.action and not verdict.details:
         # Once lost, a guest that was told to stop counts as stopped.
         verdict = verdict._replace(data_lost=move.details["data_lost"])
     details = {"action": str(verdict.action), "data_lost": verdict.data_lost, **verdict.details}
