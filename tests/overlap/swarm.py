@@ -21,7 +21,15 @@ INSTANCES_PER_RUN = (1, 2, 2, 3, 4, 4)  # with few instances, operations meet on
 # optional step besides these. So they keep meeting, however many other steps are added.
 SUBJECTS = (
     {"resize": 3, "migrate": 3, "power_off": 1},  # where a guest is
-    {"resize": 5, "disk_gb": 4, "fork": 8, "snapshot": 0.7, "cancel": 5, "delete": 0.5, "run": 0.3},  # what is copied from a guest
+    {
+        "resize": 5,
+        "disk_gb": 4,
+        "fork": 8,
+        "snapshot": 0.7,
+        "cancel": 5,
+        "delete": 0.5,
+        "run": 0.3,
+    },  # what is copied from a guest
     {"snapshot": 4, "restore": 2, "power_off": 0.7},  # whose data a disk has
 )
 SUBJECT_SHARES = (0.3, 0.15, 0.15)

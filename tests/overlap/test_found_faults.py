@@ -322,3 +322,17 @@ def test_an_announced_restart_does_not_become_a_rebuild():
     """)
 
     assert settled == {"a": "running on n1"}
+
+
+def test_a_guest_whose_decrease_never_began_returns_with_the_charge_for_all_its_vcpus():
+    settled = play("""
+        node n1
+        create a 2
+        run n1 a.create
+        resize a cpus=1
+        power_off n1
+        remove_lost n1
+        register n1
+    """)
+
+    assert settled == {"a": "stopped on n1"}

@@ -18,7 +18,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.domain import ComparedNode, Domain, DomainState
 from fleet.model.errors import FleetError, NodeNotFound
 from fleet.model.lifecycle import InstanceState
@@ -139,7 +139,7 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
     change = replace(_as_read(entry), to_state=state)
     size = instance.size
     if entry.charged_node is None and instance.next_size:
-        size = _size_to_charge(instance.sizes, domain)
+        size = _size_to_charge(instance, domain)
         change = replace(change, size=Amounts(*size))
     rows = Plan(changes=(change,), events=_events(node, entry.uuid, FOUND, payload, by))
     if entry.charged_node == node.node_id:
@@ -149,12 +149,14 @@ def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance,
     return observed_domains.record(ctx.database, charge, rows)
 
 
-def _size_to_charge(sizes: GuestSizes, domain: Domain) -> Size:
-    """Leave out what a resize had reserved but never applied. Only a domain that is off shows its next size."""
-    if domain.state.holds_capacity:
-        return sizes.charged
-    defined = Size(domain.vcpus, domain.memory_mb, domain.real_disk_gb or domain.disk_gb)
-    return smaller(sizes.charged, larger(sizes.current, defined))
+def _size_to_charge(instance: InstanceView, domain: Domain) -> Size:
+    """A resize may have ended without a report, so the domain decides, up to what the instance had reserved."""
+    sizes = instance.sizes
+    seen = Size(domain.vcpus, domain.memory_mb, domain.real_disk_gb or domain.disk_gb)
+    reserved = larger(instance.size, sizes.charged)
+    if domain.state.holds_capacity:  # it does not show the size of its next start
+        return smaller(larger(sizes.charged, seen), reserved)
+    return smaller(GuestSizes(sizes.current, seen).charged, reserved)
 
 
 def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, by: str = "") -> bool:
