@@ -43,6 +43,11 @@ def installed(history: History) -> History | None:
     return history[: positions[-1]] if positions else None
 
 
+def continues(history: History, earlier: History) -> bool:
+    """Whether this is the same disk at a later time, and not one that was made from its snapshot."""
+    return descends(history, earlier) and installed(history) == installed(earlier)
+
+
 def was_grown_by_hand(history: History) -> bool:
     return any(entry.startswith("grown ") for entry in history)
 

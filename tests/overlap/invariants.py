@@ -6,7 +6,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import promises
 from tests.overlap.contents import Contents
-from tests.overlap.disks import History, descends
+from tests.overlap.disks import History, continues
 from tests.overlap.hosts import Host
 from tests.overlap.ledger import Row
 from tests.overlap.neighbours import Arrivals
@@ -184,7 +184,7 @@ class Invariants:
             for name, folder in node.host.folders.items():
                 uuid = name.partition(".")[0]
                 known = newest.get(uuid, self.needed.get(uuid))
-                if known is not None and folder.disk is not None and descends(folder.disk.history, known):
+                if known is not None and folder.disk is not None and continues(folder.disk.history, known):
                     newest[uuid] = folder.disk.history
         for uuid in self.needed:
             if uuid not in newest:
