@@ -2,7 +2,9 @@
 
 import pytest
 
-from tests.overlap.runs import play
+from fleet.ledger.records import instances
+from tests.overlap.runs import play, simulated_world, take
+from tests.overlap.settling import settle_and_check
 
 COPYING = """
     node n1
@@ -336,3 +338,27 @@ def test_a_guest_whose_decrease_never_began_returns_with_the_charge_for_all_its_
     """)
 
     assert settled == {"a": "stopped on n1"}
+
+
+@pytest.mark.parametrize("cpus", [1, 2])
+@pytest.mark.parametrize("giving_up", ["evacuate n1 \n lead", "remove_lost n1"])
+def test_an_increase_stays_pending_if_the_node_dies_before_it_reports_the_withdrawal(cpus, giving_up):
+    script = f"""
+        node n1 4
+        create a 1
+        run n1 a.create
+        resize a cpus=3
+        run n1 a.resize
+        resize a cpus={cpus}
+        run n1 a.resize resize.version
+        power_off n1
+        {giving_up}
+    """
+    with simulated_world() as world:
+        for line in script.strip().splitlines():
+            take(world, line)
+        (row,) = world.instances()
+        lost = instances.get(world.db, row["uuid"])
+
+        assert [size.cpus for size in (lost.size, *lost.sizes)] == [3, 1, 3]
+        settle_and_check(world)

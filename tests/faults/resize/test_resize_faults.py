@@ -6,6 +6,7 @@ import pytest
 
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor import simulated
+from fleet.hypervisor.contract import refused
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples
 from fleet.model.errors import Conflict, InvalidRequest
@@ -181,6 +182,20 @@ def test_refused_resize_fails_and_keeps_the_old_size(rig, uuid):
     assert_sizes(rig, uuid, OLD)
     with pytest.raises(Conflict, match="resize the instance again"):
         retry_operation(rig.db, operation)
+
+
+def test_increase_stays_charged_if_its_withdrawal_cannot_reach_the_domain(rig, uuid, monkeypatch):
+    def refuse(*_):
+        raise refused("the domain cannot be read")
+
+    rig.carry_out(resize(rig, uuid, cpus=5).operation_id)
+    with monkeypatch.context() as patch:
+        for call in ("resize", "sizes"):
+            patch.setattr(type(rig.driver(rig.instance(uuid).node)), call, refuse)
+        assert rig.carry_out(resize(rig, uuid, cpus=2).operation_id) is WorkResult.FAILED
+
+    cancel(rig.context, rig.operation(resize(rig, uuid, cpus=1).operation_id))  # it goes back to the stored sizes
+    assert_sizes(rig, uuid, OLD, Size(5, 512, 1))
 
 
 def test_cancel_after_a_lost_answer_keeps_what_the_guest_got(rig, uuid):

@@ -6,7 +6,7 @@ only if the version is still the same.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import guest_sizes
@@ -20,10 +20,10 @@ from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.node import NodeAbilities
-from fleet.model.operation import WorkResult
+from fleet.model.operation import OperationView, WorkResult
 from fleet.model.request import CPUS_MAX
 from fleet.model.resources import Amounts
-from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size
+from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size, smaller
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
@@ -320,7 +320,25 @@ def done(operation: HeldOperation, as_of_us: int, sizes: GuestSizes, error: Text
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
     """End a resize whose domain cannot be read. The larger charge stays."""
     _target(operation)
-    return operation.end(OperationState.FAILED, error)
+    instance = operation.instance()
+    next_size = unreported_sizes(instance, operation.unfinished()) if instance else None
+    kept = InstanceChange(uuid=operation.instance_uuid, next_size=next_size, optional=True)
+    return operation.end(OperationState.FAILED, error, Plan(changes=(kept,)))
+
+
+def unreported_sizes(instance: InstanceView, ended: Sequence[OperationView]) -> dict[str, Any] | None:
+    """Return `next_size` for an instance whose operations end without a report. None: it stays as it is.
+
+    An increase that a resize was to withdraw may still be in the domain, so it stays pending, as it stays charged.
+    """
+    resize = next((operation for operation in ended if operation.resizes), None)
+    if resize is None or not instance.next_size:
+        return None
+    current, target = instance.sizes
+    earlier_target = smaller(GuestSizes.from_json(resize.params["before"]).target, instance.size)
+    amounts = zip(current, target, earlier_target, strict=True)
+    kept = Size(*(earlier if earlier > max(now, wanted) else wanted for now, wanted, earlier in amounts))
+    return GuestSizes(current, kept).as_json()
 
 
 @node_call("sizes.version")

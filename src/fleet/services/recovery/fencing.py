@@ -30,7 +30,7 @@ from fleet.model.operation import (
 )
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
-from fleet.services.operations import clean, migrate
+from fleet.services.operations import clean, migrate, resize
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -94,7 +94,14 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     guest = {name: value for name, value in instance.guest.items() if name not in {"addresses", "ports"}}
     wanted = wanted_state(instance, queue)
     error = instance.error if wanted == InstanceState.ERROR else None
-    lost = replace(as_read, to_state=InstanceState.LOST, lost_from=wanted, error=error or FENCED, guest=guest)
+    lost = replace(
+        as_read,
+        to_state=InstanceState.LOST,
+        lost_from=wanted,
+        error=error or FENCED,
+        guest=guest,
+        next_size=resize.unreported_sizes(instance, queue),
+    )
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
     return Plan(changes=(lost, *endings), events=(event,))
 

@@ -21,7 +21,7 @@ from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, migrate, power
+from fleet.services.operations import clean, migrate, power, resize
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -82,9 +82,10 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     pointless = [
         operation for operation in unfinished if operation in here or operation.kind is not OperationKind.CLEAN
     ]
+    lost = replace(as_read, to_state=state, error=why, guest={}, next_size=resize.unreported_sizes(instance, here))
     return Plan(
         charge=ReleaseCharges(uuid, {"lost": True}),
-        changes=(replace(as_read, to_state=state, error=why, guest={}), *_ended(pointless, why)),
+        changes=(lost, *_ended(pointless, why)),
         events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by),),
     )
 
