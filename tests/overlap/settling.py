@@ -14,15 +14,12 @@ from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import has_own_disk, record_of
 from tests.overlap import choices, steps
 from tests.overlap.hosts import LOCKED
+from tests.overlap.invariants import DOUBT_CUT_SHORT
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
 # Between the rounds. The long ones outlast every back-off and deadline.
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
-# Its clean-up was cancelled, or made way for a rebuild that then did not finish. The disk is kept in both cases.
-DOUBT_CUT_SHORT = """SELECT 1 FROM operations c WHERE c.instance_uuid = ? AND c.params ->> 'assumed_node_id'
-    AND (c.cancel_requested_at OR EXISTS (SELECT 1 FROM operations e WHERE e.instance_uuid = c.instance_uuid
-        AND e.kind = 'evacuate' AND e.state <> 'done' AND e.created_at > c.created_at))"""
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
     "storages": ("used_", "pending_"),

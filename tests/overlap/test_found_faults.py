@@ -362,3 +362,50 @@ def test_an_increase_stays_pending_if_the_node_dies_before_it_reports_the_withdr
 
         assert [size.cpus for size in (lost.size, *lost.sizes)] == [3, 1, 3]
         settle_and_check(world)
+
+
+def test_removing_the_destination_of_a_move_in_doubt_gives_up_its_copy_on_shared_storage_too():
+    """The checks accept the older disk only with the warning about it."""
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2 2 nfs
+        node n3 3 nfs
+        migrate a n2
+        run n2 a.migrate
+        run n1 a.migrate 5
+        power_off n2
+        power_off n1
+        evacuate n1 rebuild
+        evacuate n2 rebuild
+        lead
+        remove n2
+    """)
+
+    assert settled == {"a": "running on n1"}
+
+
+def test_a_guest_returns_with_its_older_disk_if_the_newer_one_made_way_for_a_rebuild_that_failed():
+    """The checks accept that only with the warning about it, and while the newer disk is kept."""
+    settled = play("""
+        node n1
+        create a
+        run n1 a.create
+        node n2 2 nfs
+        node n3 3 nfs
+        migrate a n2
+        run n2 a.migrate
+        run n1 a.migrate 5
+        power_off n2
+        power_off n1
+        evacuate n1 rebuild
+        evacuate n2 rebuild
+        lead
+        lead
+        power_on n2
+        run n2 a.clean
+        cancel a.evacuate
+    """)
+
+    assert settled == {"a": "running on n1"}

@@ -167,7 +167,8 @@ def _end_move(
             clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
             why = MOVE_FENCED
             if not reservation.shared:
-                why = f"{why}; removing its destination has a risk: {moves_in_doubt.OLDER_DISK}"
+                risky = "an unfinished rebuild or removing its destination"
+                why = f"{why}; {risky} has a risk: {moves_in_doubt.OLDER_DISK}"
             return replace(abort_move(reservation, why, Leftovers.UNTOUCHED, ending), operation=clean_up)
         if copy is Copy.PAUSED:
             leftovers = Leftovers.DISK_KEPT
