@@ -135,6 +135,8 @@ class Contents:
         move = self._announced.get((tasks[0]["task_id"], operation["instance_uuid"]))
         if move is None or move.details.get("snapshot") in self._world.invariants.deleted_snapshots:
             return
+        if params["method"] == "restart":  # a node with its storage may have come since; the guest then keeps its disk
+            return
         announced = (move.details["action"], move.details.get("snapshot"))
         if announced != (params["method"], params.get("snapshot")):
             raise Violation("an evacuation differs from its dry run", f"{move.name}: {move.details}, then {params}")

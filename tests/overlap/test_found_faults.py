@@ -409,3 +409,19 @@ def test_a_guest_returns_with_its_older_disk_if_the_newer_one_made_way_for_a_reb
     """)
 
     assert settled == {"a": "running on n1"}
+
+
+def test_a_guest_that_was_announced_as_lost_restarts_if_a_node_with_its_storage_comes():
+    settled = play("""
+        node n1 2 nfs
+        create a
+        run n1 a.create
+        power_off n1
+        evacuate n1
+        node n2 2 nfs
+        lead
+        lead
+        run n2 a.evacuate
+    """)
+
+    assert settled == {"a": "running on n2"}
