@@ -81,6 +81,7 @@ def test_base_keeps_worker_reports_and_image_locations() -> None:
         a_node(name="n2"),
         a_node(name="n3", **real, blobs_free_gb=30, blobs_reservation_gb=0.5),
         a_node(name="n4", worker=True),
+        a_node(name="n5", storage="nfs", storage_offline="storage nfs at /mnt does not answer"),
     )
 
     again = decode(encode_base(snapshot))
