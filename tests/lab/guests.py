@@ -29,8 +29,9 @@ class Guest:
 
     def address(self) -> str:
         """From the DHCP server; empty before the first lease."""
-        (mac,) = self.shown()["mac_addresses"]
-        return self.lab.site.run("awk", f'$2 == "{mac}" {{ print $3 }}', "/run/leases")
+        macs = self.shown()["mac_addresses"]  # empty until the node has reported the domain
+        leases = [line.split() for line in self.lab.site.run("cat", "/run/leases").splitlines()]
+        return next((address for _, mac, address, *_ in leases if mac in macs), "")
 
     def run(self, script: str, *, check: bool = True) -> str:
         """Run a script in the guest, over the bridge."""
