@@ -1,7 +1,6 @@
 """The lab's hosts and networks, and the `fleet` command of its administrator."""
 
 import json
-import shlex
 import subprocess
 from pathlib import Path
 
@@ -80,18 +79,21 @@ class Lab:
         """Run a command that starts an operation, and wait for its success."""
         return self.fleet(f"{arguments} --wait --wait-seconds {WAIT_SECONDS_MAX}")
 
+    def dry_run(self, options: str = ""):
+        return self.json(f"instance create probe --image tiny --memory 128M --disk 1G --dry-run {options}")
+
+    def has_room(self, options: str = "") -> bool:
+        """A dry run exits with 0 even if it is refused."""
+        return self.dry_run(options)["outcome"] != "refused"
+
     def wait_for_nodes(self) -> None:
         for name in self.hypervisors:
             self.wait_for_node(name)
 
     def wait_for_node(self, name: str) -> None:
         """Wait until the node takes guests, and its worker answers."""
-        commands = (
-            f"instance create probe --image tiny --memory 128M --disk 1G --node {shlex.quote(name)} --dry-run",
-            f"ctl audit-domains --node {shlex.quote(name)}",
-        )
-        for command in commands:
-            wait_for(lambda command=command: self.attempt(command).returncode == 0, f"`fleet {command}` succeeds")
+        wait_for(lambda: self.attempt(f"ctl audit-domains --node {name}").returncode == 0, f"{name} answers")
+        wait_for(lambda: self.has_room(f"--node {name}"), f"{name} takes guests")
 
 
 def wait_for(holds, what: str) -> None:

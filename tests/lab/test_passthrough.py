@@ -21,7 +21,7 @@ def test_guest_uses_the_card_and_gives_it_back(lab):
         train.assert_confined_kvm(lab.h1)
         assert lab.h1.run(DRIVER).endswith("/vfio-pci")
         assert train.run(USE_CARD) == "0xEDCBA987"
-        assert lab.attempt("instance create second --image tiny --memory 128M --gpus 1").returncode != 0
+        assert not lab.has_room("--gpus 1")
 
     assert lab.h1.run(DRIVER) == ""
-    lab.fleet("instance create second --image tiny --memory 128M --gpus 1 --dry-run")
+    assert lab.has_room("--gpus 1")

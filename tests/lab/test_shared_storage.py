@@ -10,7 +10,6 @@ from tests.lab.stages import NFS_MOUNT
 
 STAGE = "nfs"
 MISSING_SECONDS = 120  # the default of NODE_METRICS_MAX_AGE_SECONDS
-PROBE = "instance create probe --image tiny --memory 128M --disk 1G --dry-run"
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +81,7 @@ def test_nodes_stay_active_but_take_no_guests_while_the_server_hangs(lab, web):
         began = time.monotonic()
         # The guest's write blocks in QEMU.
         web.run("(echo during the hang >/data/other; sync) </dev/null >/dev/null 2>&1 &")
-        wait_for(lambda: lab.attempt(PROBE).returncode != 0, "no node takes a guest")
+        wait_for(lambda: not lab.has_room(), "no node takes a guest")
 
         def stay_active() -> bool:
             assert [node["state"] for node in lab.json("node list")["items"]] == ["active", "active"]
@@ -91,9 +90,8 @@ def test_nodes_stay_active_but_take_no_guests_while_the_server_hangs(lab, web):
             return time.monotonic() - began > 2 * MISSING_SECONDS
 
         wait_for(stay_active, "the hang has lasted long enough")
-        refused = lab.attempt(PROBE)
-        assert refused.returncode != 0
-        assert "storage" in refused.stdout + refused.stderr
+        assert not lab.has_room()
+        assert "does not answer" in str(lab.dry_run())
         lab.fleet("ctl verify-ledger")
     lab.wait_for_nodes()
 
