@@ -1,13 +1,12 @@
-"""The emulator, and the disk from which all lab machines boot."""
+"""The disk from which all lab machines boot."""
 
 import runpy
 import shutil
 from pathlib import Path
 
 from tests.deploy import images
-from tests.deploy.images import CLEAN, cached, download, run
+from tests.deploy.images import CLEAN, cached, run
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY
-from tests.provision import MMDEBSTRAP, required
 
 RELEASE = 12
 PINS = REPOSITORY / "requirements/run.txt"
@@ -88,19 +87,6 @@ mke2fs -q -t ext4 -E lazy_itable_init=0,lazy_journal_init=0 -i 262144 -d tree ro
 umount tree
 rm -r upper work tree
 """
-
-
-def emulator() -> Path:
-    """The unpacked QEMU of Debian 13, with its libraries."""
-    options = ("--variant=extract", "--include=qemu-system-x86,qemu-utils", images.SUITES[13])
-    return cached("emulators", " ".join(options), lambda root: download(required(MMDEBSTRAP).path, *options, root))
-
-
-def qemu_command(program: str) -> tuple[str | Path, ...]:
-    root = emulator()
-    libraries = root / "usr/lib/x86_64-linux-gnu"
-    loader = (libraries / "ld-linux-x86-64.so.2", "--library-path", libraries)
-    return ("env", f"QEMU_MODULE_DIR={libraries}/qemu", *loader, root / "usr/bin" / program)
 
 
 def machine_root() -> Path:

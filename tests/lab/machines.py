@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.deploy.images import run
 from tests.deploy.site import Site, wait_until
-from tests.lab import images
+from tests.lab import emulator
 
 BOOT_SECONDS_MAX = 900
 # These spare the emulator work, or keep the kernel from distrusting its clock.
@@ -61,21 +61,21 @@ class Machine:
 
     def create(self, backing_file: Path) -> None:
         options = ("-q", "-f", "qcow2", "-F", backing_file.suffix[1:], "-b", backing_file)
-        run(*images.qemu_command("qemu-img"), "create", *options, self.disk)
+        run(*emulator.command("qemu-img"), "create", *options, self.disk)
         for bridge in self.hardware.bridges:
             self.site.run("ip", "tuntap", "add", "mode", "tap", "name", f"{self.name}-{bridge}")
             self.site.run("ip", "link", "set", "dev", f"{self.name}-{bridge}", "master", bridge, "up")
 
     def start(self) -> None:
         folder = self.site.folder
-        firmware = images.emulator() / "usr/share"
+        firmware = emulator.folder() / "usr/share"
         kernel_options = (
             f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 {KERNEL_OPTIONS} {self.hardware.kernel_options}"
             f" systemd.hostname={self.name} systemd.machine_id={uuid.uuid5(uuid.NAMESPACE_DNS, self.name).hex}"
             f" systemd.setenv=LAB_ADDRESS={self.address}"
         )
         command = [
-            *images.qemu_command("qemu-system-x86_64"),
+            *emulator.command("qemu-system-x86_64"),
             *("-L", firmware / "qemu", "-L", firmware / "seabios", "-nodefaults", "-display", "none"),
             *("-machine", "q35,kernel-irqchip=split,sata=off,smbus=off,i8042=off"),
             # Never KVM: a test must find the same processor on every machine.
