@@ -5,6 +5,7 @@
 
 import argparse
 import contextlib
+import json
 import signal
 import subprocess
 from collections.abc import Iterator, Mapping
@@ -143,6 +144,12 @@ def boot(releases: Mapping[str, int] = REFERENCE, *, empty: bool = False) -> Ite
         for host in site.hosts.values():
             host.wait_for_boot()
         yield site
+
+
+def has_room(control: ContainerHost, create_command: str) -> bool:
+    """False also while the API is down. The exit code does not tell, because a refused dry run exits with 0."""
+    answer = control.run(f". /etc/sf/admin.sh; fleet --json {create_command} --dry-run", check=False)
+    return bool(answer) and json.loads(answer).get("outcome") == "ranked"
 
 
 def qemu_pids(host: ContainerHost) -> list[str]:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.deploy.container_hosts import ContainerHost, boot, qemu_pids
+from tests.deploy.container_hosts import ContainerHost, boot, has_room, qemu_pids
 from tests.deploy.site import Site, wait_until
 from tests.deploy.wire import CAPTURE, CAPTURING
 
@@ -62,7 +62,7 @@ def assert_recovers(host: ContainerHost) -> None:
     site = host.site
     wait_for_page(host)
     probe = f"instance create probe --image tiny --memory 128M --disk 1G --node {host.name}"
-    wait_until(lambda: fleet(site, f"{probe} --dry-run >&2 && echo fits", check=False), f"{host.name} has room")
+    wait_until(lambda: has_room(site.hosts["c1"], probe), f"{host.name} has room")
     fleet(site, f"{probe} --wait")
     fleet(site, "instance delete probe --wait")
     wait_until(lambda: fleet(site, "ctl audit-domains >&2 && echo agree", check=False), "domains and charges agree")

@@ -6,7 +6,7 @@ import shutil
 import pytest
 import yaml
 
-from tests.deploy.container_hosts import boot, qemu_pids
+from tests.deploy.container_hosts import boot, has_room, qemu_pids
 from tests.deploy.images import build_wheel
 from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
@@ -53,7 +53,7 @@ def add_image(host, packages):
 
 def create(host, name, node):
     command = f"instance create {name} --image tiny --memory 128M --disk 1G --node {node}"
-    wait_until(lambda: fleet(host, f"{command} --dry-run >&2 && echo fits", check=False), f"{node} has room")
+    wait_until(lambda: has_room(host, command), f"{node} has room")
     fleet(host, f"{command} --wait")
 
 
