@@ -68,7 +68,9 @@ def test_guest_and_its_lock_survive_a_restart_of_the_server(lab, web):
     web.write("after the restart")
     assert web.read() == "after the restart"
     assert web.boot_id() == boot_id
-    assert "lock" in other.run(f"qemu-img check {NFS_MOUNT}/instances/{web.uuid}/disk.* 2>&1", check=False)
+    # qemu-io opens the disk for writing, and quits before it writes.
+    second_writer = other.run(f"qemu-io -f raw -c quit {NFS_MOUNT}/instances/{web.uuid}/disk.* 2>&1", check=False)
+    assert 'Failed to get "write" lock' in second_writer
 
 
 def test_nodes_stay_active_but_take_no_guests_while_the_server_hangs(lab, web):
