@@ -17,10 +17,6 @@ MISSING = ("missing",)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' IN ('rebuild', 'restore')
     GROUP BY instance_uuid"""
-# Its clean-up was cancelled, or made way for a rebuild that then did not finish. The disk is kept in both cases.
-DOUBT_CUT_SHORT = """SELECT 1 FROM operations c WHERE c.instance_uuid = ? AND c.params ->> 'assumed_node_id'
-    AND (c.cancel_requested_at OR EXISTS (SELECT 1 FROM operations e WHERE e.instance_uuid = c.instance_uuid
-        AND e.kind = 'evacuate' AND e.state <> 'done' AND e.created_at > c.created_at))"""
 UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
     SELECT 1 FROM operations WHERE instance_uuid = i.uuid
         AND (kind = 'restore' OR params ->> 'method' IN ('rebuild', 'restore'))
@@ -164,13 +160,11 @@ class Invariants:
         self._rebuilds = rebuilds
 
     def newest_disk_was_given_up(self, uuid: str) -> bool:
-        """Whether the newest disk is set aside or only on removed nodes without its charge, after a warning."""
+        """Whether the newest disk is only on removed nodes without a charge for it, and the instance has a warning."""
         warnings = self._world.db.rows("SELECT payload FROM events WHERE object_id = ? AND level = 'warning'", uuid)
         if not any(OLDER_DISK in warning["payload"] for warning in warnings):
             return False
         holders = [node for node in self._world.nodes.values() if node.host.history(uuid) == self.needed[uuid]]
-        if not holders:
-            return bool(self._world.db.rows(DOUBT_CUT_SHORT, uuid))
         # Only its domain shows that a copy on shared storage is complete. Nodes that just see the files cannot use it.
         owned = [node.host.folders for node in holders if uuid in node.host.guests]
         holders = [
@@ -178,7 +172,7 @@ class Invariants:
             for node in holders
             if uuid in node.host.guests or not any(node.host.folders is folders for folders in owned)
         ]
-        if not all(node.was_removed for node in holders):
+        if not holders or not all(node.was_removed for node in holders):
             return False
         charges = self._world.db.rows("SELECT node_id FROM charges WHERE instance_uuid = ?", uuid)
         return {charge["node_id"] for charge in charges}.isdisjoint(node.node_id for node in holders)

@@ -14,7 +14,6 @@ from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import has_own_disk, record_of
 from tests.overlap import choices, steps
 from tests.overlap.hosts import LOCKED
-from tests.overlap.invariants import DOUBT_CUT_SHORT
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
@@ -144,13 +143,11 @@ def _check_instance(world: World, instance) -> None:
 
 
 def _was_given_up(world: World, instance) -> bool:
-    """The operator has removed a node with the guest, or has interfered with a move in doubt."""
+    """The operator has removed a node with the guest."""
     holders = [node for node in world.nodes.values() if instance.uuid in node.host.guests]
     if any(node.was_removed for node in holders):
         return True
-    if world.nodes[instance.node].was_removed and not holders:
-        return True
-    return bool(world.db.rows(DOUBT_CUT_SHORT, instance.uuid))
+    return world.nodes[instance.node].was_removed and not holders
 
 
 def _check_locked_restarts(world: World) -> None:

@@ -274,7 +274,14 @@ def test_an_evacuation_keeps_a_rollback():
     "death",
     [
         "run n1 a.migrate \n power_off n2 \n evacuate n2 \n lead",
-        "run n1 a.migrate migrate.sent \n power_off n1 \n power_off n2 \n remove_lost n1 \n cancel a.clean",
+        """run n1 a.migrate migrate.sent
+        power_off n1
+        power_off n2
+        remove_lost n1
+        power_on n2
+        reconcile returned
+        cancel a.start
+        cancel a.clean""",
     ],
     ids=["fenced", "given-up"],
 )
@@ -381,31 +388,6 @@ def test_removing_the_destination_of_a_move_in_doubt_gives_up_its_copy_on_shared
         evacuate n2 rebuild
         lead
         remove n2
-    """)
-
-    assert settled == {"a": "running on n1"}
-
-
-def test_a_guest_returns_with_its_older_disk_if_the_newer_one_made_way_for_a_rebuild_that_failed():
-    """The checks accept that only with the warning about it, and while the newer disk is kept."""
-    settled = play("""
-        node n1
-        create a
-        run n1 a.create
-        node n2 2 nfs
-        node n3 3 nfs
-        migrate a n2
-        run n2 a.migrate
-        run n1 a.migrate 5
-        power_off n2
-        power_off n1
-        evacuate n1 rebuild
-        evacuate n2 rebuild
-        lead
-        lead
-        power_on n2
-        run n2 a.clean
-        cancel a.evacuate
     """)
 
     assert settled == {"a": "running on n1"}

@@ -147,6 +147,7 @@ HAND_OVER = Sql(f"""
         [step = :step,] node_id = :node_id
     WHERE uuid = :uuid AND state IN ('pending', 'running') AND node_id = :on_node AND lease_number = :lease_number
 """)
+SET_PARAMS = Sql("UPDATE operations SET params = :params WHERE uuid = :uuid")
 # Earlier releases look for the cancel of a migration in its step.
 REQUEST_CANCEL = Sql("""
     UPDATE operations SET cancel_requested_at = COALESCE(cancel_requested_at, {now}),
@@ -236,7 +237,15 @@ class CancelRequest:
     on_node: int | None = None
 
 
-OperationUpdate = OperationChange | Ending | Handover | CancelRequest | Retrying
+@dataclass(frozen=True)
+class NewParams:
+    """Replaces the parameters of an operation, in any state."""
+
+    uuid: str
+    params: Mapping[str, Any]
+
+
+OperationUpdate = OperationChange | Ending | Handover | CancelRequest | Retrying | NewParams
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -270,6 +279,8 @@ def change(target: Connection | Batch, wanted: OperationUpdate) -> None:
             HAND_OVER.into(target, vars(wanted))
         case Retrying():
             RETRY.into(target, vars(wanted))
+        case NewParams():
+            SET_PARAMS.into(target, uuid=wanted.uuid, params=to_json(wanted.params))
         case Ending():
             in_doubt = f"{wanted.reason}; {RESTORE_IN_DOUBT}"[:ERROR_CHARACTERS_MAX]
             END.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX], error_in_doubt=in_doubt)

@@ -18,7 +18,7 @@ from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import STALE_MEMORY, OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
-from fleet.services.operations import undo
+from fleet.services.operations import clean, undo
 from fleet.services.operations.held_operation import cancel_reason
 from fleet.services.operations.kinds import KINDS, Cancel
 from fleet.services.operations.submit import submit
@@ -36,6 +36,11 @@ def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int
         raise Conflict("this start discards outdated memory, so it cannot be cancelled; stop the instance with force")
     if operation.finished_at is not None:
         raise Conflict(f"only an operation that has not ended can be cancelled; this one is {operation.state}")
+    if clean.holds_doubt(ctx.database, operation):
+        raise Conflict(
+            "this clean-up records that either node of a migration may have the guest, so it cannot be cancelled; "
+            f"wait for node {operation.node}, remove that node, or delete the instance"
+        )
 
     message = "migration cancel requested" if operation.kind is OperationKind.MIGRATE else "operation cancel requested"
     requested = event_of(operation, message, by)

@@ -4,13 +4,14 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.ledger.capacity import charges
+from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.migration import Reservation
-from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
+from fleet.model.operation import KEEP_DISKS, MigrationStep, StoredOperation, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
 
@@ -45,6 +46,29 @@ def in_doubt(uuid: str, move: Reservation, *, assumed: int) -> NewOperation:
     return replace(operation, params={**(operation.params or {}), ASSUMED: assumed, OTHER: other})
 
 
+def holds_doubt(db: Database, operation: StoredOperation) -> bool:
+    """Whether this is a clean-up `in_doubt` whose instance is still lost on the assumed node."""
+    if ASSUMED not in operation.params:
+        return False
+    instance = instances.get(db, operation.instance_uuid)
+    if instance is None or instance.state is not InstanceState.LOST:
+        return False
+    return bool(operations.charged_node(db, instance.uuid) == operation.params[ASSUMED])
+
+
+def end_doubts(db: Database, instance_uuid: str) -> list[NewParams]:
+    """Return the changes that make an instance's clean-ups `in_doubt` ordinary ones.
+
+    The clean-up of a dead node stays open. If the instance were lost again, its outdated copy would count as the newer.
+    """
+    changes = []
+    for operation in operations.all_open(db, instance_uuid):
+        if ASSUMED in operation.params:
+            params = {name: value for name, value in operation.params.items() if name not in {ASSUMED, OTHER}}
+            changes.append(NewParams(operation.uuid, params))
+    return changes
+
+
 def kept_events(operation: HeldOperation, message: str, **paths: object) -> tuple[Event, ...]:
     """Only the node's event has the paths, because tenants read that of the instance."""
     payload = {"instance": operation.instance_uuid, **paths}
@@ -71,21 +95,12 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
 def begin(operation: HeldOperation) -> Leftover | WorkResult:
     uuid = operation.instance_uuid
     node_id = operation.leased.node_id
-    charged_node = operations.charged_node(operation.db, uuid)
-    if charged_node is not None and charged_node == operation.leased.params.get(ASSUMED):
-        if _is_still_in_doubt(operation):
-            return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
-        charged_node = operations.charged_node(operation.db, uuid)  # the doubt may have ended in favour of this node
-    if charged_node == node_id:
+    # It also waits during an evacuation, because that may fail.
+    if holds_doubt(operation.db, operation.leased):
+        return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
+    if operations.charged_node(operation.db, uuid) == node_id:
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
     return Leftover(migration.sees_disk(operation.db, uuid, node_id))
-
-
-def _is_still_in_doubt(operation: HeldOperation) -> bool:
-    """An evacuation that has begun replaces the guest, and may itself wait for this clean-up."""
-    instance = operation.instance()
-    is_lost = instance is not None and instance.state is InstanceState.LOST
-    return is_lost and migration.reservation(operation.db, operation.instance_uuid) is None
 
 
 @operation_call("clean.done", OperationKind.CLEAN)

@@ -100,7 +100,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     event = operation.event("instance evacuated", "warning", previous_node=instance.node, **leased.params)
     plan = Plan(
         charge=SettleMove(instance.uuid),
-        changes=(arrived,),
+        changes=(arrived, *clean.end_doubts(operation.db, instance.uuid)),
         operation=clean_up,
         disk_snapshot=rotation,
         events=(event,),

@@ -167,8 +167,7 @@ def _end_move(
             clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
             why = MOVE_FENCED
             if not reservation.shared:
-                risky = "an unfinished rebuild or removing its destination"
-                why = f"{why}; {risky} has a risk: {moves_in_doubt.OLDER_DISK}"
+                why = f"{why}; removing its destination has a risk: {moves_in_doubt.OLDER_DISK}"
             return replace(abort_move(reservation, why, Leftovers.UNTOUCHED, ending), operation=clean_up)
         if copy is Copy.PAUSED:
             leftovers = Leftovers.DISK_KEPT
@@ -194,6 +193,8 @@ def _ending(operation: OperationView) -> Ending:
 
 def restore_returned(ctx: Context) -> None:
     """Give the lost instances of nodes that are active again their former state, unless they are moving away."""
+    for uuid in evacuation.awaiting_clean_up(ctx.database, RESTORE_BATCH):
+        moves_in_doubt.ask_destination(ctx, uuid)
     for uuid in evacuation.returned(ctx.database, RESTORE_BATCH):
         instance = instances.get(ctx.database, uuid)
         if instance is None or instance.node_id is None or migration.reservation(ctx.database, uuid):
@@ -225,5 +226,5 @@ def restore_returned(ctx: Context) -> None:
             error=instance.error if state is InstanceState.ERROR else None,
         )
         event = Event("instance", uuid, "instance returned with its node", {"node": instance.node, "state": str(state)})
-        plan = Plan(changes=(back,), operation=operation, events=(event,))
+        plan = Plan(changes=(back, *clean.end_doubts(ctx.database, uuid)), operation=operation, events=(event,))
         submit(ctx, replace(plan, fault="reconciler_before_restore_commit"))

@@ -26,7 +26,7 @@ from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery import fencing
-from fleet.services.recovery.moves_in_doubt import OLDER_DISK
+from fleet.services.recovery.moves_in_doubt import OLDER_DISK, leave_source
 from fleet.services.recovery.removed_node import leaving, remove
 
 ROUNDS_MAX: Final = 6
@@ -42,6 +42,7 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
             remove(ctx, name, caller)
             return
         for uuid in left:
+            leave_source(ctx, uuid, node.node_id)
             submit(ctx, _next_plan(ctx, node, uuid, caller.by))
     raise Conflict(f"the instances of node {name} keep changing; stop its worker and try again")
 

@@ -1,67 +1,124 @@
 """Finding the guest of a migration that an operator ended during its copy, while neither node answered.
 
-The instance is lost on one node, and a clean-up on the destination remembers the other (`clean.in_doubt`). The first
-node is asked when it is active again, before the instance is restored there.
+The instance is lost on an assumed node, and a clean-up on the destination remembers both (`clean.in_doubt`). That is
+the source if the operator has evacuated both with a rebuild, and the destination once the source is given up.
 
-| the operator                    | assumed node | if that node returns without the guest             |
-|---------------------------------|--------------|----------------------------------------------------|
-| evacuated both, with a rebuild  | source       | The instance and its charge go to the destination. |
-| gave the source up as lost      | destination  | The instance is lost with the source, uncharged.   |
+| assumed     | what happens                                | result                                                   |
+|-------------|---------------------------------------------|----------------------------------------------------------|
+| source      | the destination returns with the guest      | The instance and its charge go to the destination.       |
+| source      | the destination returns without it          | The doubt ends.                                          |
+| source      | the source returns without the guest        | The instance and its charge go to the destination.       |
+| source      | the source returns with it                  | It stays lost, unless both nodes share its disk.         |
+| source      | the source is given up                      | Both go to the destination, which is now assumed.        |
+| destination | the destination returns with the guest      | The doubt ends.                                          |
+| destination | it returns without it, or is given up       | The instance is lost with the source, uncharged.         |
+| either      | an evacuation finishes                      | The doubt ends.                                          |
 
-A source keeps its domain for a moment after the switch. So if it returns with one, a destination with a disk of its
-own is asked too, and its complete copy wins. The instance stays lost until the destination answers or is removed.
+A source keeps its domain for a moment after the switch, so its domain proves nothing. The clean-up waits as long as the
+doubt lasts, because the destination may have the newest disk. Removing the destination gives that disk up.
 """
 
 from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
+from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
-from fleet.model.lifecycle import InstanceState
+from fleet.ledger.records.operations import Ending, NewParams
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
 from fleet.services.operations import clean
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
+from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.recovery.domain_comparison import FOUND
 
 OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
+FOUND_ON_DESTINATION: Final = "the destination of its migration has returned with the guest"
+
+
+def _clean_up_of(db: Database, instance: InstanceView) -> OperationView | None:
+    """None: it is certain which node has the guest."""
+    doubts = [operation for operation in operations.all_open(db, instance.uuid) if clean.holds_doubt(db, operation)]
+    return doubts[-1] if doubts else None
 
 
 def confirm_node(ctx: Context, instance: InstanceView) -> bool:
     """Return whether a lost instance may be restored on its node. If its guest is on the other one, record that."""
     assert instance.node_id is not None
-    unfinished = operations.all_open(ctx.database, instance.uuid)
-    doubts = [operation for operation in unfinished if operation.params.get(clean.ASSUMED) == instance.node_id]
-    if not doubts:
+    clean_up = _clean_up_of(ctx.database, instance)
+    if clean_up is None:
         return True
-    clean_up = doubts[-1]
     copy = copy_on(ctx, instance.node_id, instance.uuid)
     if copy in {Copy.ABSENT, Copy.PAUSED}:
         _record_on_other_node(ctx, instance, clean_up)
     if copy is not Copy.COMPLETE:
         return False
-
     destination = clean_up.node_id
     assert destination is not None
-    if destination == instance.node_id or migration.sees_disk(ctx.database, instance.uuid, destination):
-        return True
-    newer_copy = copy_on(ctx, destination, instance.uuid)
-    if newer_copy is Copy.COMPLETE:
-        _record_on_other_node(ctx, instance, clean_up)
-    return newer_copy in {Copy.ABSENT, Copy.PAUSED}
+    return destination == instance.node_id or migration.sees_disk(ctx.database, instance.uuid, destination)
+
+
+def ask_destination(ctx: Context, uuid: str) -> None:
+    """End the doubt about an instance that is lost on its source, if the destination answers."""
+    instance = instances.get(ctx.database, uuid)
+    clean_up = _clean_up_of(ctx.database, instance) if instance else None
+    if instance is None or clean_up is None or clean_up.node_id == instance.node_id:
+        return
+    assert clean_up.node_id is not None
+    copy = copy_on(ctx, clean_up.node_id, uuid)
+    if copy in {Copy.ABSENT, Copy.PAUSED}:
+        submit(ctx, Plan(changes=(_as_read(instance), *clean.end_doubts(ctx.database, uuid))))
+    elif copy is Copy.COMPLETE:
+        _withdraw_evacuation(ctx, uuid)
+        instance = instances.get(ctx.database, uuid)
+        if instance is not None and clean.holds_doubt(ctx.database, clean_up):
+            _record_on_other_node(ctx, instance, clean_up)  # does nothing while an evacuation continues
+
+
+def _withdraw_evacuation(ctx: Context, uuid: str) -> None:
+    """End an evacuation that no worker holds and that has no domain yet. It may be waiting for the clean-up."""
+    reservation = migration.reservation(ctx.database, uuid)
+    move = operations.get(ctx.database, reservation.holder or "") if reservation else None
+    if reservation is None or move is None or move.kind is not OperationKind.EVACUATE or move.step:
+        return
+    ending = Ending(move.uuid, FOUND_ON_DESTINATION, lease_number=move.lease_number, at_step=move.step)
+    submit(ctx, abort_move(reservation, FOUND_ON_DESTINATION, Leftovers.UNTOUCHED, ending))
+
+
+def leave_source(ctx: Context, uuid: str, source: int) -> None:
+    """If an instance is assumed on a source that is being given up, assume it on the destination instead."""
+    instance = instances.get(ctx.database, uuid)
+    clean_up = _clean_up_of(ctx.database, instance) if instance else None
+    if instance is None or clean_up is None or instance.node_id != source or clean_up.node_id == source:
+        return
+    destination = clean_up.params[clean.OTHER]
+    swapped = NewParams(clean_up.uuid, {**clean_up.params, clean.ASSUMED: destination, clean.OTHER: source})
+    charge = AddCharge(instance_uuid=uuid, namespace=instance.namespace, node_id=destination, amounts=Amounts())
+    observed_domains.record(ctx.database, charge, Plan(changes=(_as_read(instance), swapped)))
+
+
+def may_be_incomplete(db: Database, instance: InstanceView) -> bool:
+    """Whether the disk on a lost instance's node is a copy that may never have been finished."""
+    clean_up = _clean_up_of(db, instance)
+    return clean_up is not None and clean_up.node_id == instance.node_id and clean_up.params["set_aside"]
+
+
+def _as_read(instance: InstanceView) -> InstanceChange:
+    return InstanceChange(uuid=instance.uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us)
 
 
 def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: OperationView) -> None:
     assert instance.node_id is not None
     uuid = instance.uuid
     other = clean_up.params[clean.OTHER]
-    as_read = InstanceChange(uuid=uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us)
+    as_read = _as_read(instance)
     if clean_up.node_id == instance.node_id:
         lost = replace(as_read, node_id=other)
         submit(ctx, Plan(charge=ReleaseCharges(uuid, {"lost": True}), changes=(lost,)))

@@ -34,7 +34,7 @@ from fleet.services.inventory import nodes
 from fleet.services.operations import clean
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fencing
+from fleet.services.recovery import fencing, moves_in_doubt
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
 from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
@@ -194,7 +194,7 @@ def _verdict(ctx: Context, task: Task, node: NodeView, instance: InstanceView, *
         verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
     elif state == InstanceState.CREATING:
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
-    elif shared:
+    elif shared and not moves_in_doubt.may_be_incomplete(ctx.database, instance):
         is_in_doubt = rebuild and not has_arrived and _may_have_left(ctx, node, instance)
         data_lost = LOST_IN_DOUBT if is_in_doubt else f"{memory} Its disk is intact."
         verdict = Verdict(EvacuationMethod.RESTART, data_lost)
