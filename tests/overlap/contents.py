@@ -34,6 +34,7 @@ class Contents:
         self._world = world
         self._counts: Counter[str] = Counter()  # of snapshots, by the name of their instance
         self._announced: dict[tuple[str, str], Move] = {}  # by dry runs; by the task's id and the instance's uuid
+        self._without_peer: set[str] = set()  # the evacuations whose dry run had no other node on the storage
         self._replacing: set[str] = set()  # the restores that have replaced a disk
         self._origins: dict[str, set[str]] = defaultdict(set)  # the first entries of all its disks, by instance
         self._checked_until = 0
@@ -65,10 +66,14 @@ class Contents:
 
     def follow_dry_run(self, evacuation: Task, chosen: Mapping[str, str]) -> None:
         """`chosen` has the operator's snapshots, by instance."""
+        dead = self._world.nodes[evacuation.node]
+        # A node that was removed and registered again may not have reported its storage yet.
+        peers = [node for node in self._world.nodes.values() if node is not dead and not node.was_removed]
+        if dead.was_removed or not any(node.host.folders is dead.host.folders for node in peers):
+            self._without_peer.add(evacuation.id)
         for move in evacuation.moves:
             action = move.details["action"]
-            if action != "none":  # otherwise it is on another node, or has no disk
-                self._announced[evacuation.id, move.instance_uuid] = move
+            self._announced[evacuation.id, move.instance_uuid] = move
             if move.instance_uuid in chosen:
                 if move.details.get("snapshot") != chosen[move.instance_uuid]:
                     raise Violation("an evacuation ignores the chosen snapshot", f"{move.name}: {move.details}")
@@ -130,13 +135,16 @@ class Contents:
             raise Violation("a disk lacks the announced content", found)
 
     def _check_as_announced(self, operation: Row, params: dict[str, str]) -> None:
-        """An evacuation does what its dry run said, unless a user has deleted that snapshot since."""
-        tasks = self._world.db.rows("SELECT task_id FROM task_moves WHERE operation_id = ?", operation["uuid"])
-        move = self._announced.get((tasks[0]["task_id"], operation["instance_uuid"]))
+        """An evacuation does what its dry run said, unless a user has deleted that snapshot or the disk can be kept."""
+        ((task_id,),) = self._world.db.rows("SELECT task_id FROM task_moves WHERE operation_id = ?", operation["uuid"])
+        move = self._announced.get((task_id, operation["instance_uuid"]))
         if move is None or move.details.get("snapshot") in self._world.invariants.deleted_snapshots:
             return
-        if params["method"] == "restart":  # a node with its storage may have come since; the guest then keeps its disk
-            return
+        if params["method"] == "restart":
+            has_arrived_since = move.details["action"] == "none"
+            has_peer_come = task_id in self._without_peer and move.details["action"] != "create"
+            if has_arrived_since or has_peer_come:
+                return
         announced = (move.details["action"], move.details.get("snapshot"))
         if announced != (params["method"], params.get("snapshot")):
             raise Violation("an evacuation differs from its dry run", f"{move.name}: {move.details}, then {params}")

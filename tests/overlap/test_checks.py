@@ -4,8 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.services.tasks import evacuate
 from tests.overlap.hosts import Host
-from tests.overlap.runs import play
+from tests.overlap.runs import play, simulated_world, take
+from tests.overlap.settling import settle_and_check
 from tests.overlap.violation import Violation
 
 CREATED = """
@@ -31,6 +33,19 @@ def test_a_restore_that_keeps_the_old_disk_is_noticed(monkeypatch):
             run n1 a.snapshot
             restore a a.1
         """)
+
+
+def test_a_restart_that_the_dry_run_could_have_announced_is_noticed(monkeypatch):
+    with simulated_world() as world:
+        for line in ("node n1 2 nfs", "create a", "run n1 a.create", "node n2 2 nfs", "power_off n1"):
+            take(world, line)
+        with monkeypatch.context() as patch:
+            patch.setattr(evacuate, "disk_survives", lambda *_: False)
+            take(world, "evacuate n1 rebuild")
+        take(world, "lead")
+        take(world, "lead")
+        with pytest.raises(Violation, match="an evacuation differs from its dry run"):
+            settle_and_check(world)
 
 
 def test_a_disk_that_was_grown_by_hand_can_move_after_its_correction():

@@ -407,3 +407,16 @@ def test_a_guest_that_was_announced_as_lost_restarts_if_a_node_with_its_storage_
     """)
 
     assert settled == {"a": "running on n2"}
+
+
+def test_a_guest_whose_arrival_is_reported_after_the_dry_run_is_not_rebuilt():
+    settled = play(f"""{COPYING} transfer n1 a
+        power_off n2
+        evacuate n2 rebuild
+        run n1 a.migrate
+        lead
+        wait 20
+        lead
+    """)
+
+    assert settled == {"a": "running on n2"}

@@ -278,8 +278,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         shared = disk_survives(source, peers.values())
         verdict = _verdict(ctx, task, node, instance, shared=shared)
     announced = move.details.get("action")
-    if announced in {EvacuationMethod.RESTART, LOST} and verdict.action in REPLACING_METHODS:
-        # For example, the last other node on its storage was removed. Nobody has agreed to give this disk up.
+    if announced and announced not in REPLACING_METHODS and verdict.action in REPLACING_METHODS:
+        # The last other node on its storage was removed, or a migration turns out to have delivered the guest here.
+        # Nobody has agreed to give this disk up.
         verdict = Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
     if announced == verdict.action and not verdict.details:
         # Once lost, a guest that was told to stop counts as stopped.
