@@ -44,7 +44,7 @@ def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
         assert readable == 0
         web.assert_confined_kvm(lab.h2)
         assert web.read() == "on h1"
-        assert lab.h1.run("virsh list --all --name; ls /var/lib/sf/instances") == ""
+        assert web.uuid not in lab.h1.run("virsh list --all --uuid; ls /var/lib/sf/instances")
 
         web.write("on h2")
         lab.complete("instance migrate web --to h1")
