@@ -3,7 +3,9 @@
 import argparse
 import json
 import sys
+from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from fleet.agent import clean_stop
 from fleet.agent.api_client import NodeApiClient, check_access, log_how_to_switch
@@ -55,6 +57,14 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
 
 
 def prepare(settings: Settings, given: argparse.Namespace) -> Measurer:
+    if not given.check:
+        return _measurer(settings, given)
+    # A simulated driver creates its folder. Ansible checks as root, and the daemon could not write to root's folder.
+    with TemporaryDirectory() as scratch:
+        return _measurer(replace(settings, instances_path=scratch), given)
+
+
+def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
     if given.simulated:
         settings.require("DATABASE_URL")  # a token is valid for one node
         nodes = read_nodes(given.simulated)

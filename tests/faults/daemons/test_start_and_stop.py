@@ -176,7 +176,7 @@ def test_check_validates_configuration_and_starts_nothing(tmp_path: Path, daemon
 
     assert refused.returncode == 2
     assert f"{config}:5: NODE_CPU_RESERVATION_THREADS: 'lots'" in refused.stderr
-    assert not (tmp_path / "l.db").exists()
+    assert list(tmp_path.iterdir()) == [config]
 
 
 def test_backend_without_driver_is_refused_by_name(tmp_path: Path) -> None:
