@@ -1,4 +1,4 @@
-"""The emulator: Debian 13's QEMU, unpacked into the cache with its libraries."""
+"""The emulator: Debian 13's QEMU, unpacked into the cache with its libraries, and with two faults patched."""
 
 import struct
 from pathlib import Path
@@ -10,14 +10,17 @@ OPTIONS = ("--variant=extract", "--include=qemu-system-x86,qemu-utils", SUITES[1
 CALL = struct.Struct("<Bi")  # x86: the opcode, and the distance from the next instruction
 CALL_OPCODE = 0xE8
 RETURN_TRUE = bytes.fromhex("b801000000")  # mov $1, %eax; as long as a call
+RETURN = bytes.fromhex("f30f1efac3")  # endbr64; ret
 
 
 def folder() -> Path:
     def build(root: Path) -> None:
         download(required(MMDEBSTRAP).path, *OPTIONS, root)
-        remove_lock_assertion(root / "usr/bin/qemu-system-x86_64")
+        program = root / "usr/bin/qemu-system-x86_64"
+        remove_lock_assertion(program)
+        remove_write_to_first_processor(program)
 
-    return cached("emulators", f"{OPTIONS} {RETURN_TRUE.hex()}", build)
+    return cached("emulators", f"{OPTIONS} {RETURN_TRUE.hex()} {RETURN.hex()}", build)
 
 
 def command(program: str) -> tuple[str | Path, ...]:
@@ -33,8 +36,7 @@ def remove_lock_assertion(program: Path) -> None:
     OVMF writes CR8 at the end of each interrupt. If KVM has the next one pending by then, QEMU 10.0 raises it from
     `helper_write_crN` without the lock, and aborts. Its VMRUN sets the same flag without the lock, too.
     """
-    symbols = [line.split() for line in run("nm", "--dynamic", "--defined-only", program).splitlines()]
-    addresses = {name: int(address, 16) for address, _, name in symbols}  # in the text, also offsets into the file
+    addresses = addresses_in(program)
     start = addresses["tcg_handle_interrupt"]
     code = bytearray(program.read_bytes())
     for offset in range(start, start + 32):
@@ -44,3 +46,22 @@ def remove_lock_assertion(program: Path) -> None:
             program.write_bytes(code)
             return
     raise AssertionError(f"tcg_handle_interrupt in {program} has changed; see whether it still needs this patch")
+
+
+def remove_write_to_first_processor(program: Path) -> None:
+    """Empty `cpu_clear_ignne`, so that nested guests and their host do not hang or reset at random.
+
+    Each processor calls it whenever it restores its FPU state, and it rewrites `hflags2` of the first processor
+    without a lock. That can undo the first one's switch of nested paging at VMRUN or #VMEXIT. The flag that it clears
+    serves only the FPU error handling of DOS.
+    """
+    start = addresses_in(program)["cpu_clear_ignne"]
+    with program.open("r+b") as file:
+        file.seek(start)
+        file.write(RETURN)
+
+
+def addresses_in(program: Path) -> dict[str, int]:
+    """The address of a function is also its offset in the file."""
+    symbols = [line.split() for line in run("nm", "--dynamic", "--defined-only", program).splitlines()]
+    return {name: int(address, 16) for address, _, name in symbols}
