@@ -1,7 +1,6 @@
 """The metrics that have a series for each node."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import lru_cache
 from math import inf
 from typing import NamedTuple
 
@@ -18,8 +17,6 @@ from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODES_PER_READ = 500
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
-
-_number = lru_cache(maxsize=4096)(floatToGoString)  # most values repeat
 
 
 class Column(NamedTuple):
@@ -53,10 +50,13 @@ def _lines(column: Column, nodes: Sequence[str]) -> bytes:
     before = "".join(f'{name}="{value}",' for name, value in column.labels.items() if name < "node")
     after = "".join(f',{name}="{value}"' for name, value in column.labels.items() if name > "node")
     start = f'{column.name}{{{before}node="'
+    # Most values repeat, and most flags are the same on every node of a page.
+    distinct = set(column.values)
+    ends = {value: f'"{after}}} {floatToGoString(value)}\n' for value in distinct if value is not None}
+    if len(distinct) == 1:
+        return "".join(start + (end + start).join(nodes) + end for end in ends.values()).encode()
     pairs = zip(nodes, column.values, strict=True)
-    return "".join(
-        [f'{start}{node}"{after}}} {_number(value)}\n' for node, value in pairs if value is not None]
-    ).encode()
+    return "".join([f"{start}{node}{ends[value]}" for node, value in pairs if value is not None]).encode()
 
 
 def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterator[Column]:
