@@ -1,6 +1,6 @@
 """The metrics that have a series for each node."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
@@ -17,6 +17,8 @@ from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODES_PER_READ = 500
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
+
+_number: Callable[[float], str] = floatToGoString  # which has no annotations
 
 
 class Column(NamedTuple):
@@ -52,7 +54,7 @@ def _lines(column: Column, nodes: Sequence[str]) -> bytes:
     start = f'{column.name}{{{before}node="'
     # Most values repeat, and most flags are the same on every node of a page.
     distinct = set(column.values)
-    ends = {value: f'"{after}}} {floatToGoString(value)}\n' for value in distinct if value is not None}
+    ends = {value: f'"{after}}} {_number(value)}\n' for value in distinct if value is not None}
     if len(distinct) == 1:
         return "".join(start + (end + start).join(nodes) + end for end in ends.values()).encode()
     pairs = zip(nodes, column.values, strict=True)
