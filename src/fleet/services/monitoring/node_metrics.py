@@ -55,8 +55,11 @@ def _lines(column: Column, nodes: Sequence[str]) -> bytes:
     # Most values repeat, and most flags are the same on every node of a page.
     distinct = set(column.values)
     ends = {value: f'"{after}}} {_number(value)}\n' for value in distinct if value is not None}
+    if not ends:
+        return b""
     if len(distinct) == 1:
-        return "".join(start + (end + start).join(nodes) + end for end in ends.values()).encode()
+        (end,) = ends.values()
+        return (start + (end + start).join(nodes) + end).encode()
     pairs = zip(nodes, column.values, strict=True)
     return "".join([f"{start}{node}{ends[value]}" for node, value in pairs if value is not None]).encode()
 
