@@ -6,9 +6,10 @@ from typing import Final
 
 from anyio.to_thread import run_sync
 
+from fleet.ledger.capacity.admission import can_share
 from fleet.services.base.context import Context
 from fleet.services.operations.create import Created, create_instance
-from fleet.services.operations.create_batch import Result, WaitingCreate, can_batch, create_batch
+from fleet.services.operations.create_batch import Result, WaitingCreate, create_batch
 from fleet.services.scheduling.place import Refusal
 
 BATCH_MAX: Final = 64
@@ -39,7 +40,7 @@ class Batcher:
 
     async def create(self, create: WaitingCreate, body_bytes: int) -> Created | Refusal:
         """Return or raise what `create_instance` does."""
-        if body_bytes > BODY_BYTES_MAX or not can_batch(create.request):
+        if body_bytes > BODY_BYTES_MAX or not can_share(create.request):
             return await run_sync(create_instance, self._ctx, *create)
         future: asyncio.Future[Result] = asyncio.Future()
         self._waiting.append((create, future))

@@ -48,7 +48,7 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
     `DatabaseUnavailable` say nothing about capacity. If all plans are creates that `can_share` a transaction,
     each is `Admitted` or `Postponed`.
     """
-    if len(plans) > 1 and all(map(admission.can_share, plans)):
+    if len(plans) > 1 and all(map(_is_sharing_create, plans)):
         admitted = _apply_together(db, plans)
         return [admitted.get(index, Postponed()) for index in range(len(plans))]
     return [
@@ -74,6 +74,12 @@ def apply_group(db: Database, plans: Sequence[Plan]) -> bool:
         return db.unit(work, on_lost=read_back)
     except (Rollback, GuardRefused, ChargeConflict):
         return False
+
+
+def _is_sharing_create(plan: Plan) -> bool:
+    if plan.instance is None or plan.guards is None or plan.changes:
+        return False
+    return admission.can_share(plan.instance.request)
 
 
 def _apply_together(db: Database, plans: Sequence[Plan]) -> dict[int, Admitted]:

@@ -2,12 +2,12 @@
 
 import pytest
 
+from fleet.ledger.capacity.admission import can_share
 from fleet.ledger.records import instance_names, namespaces
 from fleet.model.errors import NameTaken
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
 from fleet.services.operations.create import Created
-from fleet.services.operations.create_batch import can_batch
 from fleet.services.operations.delete import delete_instance
 from tests.support import fleet_setup, rule_setup
 from tests.support.placement_setup import context, create, created, node, overtaken
@@ -32,7 +32,7 @@ def test_name_is_taken_only_in_its_namespace_and_until_the_delete(db):
     created(ctx, UNIQUE)
     created(ctx, name="web")
 
-    assert not can_batch(request)
+    assert not can_share(request)
 
 
 @pytest.mark.parametrize("size", [{}, TOO_LARGE], ids=["placed", "pending"])

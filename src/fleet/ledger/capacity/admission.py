@@ -10,29 +10,20 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
     6. claims, by uuid    guard: only under hard enforcement
-    7. the cluster        guard: unclaimed capacity, failure reserve; last, because all transactions compete for it
+    7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
 A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and GPUs add some. A batch of
 creates takes the same, and one more for each create with GPUs.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import (
-    charges,
-    failure_reserve,
-    gpus,
-    locked_rules,
-    moves,
-    resize_charge,
-    storages,
-    survival_proof,
-)
+from fleet.ledger.capacity import charges, failure_reserve, gpus, moves, resize_charge, storages
 from fleet.ledger.capacity.one_admission import Admission
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.capacity.vicinity import Vicinity
@@ -43,7 +34,6 @@ from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
     GuardRefused,
-    Outdated,
     Plan,
     RedirectCharge,
     ReserveCharge,
@@ -53,6 +43,7 @@ from fleet.ledger.plan import (
 from fleet.ledger.records import addresses, events, idempotency, instance_names, watches
 from fleet.model.admission import Admitted, Busy, Stage
 from fleet.model.lifecycle import Origin
+from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
@@ -117,58 +108,111 @@ MOVE_CHARGE = Sql("""
 """)
 
 
-def can_share(plan: Plan) -> bool:
-    """Whether a plan may share its transaction: a guarded new charge, and new rows only."""
-    charge = plan.charge
-    guards = plan.guards
-    if plan.instance is not None and (plan.instance.request.unique_name or plan.instance.request.fixed_addresses):
-        return False
-    return isinstance(charge, AddCharge) and guards is not None and not (charge.gpu_uuids or plan.changes)
+def can_share(request: InstanceRequest) -> bool:
+    """Whether a create may share its transaction. These features lock rows that other creates need too."""
+    return not (request.unique_name or request.fixed_addresses or request.snapshot)
 
 
 def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
-    """Write one growth of any kind, or several creates that `can_share`. Return the admitted plans by their index.
+    """Write one growth of any kind, or a batch of creates that `can_share`. Return the admitted plans by their index.
 
-    Of several plans, one that fails steps 1 to 3 is left out. Every other refusal raises `GuardRefused`,
-    `ChargeConflict` or `Rollback`, and the caller must roll back.
+    A batch leaves out a plan that fails steps 1 to 3. Every other refusal raises `GuardRefused`, `ChargeConflict` or
+    `Rollback`, and the caller must roll back.
     """
     admissions = [Admission(plan) for plan in plans]
-    first = admissions[0]
-    together = len(plans) > 1
-    refunds = Credits(conn, first.growth.instance_uuid)
-    if together:
-        assert all(map(can_share, plans))
-        admitted = _take_node_resources_together(conn, admissions)
-    else:
-        _take_node_resources(conn, first, refunds)
+    if len(admissions) == 1:
+        _grow_one(conn, admissions[0])
         admitted = admissions
-        if first.plan.key is not None:
-            idempotency.keep(conn, *first.plan.key)
-        new = first.plan.instance
-        if new is not None and new.request.unique_name:
-            instance_names.reserve(conn, new.namespace, new.request.name)
-        if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
-            addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
-    if isinstance(first.growth, AddCharge):
-        _write_creates(conn, admitted, together=together)
     else:
-        _change_charge(conn, first, refunds)
-    refunds.finish()
-    all_guards = (admission.guards for admission in admitted if admission.guards)
-    guards = next((guards for guards in all_guards if guards.keep_reserve), None)
-    if guards and not first.result.unguarded:
-        growths = {admission.growth: admission.claim for admission in admitted}
-        failure_reserve.check(conn, growths, guards.sample_age_max_seconds, shared_disk=bool(first.values["shared"]))
-        if guards.proof:
-            # The proof may have found room for a guest beside the tags of a plan that is left out.
-            left_out = (admission for admission in admissions if admission not in admitted)
-            if guards.proof.is_tight and any(admission.growth.arrival for admission in left_out):
-                raise Rollback(Outdated("batch"))
-            survival_proof.check(conn, guards.proof, len(admitted))
-    if first.result.unguarded and first.guards is not None:
-        payload = {"node": node_rows.name_of(conn, first.growth.node_id)}
-        events.record(conn, "instance", first.growth.instance_uuid, UNGUARDED, payload, "warning")
+        admitted = _grow_batch(conn, admissions)
+    if any(admission.keeps_reserve for admission in admitted):  # only under SURVIVE=node
+        failure_reserve.check(conn, admitted, left_out=set(admissions) - set(admitted))
     return {index: admission.result for index, admission in enumerate(admissions) if admission in admitted}
+
+
+def _grow_one(conn: Connection, admission: Admission) -> None:
+    growth = admission.growth
+    refunds = Credits(conn, growth.instance_uuid)
+
+    # Step 1. A redirect also credits the node that it leaves.
+    source = growth.from_node_id if isinstance(growth, RedirectCharge) else growth.node_id
+    for node_id in sorted({source, growth.node_id}):
+        if node_id == growth.node_id:
+            _charge_one_node(conn, admission)
+        else:
+            _credit_source(conn, growth.instance_uuid, source, refunds)
+    if admission.has_rules_to_check:
+        change = admission.as_change(conn)
+        if refusal := admission.check_rules(Vicinity(conn, [change]), change):
+            raise Rollback(refusal)
+
+    # Step 2. A guarded growth on a node with local disks changes no storage and no total.
+    if admission.guards is None or admission.on_shared_storage or refunds.totals.storages:
+        node = node_rows.lock(conn, growth.node_id)
+        refunds.totals.add_use(node, growth.added)
+        storages.lock(conn, refunds.totals.storages)
+        if admission.guards is not None and node and node["storage"] and storages.check(conn, node, growth).exceeded:
+            raise GuardRefused(Stage.NODE)
+
+    # Step 3
+    if not admission.take_gpus(_stock_for(conn, [admission])):
+        raise GuardRefused(Stage.GPU)
+
+    # Step 4
+    if admission.plan.key is not None:
+        idempotency.keep(conn, *admission.plan.key)
+    new = admission.plan.instance
+    if new is not None and new.request.unique_name:
+        instance_names.reserve(conn, new.namespace, new.request.name)
+    if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
+        addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
+
+    # Steps 5 to 7
+    if isinstance(growth, AddCharge):
+        try:
+            _write_creates(Batch(conn), [admission])
+        except DBAPIError as error:
+            if classify(error) is Trouble.DUPLICATE and charges.of_instance(conn, growth.instance_uuid):
+                raise ChargeConflict from error
+            raise
+    else:
+        _change_charge(conn, admission, refunds)
+    refunds.finish()
+    if admission.result.unguarded and admission.guards is not None:
+        payload = {"node": node_rows.name_of(conn, growth.node_id)}
+        events.record(conn, "instance", growth.instance_uuid, UNGUARDED, payload, "warning")
+
+
+def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admission]:
+    """Return the creates that are admitted. Each is judged with the earlier ones that have passed."""
+    # Steps 1 and 3. There is no step 2, because the guard matches no node with shared storage.
+    charged = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
+    changes = {}
+    if any(admission.has_rules_to_check for admission in charged):
+        changes = {admission: admission.as_change(conn) for admission in charged}
+    vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
+    stock = _stock_for(conn, charged)
+    admitted = []
+    refunds = Batch(conn)
+    for admission in charged:
+        change = changes.get(admission)
+        breaks_rule = change is not None and admission.check_rules(vicinity, change) is not None
+        if breaks_rule or not admission.take_gpus(stock):
+            growth = admission.growth
+            NODE_FORCED.into(refunds, admission.node_values(), **(-growth.added).as_dict(), demand=-growth.demand)
+            continue
+        admitted.append(admission)
+        if change is not None:
+            vicinity.add(change)
+    refunds.send()
+
+    # Steps 4 to 7
+    batch = Batch(conn)
+    for admission in admitted:
+        if admission.plan.key is not None:
+            idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
+    _write_creates(batch, admitted, claims_to_lock={admission.claim for admission in admitted if admission.claim})
+    return admitted
 
 
 def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[Admission]) -> list[Admission]:
@@ -181,7 +225,7 @@ def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[Admissi
     namespaces = {admission.growth.namespace for admission in admissions if isinstance(admission.growth, AddCharge)}
     batch = Batch(conn)
     for admission in by_node:
-        statement.into(batch, admission.values)
+        statement.into(batch, admission.node_values())
     for namespace in namespaces:
         PAYER.into(batch, namespace=namespace)
     tags: dict[str, set[str]] = {}
@@ -203,84 +247,22 @@ def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[Admissi
     return [admission for admission in admissions if admission in matched]
 
 
-def _take_node_resources_together(conn: Connection, admissions: Sequence[Admission]) -> list[Admission]:
-    """Steps 1 and 3 for several plans. Each sees the earlier ones that have passed. Return those that pass."""
-    charged = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
-    changes = {}
-    if any(admission.has_rules_to_check for admission in charged):
-        for admission in charged:
-            changes[admission] = locked_rules.change_of(conn, admission.plan, may_be_watched=admission.may_be_watched)
-    vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
-    stock = gpus.Stock(conn, {admission.growth.node_id for admission in charged if admission.growth.gpus.count})
-    passed = []
-    refunds = Batch(conn)
-    for admission in charged:
-        growth = admission.growth
-        change = changes.get(admission)
-        breaks_rule = change is not None and admission.check_rules(vicinity, change) is not None
-        if breaks_rule or (growth.gpus.count and not admission.take_gpus(stock)):
-            NODE_FORCED.into(refunds, admission.values, **(Amounts() - growth.added).as_dict(), demand=-growth.demand)
-            continue
-        passed.append(admission)
-        if change is not None:
-            vicinity.add(change)
-    refunds.send()
-    return passed
-
-
-def _take_node_resources(conn: Connection, admission: Admission, refunds: Credits) -> None:
-    """Steps 1 to 3 for a single plan."""
-    growth = admission.growth
-    guards = admission.guards
-    source = growth.from_node_id if isinstance(growth, RedirectCharge) else growth.node_id
-    for node_id in sorted({source, growth.node_id}):
-        if node_id == growth.node_id:
-            _charge_one_node(conn, admission)
-            continue
-        node = node_rows.lock(conn, source)
-        held = charges.of_instance(conn, growth.instance_uuid, "primary")
-        if not held or held[0].node_id != source:
-            raise ChargeConflict
-        refunds.remove_from_node(conn, held[0], node)
-    if admission.has_rules_to_check:
-        change = locked_rules.change_of(conn, admission.plan, may_be_watched=admission.may_be_watched)
-        if refusal := admission.check_rules(Vicinity(conn, [change]), change):
-            raise Rollback(refusal)
-
-    # A guarded growth on a node with local disks changes no storage and no total.
-    if guards is None or admission.values["shared"] or refunds.totals.storages:
-        node = node_rows.lock(conn, growth.node_id)
-        refunds.totals.add_use(node, growth.added)
-        storages.lock(conn, refunds.totals.storages)
-        if guards is not None and node and node["storage"] and storages.check(conn, node, growth).exceeded:
-            raise GuardRefused(Stage.NODE)
-
-    needs_gpus = growth.gpus.count and not isinstance(growth, ResizeCharge)
-    if needs_gpus and not admission.take_gpus(gpus.Stock(conn, [growth.node_id])):
-        if guards is not None:
-            raise GuardRefused(Stage.GPU)
-        admission.values["gpus"] = 0  # the domain exists, but its GPUs are unknown
-        message = "gpus of an instance are not known where its domain is"
-        payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
-        events.record(conn, "instance", growth.instance_uuid, message, payload, "error")
-
-
 def _charge_one_node(conn: Connection, admission: Admission) -> None:
     guards = admission.guards
-    values = admission.values
     node_id = admission.growth.node_id
     if guards is None:
         if not _charge_nodes(conn, NODE_FORCED, [admission]):
             # The first sample may have created the capacity row before we got this lock.
             HOLD_NODE.first(conn, node_id=node_id)
-            admission.result = Admitted(node_id, unguarded=NODE_FORCED.run(conn, values).rowcount == 0)
+            matched = NODE_FORCED.run(conn, admission.node_values()).rowcount
+            admission.result = Admitted(node_id, unguarded=not matched)
         return
     guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
     try:
         if _charge_nodes(conn, guard, [admission]):
             return
-        if guard.run(conn, values, shared=1).rowcount == 1:
-            values["shared"] = 1
+        if guard.run(conn, admission.node_values(), shared=1).rowcount == 1:
+            admission.on_shared_storage = True
             return
     except DBAPIError as error:
         if error_number(error) in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
@@ -291,35 +273,40 @@ def _charge_one_node(conn: Connection, admission: Admission) -> None:
     admission.result = Admitted(node_id, unguarded=True)
 
 
-def _write_creates(conn: Connection, admitted: Sequence[Admission], *, together: bool) -> None:
-    """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time."""
+def _credit_source(conn: Connection, instance_uuid: str, node_id: int, refunds: Credits) -> None:
+    node = node_rows.lock(conn, node_id)
+    held = charges.of_instance(conn, instance_uuid, "primary")
+    if not held or held[0].node_id != node_id:
+        raise ChargeConflict
+    refunds.remove_from_node(conn, held[0], node)
+
+
+def _stock_for(conn: Connection, admissions: Sequence[Admission]) -> gpus.Stock:
+    """Read what step 3 takes from. The nodes are locked."""
+    return gpus.Stock(conn, {admission.growth.node_id for admission in admissions if admission.needs_gpus})
+
+
+def _write_creates(batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()) -> None:
+    """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time.
+
+    That charges the claims after the cluster. To keep the lock order, several creates must lock their claims first.
+    """
     claimed = [admission for admission in admitted if admission.claim is not None]
     unclaimed = [admission for admission in admitted if admission.claim is None]
-    batch = Batch(conn)
     for admission in admitted:
-        if together and admission.plan.key is not None:
-            idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
-    for admission in admitted:
-        CHARGE.into(batch, admission.values, role="primary", payer=admission.claim, holder=None)
+        CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.claim, holder=None)
     required = plan_rows.into(batch, *(admission.plan for admission in admitted))
-    if together:  # the claims are charged after the cluster, but must be locked before it
-        for claim in sorted({admission.claim for admission in claimed if admission.claim}):
-            LOCK_CLAIM.into(batch, uuid=claim)
+    for claim in sorted(claims_to_lock):
+        LOCK_CLAIM.into(batch, uuid=claim)
     if unclaimed:
         total = sum((admission.growth.added for admission in unclaimed), Amounts())
         unclaimed[0].cluster_statement.into(batch, total.as_dict(), unchecked=AddCharge.unchecked_up_to)
-    try:
-        results = batch.send()
-    except DBAPIError as error:
-        is_repeat = classify(error) is Trouble.DUPLICATE and not together
-        if is_repeat and charges.of_instance(conn, admitted[0].growth.instance_uuid):
-            raise ChargeConflict from error
-        raise
+    results = batch.send()
     plan_rows.check(required, results)
     if unclaimed and results[-1].matched != 1:
         raise GuardRefused(Stage.CLUSTER)
     for admission in claimed:
-        admission.charge_payer(conn)
+        admission.charge_payer(batch.connection)
 
 
 def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> None:
@@ -328,12 +315,13 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
     shrunk = Amounts()
     match growth:
         case RedirectCharge():
-            if MOVE_CHARGE.run(conn, admission.values, source=growth.from_node_id).rowcount != 1:
+            if MOVE_CHARGE.run(conn, admission.charge_values(), source=growth.from_node_id).rowcount != 1:
                 raise ChargeConflict
         case ReserveCharge():
             move = admission.plan.operation
+            holder = move.uuid if move else None
             try:
-                CHARGE.run(conn, admission.values, role="incoming", payer=None, holder=move.uuid if move else None)
+                CHARGE.run(conn, admission.charge_values(), role="incoming", payer=None, holder=holder)
             except DBAPIError as error:
                 if classify(error) is Trouble.DUPLICATE:
                     raise ChargeConflict from error

@@ -4,14 +4,15 @@ The condition spans all nodes, so no single row can guard it. A transaction writ
 and then sums the nodes. Of two concurrent growths, the second to get the lock sees both.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import cluster
+from fleet.ledger.capacity import cluster, survival_proof
+from fleet.ledger.capacity.one_admission import Admission
 from fleet.ledger.db.statements import Record, Source, Sql, each
-from fleet.ledger.plan import Growth, Rollback
+from fleet.ledger.plan import Growth, Outdated, Rollback
 from fleet.model.admission import Refused, Stage
 from fleet.model.capacity import reserve_headroom
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, DimensionFigure
@@ -55,10 +56,24 @@ def read(source: Source, sample_age_max_seconds: int) -> Reserve:
     return Reserve(headroom, {name: row[f"used_{name}"] for name in DIMENSIONS}, bool(row["shared"]))
 
 
-def check(
+def check(conn: Connection, admitted: Sequence[Admission], left_out: Collection[Admission]) -> None:
+    """Raise `Rollback` unless the written growths pass both guards of `SURVIVE=node`: the sum, then the proof."""
+    guards = next(admission.guards for admission in admitted if admission.keeps_reserve)
+    assert guards is not None
+    growths = {admission.growth: admission.claim for admission in admitted}
+    _check_sum(conn, growths, guards.sample_age_max_seconds, shared_disk=admitted[0].on_shared_storage)
+    if guards.proof is None:
+        return
+    # The proof may have found room for a guest beside the tags of a plan that is left out.
+    if guards.proof.is_tight and any(admission.growth.arrival for admission in left_out):
+        raise Rollback(Outdated("batch"))
+    survival_proof.check(conn, guards.proof, len(admitted))
+
+
+def _check_sum(
     conn: Connection, growths: Mapping[Growth, str | None], sample_age_max_seconds: int, *, shared_disk: bool
 ) -> None:
-    """Raise `Rollback` if the written growths, each given with the claim that paid, have used the reserve."""
+    """Each growth is given with the claim that paid."""
     paid = sum((growth.paid for growth in growths), Amounts())
     if paid == Amounts():
         return

@@ -36,11 +36,6 @@ class WaitingCreate(NamedTuple):
     retry_key: RetryKey | None = None
 
 
-def can_batch(request: InstanceRequest) -> bool:
-    """Whether a request may join a batch. The features below lock rows that all creates of a namespace share."""
-    return not (request.unique_name or request.fixed_addresses or request.snapshot)
-
-
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
     """Return a result for each create, in order. Each decision sees the charges, tags and rules of the earlier ones."""
     if len(creates) == 1:
