@@ -3,9 +3,11 @@
 Every step is idempotent. If the worker dies, its lease expires and the sweeper wakes the operation for another attempt.
 """
 
+from collections.abc import Callable, Mapping
+from importlib import import_module
 from typing import Final
 
-from fleet.agent import clean, create, delete, evacuate, fork, migrate, power, resize, restore, sleep, snapshot, update
+from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.preflight import measure_room
 from fleet.model.errors import FencedOff
@@ -14,8 +16,13 @@ from fleet.model.operation import WorkResult
 from fleet.services.operations.begin import lease_and_begin
 from fleet.services.operations.disk_waits import wait_for_storage
 from fleet.services.operations.held_operation import current_kind
+from fleet.services.operations.kinds import KINDS
 from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger
+
+_HANDLERS: Final[Mapping[OperationKind, Callable[[OperationAttempt], WorkResult]]] = {
+    kind: import_module(f"fleet.agent.{row.module}").run for kind, row in KINDS.items()
+}
 
 _log = get_logger(__name__)
 
@@ -68,20 +75,3 @@ def _run(attempt: OperationAttempt) -> WorkResult:
         return _HANDLERS[current_kind(attempt.leased)](attempt)
     except StorageOffline as offline:
         return attempt.call(wait_for_storage, str(offline))
-
-
-_HANDLERS: Final = {
-    OperationKind.CREATE: create.run,
-    OperationKind.FORK: fork.run,
-    OperationKind.SLEEP: sleep.run,
-    OperationKind.DELETE: delete.run,
-    OperationKind.START: power.run,
-    OperationKind.STOP: power.run,
-    OperationKind.REBOOT: power.run,
-    OperationKind.RESIZE: resize.run,
-    OperationKind.EVACUATE: evacuate.run,
-    OperationKind.MIGRATE: migrate.run,
-    OperationKind.SNAPSHOT: snapshot.run,
-    OperationKind.RESTORE: restore.run,
-    OperationKind.CLEAN: clean.run,
-}

@@ -31,6 +31,7 @@ class Origin(StrEnum):
 
 
 class OperationKind(StrEnum):
+    # Only the names. Each has a row in `services/operations/kinds.py`.
     CREATE = "create"
     DELETE = "delete"
     START = "start"

@@ -10,7 +10,6 @@ from fleet.model.request import InstanceRequest
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
 from tests.faults.operation_steps import begin, carry_on, running
@@ -36,10 +35,6 @@ def failed_stop(rig: Rig, uuid: str) -> str:
     assert rig.carry_out(stop) is WorkResult.FAILED
     rig.set_faults("n1", {})
     return stop
-
-
-def test_every_kind_has_a_row():
-    assert set(KINDS) == set(OperationKind)
 
 
 def test_ninth_operation_is_refused(rig):

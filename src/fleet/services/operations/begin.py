@@ -16,44 +16,20 @@ can still decline it. After an error the worker gets the lease alone, and makes 
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from importlib import import_module
 from typing import Any, Final
 
 from fleet.model.errors import FleetError
-from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import NodeCall, NodeScope, node_call
-from fleet.services.operations import (
-    clean,
-    create,
-    delete,
-    evacuate,
-    fork,
-    held_operation,
-    migrate,
-    power,
-    resize,
-    restore,
-    sleep,
-)
+from fleet.services.operations import held_operation
 from fleet.services.operations.create import CreateJob
 from fleet.services.operations.held_operation import Id, LeaseSeconds, Owner, current_kind
+from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.preflight import Room, would_proceed
 
-# A snapshot is missing: its worker must clean up first, and its `begin` waits for the store.
-BEGINS: Final[Mapping[OperationKind, NodeCall[[LeasedOperation], Any]]] = {
-    OperationKind.CREATE: create.begin,
-    OperationKind.FORK: fork.begin,
-    OperationKind.SLEEP: sleep.begin,
-    OperationKind.DELETE: delete.begin,
-    OperationKind.START: power.begin,
-    OperationKind.STOP: power.begin,
-    OperationKind.REBOOT: power.begin,
-    OperationKind.RESIZE: resize.begin,
-    OperationKind.EVACUATE: evacuate.begin,
-    OperationKind.MIGRATE: migrate.begin,
-    OperationKind.RESTORE: restore.begin,
-    OperationKind.CLEAN: clean.begin,
-}
+# The import also registers all other calls of each kind.
+_MODULES: Final = {kind: import_module(f"fleet.services.operations.{row.module}") for kind, row in KINDS.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +47,10 @@ def lease_and_begin(
     if leased is None:
         return None
     scope.ctx.fault("worker_after_lease")
-    begin = BEGINS.get(current_kind(leased))
-    if begin is None:
+    kind = current_kind(leased)
+    if not KINDS[kind].begins_with_lease:
         return Begun(leased)
+    begin: NodeCall[[LeasedOperation], Any] = _MODULES[kind].begin
     with suppress(FleetError):  # without the lease, the worker could not repeat what has failed
         job = scope.call(begin, leased)
         if isinstance(job, CreateJob) and would_proceed(leased, job, room):

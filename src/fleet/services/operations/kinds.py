@@ -1,6 +1,17 @@
-"""The table of operation kinds: how each is cancelled, undone and retried, and which may wait behind which.
+"""The table of operation kinds. It is their only list: the API, the worker and recovery all read it.
+
+A kind's code is in two modules that have the name in its column `module`:
+
+| module                        | has                                                  | imported by         |
+|-------------------------------|------------------------------------------------------|---------------------|
+| `services/operations/NAME.py` | the request; `begin` and the other calls of its node | `begin.py`          |
+| `agent/NAME.py`               | `run`, which makes one attempt on the node           | `agent/dispatch.py` |
+
+The column holds a name and not the modules, because these import the table, and `services` must not import `agent`.
 
 The operations of an instance run one at a time, in the order of their requests. Clean-ups are outside this queue.
+When a node is fenced or given up, `services/recovery` ends the queue of each of its instances without calling `undo`.
+Only deletes and moves get more care there.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -11,7 +22,7 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.model.errors import Conflict, RateLimited
-from fleet.model.lifecycle import OperationKind
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.services.operations import undo
 
@@ -27,10 +38,14 @@ class Cancel(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kind:
+    module: str
+    begins_with_lease: bool = True  # False: the worker calls `begin` itself, after it has the lease
     cancel: Cancel
     undo: Callable[[Database, OperationView, str], Plan | None]  # for one that no worker holds
     waits_behind: frozenset[OperationKind]
     instead_of_retry: str | None = None  # None: a failed one can be retried
+    follows_guest: bool = False  # if it waits on a removed node that the guest has left; False: it ends
+    lost_as: InstanceState | None = None  # if a fence ends it, the lost instance comes back in this state
 
 
 _NOTHING: Final = frozenset[OperationKind]()
@@ -38,15 +53,41 @@ _ANYTHING: Final = frozenset(OperationKind)
 _WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACUATE}
 
 KINDS: Final[Mapping[OperationKind, Kind]] = {
-    OperationKind.CREATE: Kind(cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
+    OperationKind.CREATE: Kind(module="create", cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
     # It is always accepted, and ends the operations before it.
-    # Without it, the instance would stay in state `deleting`.
-    OperationKind.DELETE: Kind(cancel=Cancel.NEVER, undo=undo.nothing, waits_behind=_ANYTHING),
-    OperationKind.START: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
-    OperationKind.STOP: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
-    OperationKind.REBOOT: Kind(cancel=Cancel.ANY_TIME, undo=undo.nothing, waits_behind=_WORK_ON_A_GUEST),
-    OperationKind.SLEEP: Kind(cancel=Cancel.ANY_TIME, undo=undo.unless_begun, waits_behind=_NOTHING),
+    OperationKind.DELETE: Kind(
+        module="delete",
+        cancel=Cancel.NEVER,  # the instance would stay in state `deleting`
+        undo=undo.nothing,
+        waits_behind=_ANYTHING,
+        follows_guest=True,
+    ),
+    OperationKind.START: Kind(
+        module="power",
+        cancel=Cancel.UNLESS_HELD,
+        undo=undo.nothing,
+        waits_behind=_WORK_ON_A_GUEST,
+        follows_guest=True,
+        lost_as=InstanceState.RUNNING,
+    ),
+    OperationKind.STOP: Kind(
+        module="power",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.nothing,
+        waits_behind=_WORK_ON_A_GUEST,
+        follows_guest=True,
+        lost_as=InstanceState.STOPPED,
+    ),
+    OperationKind.REBOOT: Kind(
+        module="power",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.nothing,
+        waits_behind=_WORK_ON_A_GUEST,
+        follows_guest=True,
+    ),
+    OperationKind.SLEEP: Kind(module="sleep", cancel=Cancel.ANY_TIME, undo=undo.unless_begun, waits_behind=_NOTHING),
     OperationKind.RESIZE: Kind(
+        module="resize",
         cancel=Cancel.ANY_TIME,
         undo=undo.resize,
         waits_behind=_NOTHING,  # also a resize that moves its guest, although it is stored as a migration
@@ -54,6 +95,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     # It belongs to the new instance, but also takes its turn in the queue of its source (ledger/records/forks.py).
     OperationKind.FORK: Kind(
+        module="fork",
         cancel=Cancel.ANY_TIME,
         undo=undo.fork,
         waits_behind=_NOTHING,
@@ -61,12 +103,14 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     # It waits behind another migration only when that one has arrived and finishes its resize.
     OperationKind.MIGRATE: Kind(
+        module="migrate",
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
         waits_behind=_WORK_ON_A_GUEST,
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
     OperationKind.EVACUATE: Kind(
+        module="evacuate",
         cancel=Cancel.ANY_TIME,
         undo=undo.evacuate,
         waits_behind=_NOTHING,  # the fence has ended all other work
@@ -74,18 +118,21 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     # A forced stop or a hard reboot ends it. A delete ends only a scheduled one, and waits for any other.
     OperationKind.SNAPSHOT: Kind(
+        module="snapshot",
+        begins_with_lease=False,  # its worker must clean up first, and its `begin` waits for the store
         cancel=Cancel.ANY_TIME,
         undo=undo.unless_begun,
         waits_behind=_WORK_ON_A_GUEST - {OperationKind.CREATE, OperationKind.FORK, OperationKind.MIGRATE},
         instead_of_retry="a failed snapshot has released its name; take another one",
     ),
     OperationKind.RESTORE: Kind(
+        module="restore",
         cancel=Cancel.ANY_TIME,
         undo=undo.unless_begun,
         waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
         instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
     ),
-    OperationKind.CLEAN: Kind(cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
+    OperationKind.CLEAN: Kind(module="clean", cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
 }
 
 

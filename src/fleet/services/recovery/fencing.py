@@ -31,6 +31,7 @@ from fleet.model.operation import (
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations import clean, migrate, resize
+from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -48,7 +49,6 @@ _RESTORED_BY: Final = {
     InstanceState.STOPPED: (OperationKind.STOP, ""),  # the fence may have cancelled its stop
     InstanceState.CREATING: (OperationKind.CREATE, CREATING_STEP),  # its domain may exist, so it must not be redirected
 }
-_RESULT_OF: Final = {OperationKind.START: InstanceState.RUNNING, OperationKind.STOP: InstanceState.STOPPED}
 
 
 def detach(ctx: Context, node: NodeView, uuid: str, task: Task) -> bool:
@@ -132,8 +132,9 @@ def wanted_state(instance: InstanceView, queue: Sequence[OperationView]) -> str:
         return STALE_MEMORY
     if instance.state is not InstanceState.CREATING:
         for operation in reversed(queue):
-            if operation.kind in _RESULT_OF and operation.cancel_requested_at is None:
-                return _RESULT_OF[operation.kind]
+            state = KINDS[operation.kind].lost_as
+            if state is not None and operation.cancel_requested_at is None:
+                return state
     return SLEEPING if instance.sleeping else instance.state  # a pause has ended with the node's power
 
 

@@ -12,12 +12,12 @@ from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, Handover
-from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import power
+from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.submit import submit
 
 STRANDED_BATCH: Final = 500
@@ -50,8 +50,7 @@ def _plan(ctx: Context, stranded: Stranded) -> Plan:
 
 def leaving(operation: OperationView, instance: InstanceView | None, why: str) -> Handover | Ending:
     """Take an operation off a removed node. A request that waited there behind a migration follows the guest."""
-    follows = operation.kind is OperationKind.DELETE or operation.kind in power.RESULTS
     home = instance.node_id if instance and instance.state is not InstanceState.DELETED else None
-    if follows and home is not None and home != operation.node_id:
+    if KINDS[operation.kind].follows_guest and home is not None and home != operation.node_id:
         return Handover.of(operation, home)
     return Ending(operation.uuid, why, overtakes=True, on_node=operation.node_id)
