@@ -16,6 +16,7 @@ LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]+))?\)")
 MENTION = re.compile(r"\b(docs/(?:operator|reference|adr)/[\w-]+\.md)(?:#([\w-]+))?")
 # Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
 COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
+COMPAT_MARK = re.compile(r"\bcompat\(([^)]*)\)")
 
 
 def pages() -> list[Path]:
@@ -74,6 +75,16 @@ def test_only_the_table_of_releases_names_commits() -> None:
 
     assert COMMIT.search(table)
     refuse(f"{page}: {commit}" for page, text in prose.items() for commit in COMMIT.findall(text))
+
+
+def test_compat_marks_name_a_release() -> None:
+    _, table = text_of(UPGRADE_PAGE).split(RELEASE_TABLE)
+    releases = re.findall(r"(?m)^\| (\d\S+) \|", table)
+    sources = [path for path in files() if path.parts[0] in {"src", "daemons", "deploy"}]
+    marks = [(path, named) for path in sources for named in COMPAT_MARK.findall(text_of(path))]
+
+    assert marks
+    refuse(f"{path}: compat({named}) must name one of {releases}" for path, named in marks if named not in releases)
 
 
 def test_changelog_has_the_version() -> None:

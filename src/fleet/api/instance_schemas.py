@@ -81,7 +81,7 @@ class InstanceAnswer(ResponseModel):
     networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
     fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
     mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")
-    # Older releases stored whatever a node reported, and the web console offers these for copying.
+    # compat(0.1.0): it stored whatever a node reported, and the web console offers these for copying.
     addresses: Annotated[list[str], AfterValidator(valid_addresses)] = source("guest.addresses", [])
     ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
         "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"

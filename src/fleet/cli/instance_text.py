@@ -55,7 +55,7 @@ def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
         cli.output.text(f"\n{advice}")
     if advice or instance["state"] != "running":
         return
-    # Check again: an older API passes on whatever a node reported.
+    # compat(0.1.0): its API passes on whatever a node reported, so check again.
     forwarded = split_endpoint((instance.get("ports") or {}).get("22", ""))
     addresses = Instance.of(instance).known_addresses
     if forwarded:

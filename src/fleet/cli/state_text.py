@@ -1,4 +1,4 @@
-"""An instance's state in words, with what qualifies it. An older API sends none of those fields."""
+"""An instance's state in words, with what qualifies it. compat(0.1.0): its API sends none of those fields."""
 
 from collections.abc import Mapping
 from typing import Any, Final

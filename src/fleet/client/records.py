@@ -99,7 +99,7 @@ class Instance(Record):
 
 
 def _is_address(text: str) -> bool:
-    """An older API passes on whatever a guest has reported. Python accepts almost any text as a zone, after `%`."""
+    """compat(0.1.0): its API passes on whatever a guest has reported. Python accepts almost any zone, after `%`."""
     try:
         ip_address(text)
     except ValueError:

@@ -118,9 +118,9 @@ class DomainSpec:
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
-    panic_device: bool = False  # guests of earlier releases have none, and never get one
+    panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
     request: Mapping[str, Any] = field(default_factory=dict)  # stored in the domain for a rebuild of the ledger
-    revision: int | None = None  # this and the next two are stored likewise; None: the API is of an older release
+    revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
     protected: bool = False
     user_data_sha256: str = ""
 
@@ -204,7 +204,7 @@ class GuestInfo:
     panic_device: bool = False
     addresses: tuple[str, ...] = ()  # they appear while the guest boots
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
-    macs: tuple[str, ...] | None = None  # None: the worker is of an older release
+    macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
     host_name: str = ""  # in its seed
 
 
@@ -217,7 +217,7 @@ class ConsolePart:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Abilities:
     version: str
-    resizes: bool = True  # the report of an older worker lacks it
+    resizes: bool = True  # compat(0.1.0): the reports of builds before it lack this
     networks: tuple[str, ...] = ()  # the default network comes first
     user_networks: tuple[str, ...] = ()
     machines: tuple[str, ...] = ()
@@ -226,10 +226,10 @@ class Abilities:
     cpu_features: tuple[str, ...] = ()  # empty: unknown
     emulated: bool = False  # it has no KVM
     uefi_code: str = ""  # the path of its UEFI firmware, if it has one
-    forks: bool = True  # absent from the report of an older worker
+    forks: bool = True  # compat(0.1.0): the reports of builds before it lack this
     evacuates: bool = True  # likewise
-    updates: bool = False  # it writes updates to its domains; an older worker's report gets this default
-    announces_stop: bool = False  # without it, the node is never fenced automatically
+    updates: bool = False  # it writes updates to its domains; compat(0.1.0): its workers do not
+    announces_stop: bool = False  # compat(0.1.0): its nodes do not, so they are never fenced automatically
     landing: MigrationEndpoint | None = None  # None: guests cannot migrate from or to this node
     no_migration: str = ""  # the reason for that
 

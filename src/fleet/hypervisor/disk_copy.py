@@ -115,7 +115,7 @@ class DiskCopy:
         def is_own_reader(domain: Any) -> bool:
             if domain.name() == _reader_name(source):
                 return title_of(domain) == draft.name  # another fork may have started it
-            return bool(domain.name() == READER_PREFIX + attempt)  # as release 0.2.0 named it
+            return bool(domain.name() == READER_PREFIX + attempt)  # compat(0.2.0): it names a reader so
 
         def end_mirror(connection: Any) -> None:
             for domain in connection.listAllDomains(self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):

@@ -195,7 +195,7 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
 
 
 def record_marks(record: DomainRecord) -> dict[str, str]:
-    """Older releases refuse unknown fields in `request`, so each newer value has an attribute of its own."""
+    """compat(0.1.0): it refuses unknown fields in `request`, so each newer value has an attribute of its own."""
     return {
         "name": record.name,
         "request": json.dumps(record.request),

@@ -105,7 +105,7 @@ class Facts:
 
 
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
-    """Like `read_facts`, but stricter. Nodes must still accept the images that earlier releases have registered."""
+    """Like `read_facts`, but stricter. compat(0.1.0): nodes must still accept the images that it has registered."""
     head = _head(file, name, size)
     offset, magic = _ISO_9660
     if head.startswith(magic, offset):

@@ -309,7 +309,7 @@ class LibvirtHypervisor(Hypervisor):
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
         definition = self._link.on_domain(source, self._link.definition)
         if definition is not None and definition.domain.disk_gb > spec.disk_gb:
-            disk_gb = self.sizes(source).current.disk_gb  # the metadata of a fork by release 0.2.0 can overstate it
+            disk_gb = self.sizes(source).current.disk_gb  # compat(0.2.0): the metadata of its forks can overstate this
             if disk_gb > spec.disk_gb:
                 raise refused(f"the source's disk has {disk_gb} GiB, more than the fork has reserved")
         if self.shares_folder:

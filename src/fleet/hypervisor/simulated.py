@@ -47,9 +47,9 @@ from fleet.model.sizes import GuestSizes, Size, live_size
 FORMAT: Final = 1
 MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
-# The first release rejects any other field in a domain's entry, and must read the file after a rollback.
+# compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-# Release 0.1.0 would likewise reject these in the details. No simulated domain is transient or has a network.
+# compat(0.1.0): it would likewise reject these in the details. No simulated domain is transient or has a network.
 _RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
 _UNUSED: Final = ("is_defined", "macs", "own_disk", "has_uefi", "seed_version", "real_disk_gb")
 _DETAILS: Final = tuple(known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, *_UNUSED})

@@ -16,7 +16,7 @@ class FenceReason(StrEnum):
     CORDONED = "cordoned"
     DRAINING = "draining"
     CLEAN_STOP = "clean_stop"
-    OLD_WORKER = "old_worker"
+    OLD_WORKER = "old_worker"  # compat(0.1.0)
     FAILED_BEFORE = "failed_before"
     TOO_MANY_MISSING = "too_many_missing"
     SERVICE_GAP = "service_gap"
@@ -44,7 +44,7 @@ class Outage:
     sample_at: int
     read_at: int
     has_announced_stop: bool
-    has_old_worker: bool  # its daemons cannot announce a stop
+    has_old_worker: bool  # compat(0.1.0): its daemons cannot announce a stop
     has_failed_fencing: bool
     own_attempts: int  # the part of `ClusterFacts.attempts` that was made in this outage
     reported: Sequence[str] = ()  # the reasons that have an event already

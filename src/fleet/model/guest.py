@@ -36,10 +36,10 @@ class Guest:
     memory_mb: int
     updated_at_us: int
     sleeping: bool = False
-    revision: int | None = None  # None: the API is of an older release
+    revision: int | None = None  # compat(0.1.0): its API sends none
     adopted: bool = False
     name: str = ""
     pause_reason: str | None = None
     panicked: bool = False
     lost_user_data_sha256: str | None = None  # the ledger was rebuilt, and only the guest's seed has its user data
-    disk_gb: int | None = None  # None: the API is of an older release
+    disk_gb: int | None = None  # compat(0.2.0): its API sends none

@@ -45,6 +45,7 @@ def interfaces_of(uuid: str, request: Mapping[str, Any]) -> tuple[Interface, ...
 
 
 def version_1_macs(uuid: str, networks: int) -> list[str]:
+    """compat(0.1.0): its guests are of version 1."""
     return ["52:54:00:" + _digest(uuid, index)[:3].hex(":") for index in range(networks or 1)]
 
 
@@ -52,7 +53,7 @@ def guest_macs(uuid: str, request: Mapping[str, Any], facts: Mapping[str, Any], 
     """Return the MAC addresses of a guest's domain, as far as they follow from the report of its node."""
     if "macs" in facts:
         return list(facts["macs"])
-    if facts.get("machine") and not adopted:  # an older worker has made it, and does not report them
+    if facts.get("machine") and not adopted:  # compat(0.1.0): its workers do not report them
         return version_1_macs(uuid, len(request.get("networks", ())))
     return []
 

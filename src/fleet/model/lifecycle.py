@@ -5,7 +5,8 @@ from typing import Final
 
 
 class InstanceState(StrEnum):
-    PENDING = "pending"  # waits for capacity; stored as `creating` without a node, which older releases can read
+    # compat(0.1.0-preview): it cannot read `pending`, so that is stored as `creating` without a node.
+    PENDING = "pending"  # waits for capacity
     CREATING = "creating"
     RUNNING = "running"
     STOPPED = "stopped"
@@ -15,8 +16,8 @@ class InstanceState(StrEnum):
     LOST = "lost"  # its node is dead; it keeps its charge unless the node was removed, and recovers with the node
 
 
-SLEEPING: Final = "sleeping"  # shown in place of `stopped`; never stored, because older daemons would not know it
-PAUSED: Final = "paused"  # likewise, in place of `running`
+SLEEPING: Final = "sleeping"  # compat(0.1.0-preview): stored as `stopped`, because it does not know this state
+PAUSED: Final = "paused"  # compat(0.1.0): likewise, stored as `running`
 
 
 class RestartPolicy(StrEnum):

@@ -71,7 +71,7 @@ class NodeAbilities:
     has_worker: bool
     storage: str
     landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive by migration
-    resizes: bool  # False: its worker is of an older release
+    resizes: bool  # compat(0.1.0): False for a worker of a build before it
     evacuates: bool
 
 

@@ -197,7 +197,7 @@ class InstanceRequest(StrictModel):
     @pydantic.field_validator("ssh_keys")
     @classmethod
     def _parse_ssh_keys(cls, keys: list[str]) -> list[str]:
-        if issubclass(cls, PlacementRequest):  # earlier releases have stored damaged keys
+        if issubclass(cls, PlacementRequest):  # compat(0.1.0): it has stored damaged keys
             return keys
         return [*dict.fromkeys(map(parse_ssh_key, keys))]
 
@@ -209,7 +209,7 @@ class InstanceRequest(StrictModel):
                 raise invalid("metadata.affinity", "affinity is given too; keep one of them")
             return parse_affinity(given, "metadata.affinity")
 
-        if not issubclass(cls, PlacementRequest):  # a stored request may be older than the limit
+        if not issubclass(cls, PlacementRequest):  # compat(0.1.0-preview): it stored metadata of any size
             text = json.dumps(_metadata_form(value), ensure_ascii=False, separators=(",", ":"))
             if (size := len(text.encode())) > METADATA_BYTES_MAX:
                 raise ValueError(f"is {size} bytes as JSON, at most {METADATA_BYTES_MAX} (64 KiB) are allowed")

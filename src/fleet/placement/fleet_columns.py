@@ -198,7 +198,7 @@ class NodeIndex:
         rank[sorted(range(len(self.names)), key=self.names.__getitem__)] = np.arange(len(self.names))
         return rank
 
-    traits = property(operator.attrgetter("attributes"))  # the earlier name, which installed strategies use
+    traits = property(operator.attrgetter("attributes"))  # compat(0.1.0): strategies for it use this name
 
 
 class SampleColumns:
@@ -487,8 +487,8 @@ class FleetColumns:
         over &= is_known
         return over[at]
 
-    # Earlier names, which installed strategies use.
-    roster = property(operator.attrgetter("nodes"))
+    roster = property(operator.attrgetter("nodes"))  # compat(0.1.0): strategies for it use this name
+    # compat(0.1.0-preview): strategies that were written for it use these names.
     room = headroom
     room_cpus = property(operator.attrgetter("headroom_cpus"))
     room_memory = property(operator.attrgetter("headroom_memory"))
@@ -508,7 +508,7 @@ def _copy_with(original: T, **attributes: object) -> T:
     return clone
 
 
-# Earlier names, which installed strategies import.
+# compat(0.1.0-preview): strategies that were written for it import these names.
 Frame = FleetColumns
 Roster = NodeIndex
 Traits = NodeAttributes

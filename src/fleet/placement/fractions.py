@@ -112,4 +112,4 @@ def _ranks(terms: Sequence[Fractions], places: int) -> list[Words]:
     return [(np.array([rank[value] for value in column], dtype=np.int64),) for column in columns]
 
 
-roomy = widened  # the earlier name, which installed strategies import
+roomy = widened  # compat(0.1.0-preview): strategies that were written for it import this name

@@ -130,4 +130,4 @@ class PlacementQuery:
         return missing
 
 
-Ask = PlacementQuery  # installed strategies import this name
+Ask = PlacementQuery  # compat(0.1.0-preview): strategies that were written for it import this name

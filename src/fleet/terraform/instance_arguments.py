@@ -53,7 +53,7 @@ def _keys(keys: list[str | None]) -> set[str]:
 def _key(text: str) -> str:
     try:
         return parse_ssh_key(text).split()[1]
-    except ValueError:  # earlier releases have stored damaged keys
+    except ValueError:  # compat(0.1.0): it has stored damaged keys
         return text
 
 

@@ -75,7 +75,8 @@ def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> 
         **{name: request[name] for name in AS_SENT},
         "disk_spec": request["disk"],
         "present_size": {"cpus": size.cpus, "memory": size.memory_mb, "disk": size.disk_gb},
-        "metadata": metadata_of(view, sent) or request.get("metadata", {}),  # older records lack the key
+        # compat(0.2.0): the records of builds before it lack the key.
+        "metadata": metadata_of(view, sent) or request.get("metadata", {}),
         "user_data": request["user_data"] if with_user_data else None,
         # The Ansible module compares these with the networks of its play, and the next two with its options.
         "interfaces": [],

@@ -62,7 +62,7 @@ def add(
         body: dict[str, Any] = {"name": name, "arch": arch and parse_arch(arch), "min_disk_gb": min_disk or 0}
     except ValueError as error:
         raise Misused(f"--arch: {error}") from None
-    if firmware is not None:  # an API of an earlier release refuses the field
+    if firmware is not None:  # compat(0.1.0): its API refuses the field
         body["firmware"] = firmware.value
     if any(image["name"] == name for image in cli.api.get_all("/images")):  # Fail before reading a large file.
         detail = f"an image named {name} already exists; remove it first, or choose another name"

@@ -79,7 +79,7 @@ class DrainOptions:
     def body(self) -> dict[str, Any]:
         names = [name.strip() for name in ",".join(self.to).split(",")] if self.to else None
         limits = without_none(destinations=names, parallel=self.parallel, deadline_seconds=self.deadline)
-        if self.ignore_pins:  # an older API refuses the field
+        if self.ignore_pins:  # compat(0.1.0): its API refuses the field
             limits["ignore_pins"] = True
         return limits | {"any": self.any, "dry_run": self.dry_run}
 
@@ -319,7 +319,7 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     body = without_none(
         fenced=options.fenced, rebuild=options.rebuild, dry_run=options.dry_run, deadline_seconds=options.deadline
     )
-    if options.restore:  # an older API refuses the field
+    if options.restore:  # compat(0.1.0): its API refuses the field
         body["restore"] = True
     if options.snapshot:
         body["snapshots"] = _chosen_snapshots(options.snapshot)

@@ -48,7 +48,7 @@ def rebalance(
         counts = f"{task['broken_before']} before, {task['broken_after']} after the planned moves"
         cli.output.text(f"instances with a broken constraint: {counts}")
     for name, label in FIGURES.items():
-        if f"{name}_before" not in task:  # an older API
+        if f"{name}_before" not in task:  # compat(0.1.0): its API reports only the imbalance
             continue
         after = ""
         if task["moves"] and "reached" in task:

@@ -71,7 +71,7 @@ def resources(
 
 
 def _print_drift(output: Output, drift: Mapping[str, Any]) -> None:
-    age_seconds = round(drift.get("age_seconds", 0))  # an earlier API verifies on each call
+    age_seconds = round(drift.get("age_seconds", 0))  # compat(0.1.0): its API verifies on each call
     verified = f"Verified {format_duration(age_seconds)} ago" if age_seconds else "Verified now"
     if count := drift["count"]:
         text = _differences("{row} {figure} is {stored}, should be {recomputed}", drift["differences"], count)

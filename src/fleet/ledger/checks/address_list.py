@@ -1,10 +1,10 @@
-"""Adds the addresses that no create has reserved: those of adopted and rebuilt guests, and of older releases' guests.
+"""Adds the addresses that no create has reserved: those of adopted and rebuilt guests, and of guests of 0.1.0.
 
 Such a guest has its address already, so a duplicate can only be reported. The progress is in `addresses_listed`:
 
 | value       | meaning                                                                                      |
 |-------------|----------------------------------------------------------------------------------------------|
-| `no`        | the default, also for older releases; set again when the node reports on the guest           |
+| `no`        | the default, also for 0.1.0; set again when the node reports on the guest                    |
 | `duplicate` | another instance has one of them, and an event says so; tried again, as that one may be gone |
 | `yes`       | each address has its row                                                                     |
 """

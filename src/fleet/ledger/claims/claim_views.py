@@ -11,7 +11,7 @@ from fleet.ledger.records import events
 from fleet.model.resources import Amounts
 from fleet.model.timestamps import iso
 
-# The `expires_at` of a claim that never expires: 9999-01-01. Earlier releases would take a NULL for an ended claim.
+# The `expires_at` of a claim that never expires: 9999-01-01. compat(0.1.0): it would take a NULL for an ended claim.
 NEVER_US: Final = 253_370_764_800_000_000
 
 _CLAIMS = """
@@ -46,7 +46,7 @@ class ClaimView:
         return expiry_text(self.expires_at_us)
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the stored answer to a create. Earlier releases replay it too, and accept no further field."""
+        """Return the stored answer to a create. compat(0.1.0): it replays this too, and accepts no further field."""
         return {name: value for name, value in asdict(self).items() if name != "expired"}
 
     @classmethod

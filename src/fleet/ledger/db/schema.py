@@ -228,7 +228,7 @@ table(
 )
 
 table(
-    "read_only_keys",  # like `namespace_keys`, but out of sight of the releases that would give them all rights
+    "read_only_keys",  # like `namespace_keys`; compat(0.1.0): it would give them all rights there
     column("namespace", Name, primary_key=True),
     column("name", Name, primary_key=True),
     column("key_hash", String(255)),
@@ -267,7 +267,7 @@ table(
     column("revision", Moment, "0", since=14),  # grows with each update; a time, so that no restore repeats a value
     column("protected", Boolean, "0", since=14),
     column("user_data_sha256", String(64), null=True, since=14),  # of a rebuilt instance, whose user data is lost
-    column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; earlier releases write none
+    column("watches_listed", Boolean, "0", since=14),  # `rule_watches` has its rows; compat(0.1.0): it writes none
     column("pause_reason", String(16), null=True, since=15),  # only in the state running: its guest is paused
     column("panicked", Boolean, "0", since=15),  # likewise: its kernel has panicked, and has not rebooted since
     column("addresses_listed", String(16), "no", since=15),  # see `checks/address_list.py`

@@ -7,6 +7,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.node import NodeAbilities
 
+# compat(0.1.0): the reports of builds before it lack `resizes` and `evacuates`.
 NODES = Sql("""
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,
         COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,

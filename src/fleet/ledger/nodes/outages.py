@@ -50,6 +50,7 @@ def read(db: Database, own_fencing_id: str = "") -> ClusterFacts:
 def _outage(row: Record) -> Outage:
     refusals = json.loads(row["fence_refusals"] or "{}")
     reported = refusals["reasons"] if refusals.get("sample_at") == row["sample_at"] else []
+    # compat(0.1.0): the report of its workers lacks the key.
     announces_stop = row["announces_stop"] in {"true", 1}  # as MariaDB and SQLite give it
     return from_row(Outage, row, reported=reported, has_old_worker=not (announces_stop or row["is_simulated"]))
 

@@ -41,7 +41,10 @@ class Replacement:
 
 
 def get(source: Source, instance_uuid: str) -> tuple[StoredDescent, Replacement | None]:
-    """Also return the latest replacement that it lacks: one that is in doubt, or that release 0.2.0 has completed."""
+    """Also return the latest replacement that it lacks, because that one is in doubt.
+
+    compat(0.2.0): it stores no descent, so a replacement that it has completed is lacking too.
+    """
     row = GET.first(source, uuid=instance_uuid)
     if row is None:
         return StoredDescent((), 0), None

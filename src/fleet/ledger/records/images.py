@@ -135,7 +135,7 @@ def from_kept(row: Record) -> Image:
     """Build an image from its row, or from the copy of it that an idempotency key stores."""
     initrd = ImageFile(row["initrd_sha256"], row["initrd_size_bytes"], row["initrd_url"])
     image = from_row(Image, row, file=from_row(ImageFile, row), initrd=initrd if initrd.sha256 else None)
-    # arm64 has no BIOS, but earlier releases leave the column at its default.
+    # compat(0.1.0): it leaves the column at its default, but arm64 has no BIOS.
     return replace(image, firmware=Firmware.UEFI) if image.arch == ARM64 else image
 
 

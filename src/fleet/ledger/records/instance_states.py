@@ -3,7 +3,7 @@
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
 IS_PENDING = "i.state = 'creating' AND i.node_id IS NULL"
-# Earlier releases change the state and leave the columns that qualify it.
+# compat(0.1.0): it changes the state, and leaves the columns that it does not know.
 IS_SLEEPING = "(i.state = 'stopped' AND i.sleeping = 1)"
 IS_PAUSED = "(i.state = 'running' AND i.pause_reason IS NOT NULL)"
 STATE = f"CASE WHEN {IS_PENDING} THEN 'pending' ELSE i.state END"

@@ -1,6 +1,7 @@
-"""The statements on the two tables of keys. Earlier releases do not know that of the read-only keys (docs/adr/0036).
+"""The statements on the two tables of keys.
 
-A name is unique across both, unless an earlier release has reused that of a read-only key for an ordinary one.
+compat(0.1.0): it would give a read-only key all rights, so those are in a table that it does not know (docs/adr/0036).
+A name is unique across both, unless that release has reused that of a read-only key for an ordinary one.
 """
 
 from typing import Final

@@ -76,10 +76,11 @@ def reservation(db: Database, instance_uuid: str) -> Reservation | None:
 
 
 def _holder(named: str | None, open_moves: Sequence[str]) -> str | None:
-    """Return the move that holds a reservation, also if release 0.1.0 has written the charge.
+    """Return the move that holds a reservation.
 
-    That release names no operation, and replaces a move when it fences the source. The holder is then the newest open
-    move: an instance has one reservation at a time, so an older move has settled and only finishes its resize.
+    compat(0.1.0): it names no operation in the charge, and replaces a move when it fences the source. The holder is
+    then the newest open move: an instance has one reservation at a time, so an older move has settled and only
+    finishes its resize.
     """
     if named in open_moves:
         return named

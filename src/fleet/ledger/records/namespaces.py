@@ -376,7 +376,7 @@ def _record(
     if key.read_only:
         payload["read_only"] = True
     else:
-        del answer["read_only"]  # an API of an earlier release may get the retry, and it fails on an unknown field
+        del answer["read_only"]  # compat(0.1.0): its API may get the retry, and fails on an unknown field
     events.record(conn, "namespace", key.namespace, message, payload, by=by)
     idempotency.keep(conn, keyed, answer)
     return key

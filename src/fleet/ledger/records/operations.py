@@ -148,7 +148,7 @@ HAND_OVER = Sql(f"""
     WHERE uuid = :uuid AND state IN ('pending', 'running') AND node_id = :on_node AND lease_number = :lease_number
 """)
 SET_PARAMS = Sql("UPDATE operations SET params = :params WHERE uuid = :uuid")
-# Earlier releases look for the cancel of a migration in its step.
+# Release 0.1.0 looks for the cancel of a migration in its step. So does the hand-over in `migrate.prepared`.
 REQUEST_CANCEL = Sql("""
     UPDATE operations SET cancel_requested_at = COALESCE(cancel_requested_at, {now}),
         step = CASE WHEN kind = 'migrate' THEN 'cancel' ELSE step END, next_attempt_at = {now}, updated_at = {now}

@@ -41,7 +41,7 @@ def resting(db: Database, seconds: int) -> set[str]:
 
 
 def fingerprint(db: Database) -> dict[str, Any]:
-    """Summarize the fleet for a reconciler of release 0.1.0, which needs this to carry out a rebalance."""
+    """compat(0.1.0): its reconciler needs this summary of the fleet to carry out a rebalance."""
     since = NOW.scalar(db)
     nodes = "".join(NODES.scalars(db))
     return {"since": since, "nodes": hashlib.sha256(nodes.encode()).hexdigest(), "totals": TOTALS.scalar(db)}

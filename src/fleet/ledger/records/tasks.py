@@ -21,7 +21,7 @@ from fleet.model.operation import disk_wait
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
-SKIPPED_MARK = "skipped"  # on a cancelled move, because release 0.1.0 cannot read a state that it does not know
+SKIPPED_MARK = "skipped"  # compat(0.1.0): it cannot read that state, so such a move is stored as cancelled
 
 _FIXED = ("task_id", "position", "instance_uuid", "name", "namespace")
 _CHANGING = ("source", "destination", "state", "why", "operation_id", "attempts", "retry_at", "details")

@@ -1,7 +1,7 @@
 """Finds the **watchers** of a tag: the instances whose rules or `require_*` tags refer to it.
 
 `rule_watches` has a row for each search of each watcher. It only narrows a read down; the stored request is the truth.
-An earlier release writes no such rows, and leaves `instances.watches_listed` at 0. Every read here includes those
+compat(0.1.0): it writes no such rows, and leaves `instances.watches_listed` at 0. Every read here includes those
 instances, until the reconciler has listed them. A change of rules must therefore call `relist` or clear the flag.
 """
 
@@ -175,7 +175,7 @@ def relist(conn: Connection, uuids: Iterable[str]) -> None:
 
 
 def tidy(db: Database) -> bool:
-    """List some instances that an earlier release wrote, and forget some deleted ones. Return whether more remain."""
+    """List some unlisted instances, and forget some deleted ones. Return whether more remain."""
     unlisted = TO_LIST.scalars(db)
     if unlisted:
         db.unit(lambda conn: relist(conn, unlisted))

@@ -127,7 +127,8 @@ def encode_base(snapshot: Snapshot) -> bytes:
     node_index = frame.nodes
     attributes = [document.nonempty(one, document.ATTRIBUTES) for one in node_index.attributes]
     offers = [asdict(offer) for offer in node_index.offers]
-    features = [offer.pop("features") for offer in offers]  # earlier releases refuse an offer with unknown fields
+    # compat(0.1.0): it refuses an offer with unknown fields.
+    features = [offer.pop("features") for offer in offers]
     user_networks = [offer.pop("user_networks") for offer in offers]
     cpu_features = [offer.pop("cpu_features") for offer in offers]
     header = {
@@ -179,7 +180,7 @@ def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
 
 
 def with_inventory(changes: bytes, at: int, inventory: GpuInventory) -> bytes:
-    """Replace the GPUs of one node. They go into the header, where earlier releases read them too."""
+    """Replace the GPUs of one node. They go into the header, where every release reads them."""
     source = RecordReader(CHANGES, changes)
     writer = RecordWriter()
     writer.blobs.append(source.rest())
@@ -239,7 +240,7 @@ def decode_base(base: bytes) -> DecodedBase:
     attributes = [NodeAttributes()] * len(node_ids)
     gpus = [NO_GPUS] * len(node_ids)
     for at, form in header["traits"]:
-        if "gpu" in form:  # where older versions stored the GPUs
+        if "gpu" in form:  # compat(0.1.0-preview): builds before it stored the GPUs here
             gpus[at] = inventory_of(form.pop("gpu"))
         attributes[at] = NodeAttributes(**form)
     for at, form in header.get("gpus", []):
@@ -394,7 +395,7 @@ def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
     source = RecordReader(NEIGHBOURS, data)
     header = source.header
     tag_sets = header["tags"]
-    if "pairs" in header:  # older records hold each tag set in full
+    if "pairs" in header:  # compat(0.1.0-preview): builds before it stored each tag set in full
         tag_sets = [dict(header["pairs"][at] for at in codes) for codes in tag_sets]
     columns = [source.column(described).tolist() for described in header["columns"]]
     found = [

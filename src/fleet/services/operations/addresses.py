@@ -24,7 +24,7 @@ def awaits_first_report(instance: InstanceView) -> bool:
 
 
 def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> tuple[Interface, ...]:
-    """Return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
+    """compat(0.1.0): return none for a guest of version 1. Its disk knows its MAC addresses, so it must keep them."""
     is_current = instance.request.get("fixed_addresses") or _is_made_with(
         db, instance, Feature.ADDRESSES, is_new=is_new
     )
@@ -32,7 +32,7 @@ def domain_interfaces(db: Database, instance: InstanceView, *, is_new: bool) -> 
 
 
 def has_gateway_routes(db: Database, instance: InstanceView, *, is_new: bool) -> bool:
-    """A guest of version 2 gets none: its seed must be the same on each node, because it may be reading it."""
+    """compat(0.2.0): its guests get none. A seed must be the same on each node, because the guest may be reading it."""
     if not instance.request.get("fixed_addresses"):
         return False
     return _is_made_with(db, instance, Feature.GATEWAY_ROUTES, is_new=is_new)
@@ -42,7 +42,7 @@ def _is_made_with(db: Database, instance: InstanceView, feature: Feature, *, is_
     if "machine" in instance.guest or "macs" in instance.guest:
         return feature in instance.guest.get("features", ())
     if is_new:
-        return True  # an older worker ignores it, and its report then lacks the feature
+        return True  # a worker without the feature ignores it, and its report then lacks the feature
     # The node has not reported the guest, but may have started it.
     node = node_registry.get(db, instance.node or "")
     features = node.worker.get("features", ()) if node and node.worker else ()

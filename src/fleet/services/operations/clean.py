@@ -29,7 +29,7 @@ def deleting_files(uuid: str, move: Reservation, node_id: int) -> NewOperation:
 
 
 def keeping_disk(uuid: str, move: Reservation, node_id: int) -> NewOperation:
-    """Return the operation that removes a stale domain. It never deletes a disk, also on an older worker."""
+    """Return the operation that removes a stale domain. It never deletes a disk, also on a worker of 0.1.0."""
     params = {"set_aside": not move.shared}
     return NewOperation(
         uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=KEEP_DISKS, params=params

@@ -48,7 +48,10 @@ def on_node(scope: NodeScope, node_id: int, uuid: str) -> InstanceView | None:
 
 @node_call("worker.report")
 def report_worker(scope: NodeScope, node: str, abilities: Abilities) -> bool:
-    """False: the node is not registered."""
+    """False: the node is not registered.
+
+    compat(0.1.0): only its workers make this call themselves. Later ones reach it through `node_report.report`.
+    """
     scope.require(node)
     if scope.node and len(repr(abilities)) > ABILITIES_CHARACTERS_MAX:
         raise invalid("abilities", f"must have at most {ABILITIES_CHARACTERS_MAX} characters")

@@ -58,7 +58,7 @@ NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb",
 
 
 def _cut_text(text: str) -> str:
-    """Tenants read what a node reports, and older workers quote the whole URL of an image."""
+    # compat(0.1.0): its workers quote the whole URL of an image, and tenants read what a node reports.
     return without_queries(text[: operations.ERROR_CHARACTERS_MAX])
 
 
@@ -374,7 +374,10 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
 def take(
     scope: NodeScope, uuid: Id, owner: Owner, seconds: LeaseSeconds, node: str, kinds: list[str]
 ) -> LeasedOperation | None:
-    """Lease an operation of `node`. One that is not among the worker's `kinds` waits for its upgrade."""
+    """Lease an operation of `node`. One that is not among the worker's `kinds` waits for its upgrade.
+
+    compat(0.1.0): only its workers make this call themselves. Later ones reach it through `operation.begin`.
+    """
     scope.require(node)
     leased = operations.lease(scope.db, uuid, owner, seconds, node=node)
     if leased is None or leased.kind in kinds:
@@ -443,6 +446,7 @@ def interruption(scope: NodeScope, uuid: Id) -> Interruption | None:
         return Interruption(OperationState.CANCELLED, BEING_DELETED)
     if operation.kind is OperationKind.SLEEP and operation.others:
         return Interruption(OperationState.CANCELLED, "another operation was requested")
+    # compat(0.1.0): its API writes the cancel of a migration only to the step.
     if operation.cancel_requested_at is not None or operation.step == MigrationStep.CANCEL:
         return Interruption(OperationState.CANCELLED, cancel_reason(operation.kind, operation.step))
     if operation.is_overdue:

@@ -377,7 +377,7 @@ def _preparation(
         return operation.scope.call(abort, leased, why)
     if addresses.awaits_first_report(instance):
         return operation.wait("waits until its node has read the guest's seed", ASK_AGAIN_SECONDS)
-    name = instance.guest.get("host_name") or instance.name  # an older worker makes the seed from this
+    name = instance.guest.get("host_name") or instance.name  # compat(0.1.0): its worker makes the seed from this
     return replace(
         job,
         definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
@@ -500,5 +500,5 @@ def abort(operation: HeldOperation, why: Text, *, cancelled: bool = False, occup
 
 @node_call("migrate.is_cancelled", Lane.POLL)
 def is_cancelled(scope: NodeScope, uuid: Id) -> bool:
-    """Only older workers call this."""
+    """compat(0.1.0): only its workers call this."""
     return scope.call(interruption, uuid) is not None

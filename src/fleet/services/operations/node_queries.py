@@ -41,7 +41,7 @@ class _VariablesAnswer(BaseModel, defer_build=True):
 
 class _DomainsAnswer(BaseModel, defer_build=True):
     domains: list[Domain]
-    has_more: bool = False  # older workers answer with all domains at once
+    has_more: bool = False  # compat(0.1.0): its workers answer with all domains at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ def worker_answers(ctx: Context, node: NodeView) -> bool:
     if node.worker is None:  # one worker answers for many simulated nodes, whatever their state
         return False
     try:
-        # An older worker ignores `ping` and lists its domains.
+        # compat(0.1.0): its worker ignores `ping`, and lists its domains as the other fields say.
         ctx.ask(node.node_id, {"ping": True, "node": node.name, "adopt": None, "requests": False})
     except WorkerUnavailable as error:
         return not isinstance(error, WorkerSilent)  # a malformed answer is a sign of life too
@@ -132,7 +132,7 @@ class Copy(Enum):
     """What one end of a migration has of the guest."""
 
     ABSENT = auto()
-    PAUSED = auto()  # unfinished; an older worker also reports this for a stopped guest that has arrived
+    PAUSED = auto()  # unfinished; a worker of 0.1.0 also reports this for a stopped guest that has arrived
     COMPLETE = auto()
     UNKNOWN = auto()
 

@@ -142,7 +142,7 @@ class _Request:
             raise InvalidRequest(problem, errors=[{"field": "disk_gb", "message": problem}])
         if instance.origin is Origin.ADOPTED:
             raise Conflict("fleet does not manage the definition of an adopted guest, so it cannot resize it")
-        if not node.resizes:
+        if not node.resizes:  # compat(0.1.0): workers of builds before it
             raise Conflict(f"the worker of node {instance.node} is too old to resize guests; upgrade it")
 
     def submit(self) -> Resizing | Refusal | None:
@@ -220,7 +220,7 @@ class _Request:
             reachable = migrate.allowed_destinations(self.ctx, self.instance, None, None)
         except Conflict:
             reachable = []
-        able = {node.name for node in self.nodes.values() if node.resizes}
+        able = {node.name for node in self.nodes.values() if node.resizes}  # compat(0.1.0)
         if reachable is not None:
             able &= set(reachable)
         return None if len(able) == len(self.nodes) else sorted(able | {self.instance.node or ""})

@@ -99,5 +99,6 @@ def _wake_worker(ctx: Context, instance: InstanceView) -> None:
     node = node_registry.get(ctx.database, instance.node) if instance.node and not instance.external else None
     if node is None or node.backend in WITHOUT_DRIVER:
         return
+    # compat(0.1.0): its workers write no updates.
     if node.worker is None or node.worker.get("updates"):  # a simulated node reports no abilities
         ctx.wake(WakeUp(instance.uuid, node.node_id, instance.revision))

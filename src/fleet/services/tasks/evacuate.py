@@ -212,7 +212,7 @@ def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stra
         if chosen is None:
             return Verdict(LOST, stranded, "the snapshot that was chosen for it has been deleted")
         return _restoring(ctx, instance, chosen, is_certain=True)
-    restore = task.details.get("restore")  # the tasks of earlier releases lack it
+    restore = task.details.get("restore")  # compat(0.1.0): its tasks lack the key
     ancestor = history.newest_ancestor(db, instance)
     if restore and ancestor is not None:
         return _restoring(ctx, instance, ancestor.snapshot, is_certain=ancestor.is_certain)

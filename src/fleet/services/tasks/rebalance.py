@@ -129,7 +129,7 @@ def _plan_again(ctx: Context, task: Task) -> bool:
     """Add the moves that the fleet needs now. False: there are none, or the run has reached a limit."""
     plans = task.details.get("plans", 1)
     moved = [move.instance_uuid for move in task.moves if move.operation_id]
-    # Release 0.1.0 stores no limit. Its plan is within the one that the operator gave.
+    # compat(0.1.0): it stores no limit. Its plan is within the one that the operator gave.
     max_moves = task.params.get("max_moves", len(task.moves))
     if not task.moves or task.overdue or plans >= PLANS_MAX or len(moved) >= max_moves:
         return False
