@@ -41,11 +41,11 @@ from fleet.services.operations.update import update_instance
 from fleet.services.recovery import domain_audit, fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
 from fleet.services.scheduling.place import Refusal
-from fleet.services.scheduling.survival import UNPROTECTED
+from fleet.services.scheduling.survival_proof import UNPROTECTED
 from fleet.services.tasks import drain as drain_task
 from fleet.services.tasks import evacuate as evacuate_task
+from fleet.services.tasks import loss_report, runner
 from fleet.services.tasks import rebalance as rebalance_task
-from fleet.services.tasks import runner, survival
 from fleet.services.tasks import steps as task_steps
 from tests.overlap import choices, neighbours
 from tests.overlap.choices import Choices, one_of
@@ -152,7 +152,7 @@ def create_surviving(world, name, cpus):
         world.ctx.configuration.forget()
 
     def stranded():
-        losses = survival.report(world.ctx, "node", len(world.nodes))["items"]
+        losses = loss_report.report(world.ctx, "node", len(world.nodes))["items"]
         return {restart["instance"] for loss in losses for restart in loss["instances"] if restart["to"] is None}
 
     configure("node")

@@ -11,10 +11,10 @@ import pytest
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import GpuInventory
+from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.placement.moves.stranding import Arrival
-from fleet.placement.moves.survival import foresee
 from tests.support import surviving
 from tests.support.move_planning import World, request_for
 from tests.support.sizes import sized

@@ -12,9 +12,9 @@ from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import choose
 from fleet.placement.moves.census import Census, Guest, Needs
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
-from fleet.placement.moves.survival import foresee
 from fleet.placement.pipeline import decide_on
 from tests.support.move_planning import World, request_for
 

@@ -33,6 +33,7 @@ from fleet.api.routers import (
     images,
     instances,
     load,
+    loss_report,
     namespaces,
     node_calls,
     nodes,
@@ -43,7 +44,6 @@ from fleet.api.routers import (
     rules,
     snapshot_transfers,
     spawns,
-    survival,
     tasks,
 )
 from fleet.api.shakenfist import entry as shakenfist
@@ -75,7 +75,7 @@ _ROUTERS: Final = (
     snapshot_transfers,
     load,
     rules,
-    survival,
+    loss_report,
     tasks,
     fencings,
     admin,

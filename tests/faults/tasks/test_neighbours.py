@@ -5,7 +5,7 @@ import pytest
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.records import cluster_config
 from fleet.model.request import InstanceRequest
-from fleet.services.tasks import make_room, steps, survival
+from fleet.services.tasks import loss_report, make_room, steps
 from tests.faults import sites
 from tests.faults.sites import OTHERS
 from tests.support.fleet_setup import events_of
@@ -29,7 +29,7 @@ def test_report_preview_and_evacuation_take_the_node_without_a_watcher(site):
     (uuid,) = site.fill(1, tags=NOISY)
     only_n4_is_open(site)
 
-    (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
+    (loss,) = loss_report.report(site.context, "node", 1, node="n1")["items"]
     task = site.evacuate(rebuild=True)
 
     assert (loss["instances"][0]["to"], task.moves[0].destination) == ("n4", "n4")

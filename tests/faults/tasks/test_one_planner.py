@@ -7,7 +7,7 @@ from fleet.model.request import Reason
 from fleet.services.explaining.explain import explain_again
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.migrate import migrate_instance
-from fleet.services.tasks import drain, survival
+from fleet.services.tasks import drain, loss_report
 from tests.faults import sites
 from tests.support.fleet_setup import execute
 
@@ -25,7 +25,7 @@ def test_all_plans_pass_over_a_failing_node(site, failing):
     dry_run = Forecast(site.context).migrate(site.instance(uuid))
     explained = explain_again(site.context, uuid, Reason.MIGRATE).decision
     (planned,) = drain.preview(site.context, "n1").moves
-    (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
+    (loss,) = loss_report.report(site.context, "node", 1, node="n1")["items"]
     migration = migrate_instance(site.context, site.instance(uuid))
 
     assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.services.tasks import evacuate, survival
+from fleet.services.tasks import evacuate, loss_report
 from tests.faults import sites
 from tests.faults.domains import ON_N1
 from tests.faults.sites import Outage
@@ -28,7 +28,7 @@ def test_evacuation_keeps_to_the_packing_of_the_report(site: Outage, monkeypatch
     for name, cpus in (("a", 3), ("b", 3), ("c", 2), ("d", 2)):
         site.carry_out(site.create(name, cpus=cpus, strategy="balanced", **ON_N1).operation_id)
     leave_free(site, n2=6, n3=4)
-    (loss,) = survival.report(site.context, "node", 1, node="n1")["items"]
+    (loss,) = loss_report.report(site.context, "node", 1, node="n1")["items"]
 
     task = site.run(site.evacuate(), rounds=20)
 

@@ -20,7 +20,7 @@ from fleet.placement.stages import failure_reserve as stage
 from fleet.services.explaining.explain import capacity, explain
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations.fork import fork
-from fleet.services.scheduling import survival
+from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.redaction import refusal_summary
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
@@ -184,7 +184,7 @@ def test_nothing_is_computed_when_the_setting_is_off(db, monkeypatch):
     cluster_config.store(db, "SURVIVE", None)
     monkeypatch.delattr(failure_reserve, "check")
     monkeypatch.delattr(stage, "headroom")
-    monkeypatch.delattr(survival, "proving")
+    monkeypatch.delattr(survival_proof, "proving")
 
     for name in "abc":
         on(placement_setup.process(db), name, 10)

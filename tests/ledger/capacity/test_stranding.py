@@ -14,9 +14,9 @@ from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.fork import fork
 from fleet.services.operations.update import update_instance
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.scheduling import survival
+from fleet.services.scheduling import survival_proof as survival
 from fleet.services.scheduling.redaction import refusal_summary
-from fleet.services.tasks.survival import report
+from fleet.services.tasks.loss_report import report
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, refused

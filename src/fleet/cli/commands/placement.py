@@ -12,13 +12,13 @@ from fleet.cli.completion import instance_option, node_option, nodes, snapshots,
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
+from fleet.cli.loss_report import show_survival
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.resize_text import target_size
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, NEW_DISK, NEW_MEMORY, Change, absolute, new_cpus, parse_sizes
-from fleet.cli.survival import show_survival
 from fleet.client import NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.labels import is_label

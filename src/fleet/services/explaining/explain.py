@@ -29,9 +29,9 @@ from fleet.services.base.context import Context
 from fleet.services.operations import addresses
 from fleet.services.operations.create import placement_request, with_image
 from fleet.services.operations.migrate import require_movable
-from fleet.services.scheduling import misspellings, nothing_to_boot, reschedule, survival
+from fleet.services.scheduling import misspellings, nothing_to_boot, reschedule, survival_proof
 from fleet.services.scheduling.reschedule import move_request, resize_request
-from fleet.services.scheduling.survival import Growing, Proven, Unproven
+from fleet.services.scheduling.survival_proof import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
 
 
@@ -127,7 +127,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
     is_unpaid = refuses is not None
     if isinstance(survives, Unproven) and not is_unpaid:
-        refuses = {"code": survives.code, "detail": survival.REFUSALS[survives]}
+        refuses = {"code": survives.code, "detail": survival_proof.REFUSALS[survives]}
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
@@ -140,7 +140,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     warnings += nothing_to_boot.warnings(request, snapshot.frame.nodes.attributes[first])
     warnings += misspellings.image_warnings(ctx, request, snapshot.frame.nodes)
     if survives and survives.unprotected:
-        warnings += (survival.WARNING,)
+        warnings += (survival_proof.WARNING,)
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)
 
 
@@ -169,13 +169,13 @@ def _without_stranding(
     decision = first
     while not decision.refused:
         growing = Growing.of(decision, best_node(decision, ctx.failing.last()), request.instance or "", body, amounts)
-        with survival.proving(ctx, frame, [growing], began) as proven:
+        with survival_proof.proving(ctx, frame, [growing], began) as proven:
             if isinstance(proven, Proven):
                 return decision, proven
         if proven is Unproven.LATE:
             return first, proven
         stranding[growing.node] = proven
-        decision = decide(survival.avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
+        decision = decide(survival_proof.avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
     return first, next(iter(stranding.values()))
 
 

@@ -46,7 +46,7 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
-from fleet.services.scheduling import misspellings, nothing_to_boot, placed_event, survival
+from fleet.services.scheduling import misspellings, nothing_to_boot, placed_event, survival_proof
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.place import Candidate, Placed, Placer, Planner, Refusal
 from fleet.services.scheduling.redaction import refusal_summary
@@ -80,7 +80,7 @@ class Created:
 def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
     uuid = first["uuid"]
     breaks = locked_neighbours.recorded(ctx.database, uuid)
-    recorded = (*survival.recorded_warnings(ctx, uuid), *nothing_to_boot.recorded_warnings(ctx.database, uuid))
+    recorded = (*survival_proof.recorded_warnings(ctx, uuid), *nothing_to_boot.recorded_warnings(ctx.database, uuid))
     return Created(**first, warnings=(*warnings_of(breaks), *recorded))
 
 

@@ -21,9 +21,9 @@ from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.base.snapshots import View
 from fleet.services.operations.create import Created, Creation, create_instance, image_of, placement_request
-from fleet.services.scheduling import survival
+from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
-from fleet.services.scheduling.survival import Unproven
+from fleet.services.scheduling.survival_proof import Unproven
 
 PROOFS_MAX = 3  # under SURVIVE=node, another process's growth can outdate the proof of a batch
 
@@ -134,7 +134,7 @@ def _write(ctx: Context, view: View, planned: Sequence[tuple[Creation, Candidate
     growing = [new.placer.growing(on) for new, on in planned]
     postponed = [Postponed()] * len(plans)
     for _ in range(PROOFS_MAX):
-        with survival.proving(ctx, view.snapshot.frame, growing, began) as proven:
+        with survival_proof.proving(ctx, view.snapshot.frame, growing, began) as proven:
             if isinstance(proven, Unproven) or proven.unprotected:  # alone, each gets another node or its warning
                 break
             outcomes = apply(ctx.database, [proven.added_to(plan) for plan in plans])

@@ -19,7 +19,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.operations.snapshot import require_own_disk
 from fleet.services.operations.submit import own_instance, require_machine
-from fleet.services.scheduling import misspellings, survival
+from fleet.services.scheduling import misspellings, survival_proof
 from fleet.services.scheduling.place import Refusal
 
 TRIES_MAX: Final = 8
@@ -67,7 +67,7 @@ def update_instance(
         remedy = "an update moves no guest, so migrate first, or go ahead with --force"
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
     if not RESTART_FIELDS.isdisjoint(result.changed):
-        warnings += survival.warnings_of_update(ctx, result.before, result.after)
+        warnings += survival_proof.warnings_of_update(ctx, result.before, result.after)
     if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
         warnings.append(NO_PANIC_DEVICE)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):

@@ -34,8 +34,8 @@ from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh, T
 from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
 from fleet.services.base.snapshots import View
-from fleet.services.scheduling import survival, walk_events
-from fleet.services.scheduling.survival import Growing, Unproven
+from fleet.services.scheduling import survival_proof, walk_events
+from fleet.services.scheduling.survival_proof import Growing, Unproven
 
 WALK_STORED_MAX = 50
 COUNTER_STAGES = ("sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots", "gpu")
@@ -234,7 +234,7 @@ class Placer:
         self._view = view
         request = self.request
         if self._stranding:
-            request = survival.avoiding(request, view.snapshot.frame, self._stranding)
+            request = survival_proof.avoiding(request, view.snapshot.frame, self._stranding)
             self._stored_request = {**self._stored_request, "destinations": request.destinations}
         frame = self.ctx.snapshots.with_mix(view.snapshot.frame, [request.strategy])
         self._mix = frame.mix
@@ -311,7 +311,8 @@ class Placer:
         try:
             plan = make_plan(candidate)
             if plan.guards and plan.guards.keep_reserve and failure_reserve.increase(self._trace.query) != Amounts():
-                written = survival.apply_with_proof(self.ctx, self._trace, self.growing(candidate), plan, self._started)
+                growing = self.growing(candidate)
+                written = survival_proof.apply_with_proof(self.ctx, self._trace, growing, plan, self._started)
                 self._deadline += written.planning_seconds
                 self._warnings = written.warnings
                 outcome = written.outcome
@@ -334,7 +335,7 @@ class Placer:
         return outcome
 
     def _refuse_unproven(self, cause: Unproven) -> Refusal:
-        row = self._row(survival.REFUSALS[cause], code=cause.code)
+        row = self._row(survival_proof.REFUSALS[cause], code=cause.code)
         if self.keeps_refusal:
             decisions.keep(self.ctx.database, row)
         return Refusal(

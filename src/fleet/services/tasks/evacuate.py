@@ -24,8 +24,8 @@ from fleet.model.operation import EvacuationMethod, MigrationStep
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.model.timestamps import format_duration
+from fleet.placement.moves.loss import Loss
 from fleet.placement.moves.receivers import Way, disk_survives, receivers
-from fleet.placement.moves.survival import Loss
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context

@@ -8,7 +8,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.task import Move, Task
 from fleet.placement.moves.census import Place
 from fleet.placement.moves.destinations import Destinations
-from fleet.placement.moves.survival import Loss
+from fleet.placement.moves.loss import Loss
 from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
 

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
-from fleet.placement.moves.survival import failure_domains, foresee
+from fleet.placement.moves.loss import failure_domains, foresee
 from tests.support.move_planning import World, request_for
 from tests.support.surviving import destinations_of
 

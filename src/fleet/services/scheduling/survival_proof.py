@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from fleet.ledger.apply import Outcome, apply
-from fleet.ledger.capacity import survival_proof
+from fleet.ledger.capacity.survival_proof import OUTDATED
 from fleet.ledger.plan import Growth, Plan, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
@@ -141,14 +141,14 @@ def apply_with_proof(ctx: Context, trace: DecisionTrace, growing: Growing, plan:
             if isinstance(proven, Unproven):
                 break
             (outcome,) = apply(ctx.database, [proven.added_to(plan)])
-        if outcome != survival_proof.OUTDATED:
+        if outcome != OUTDATED:
             return Attempt(outcome, planning_seconds, (WARNING,) if proven.unprotected else ())
         if ctx.elapsed() >= began + PLANNING_SECONDS:
             return Attempt(Unproven.LATE, planning_seconds)
     # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
     if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=began).snapshot.frame):
         (outcome,) = apply(ctx.database, [NOT_PROVEN.added_to(plan)])
-        if outcome != survival_proof.OUTDATED:
+        if outcome != OUTDATED:
             return Attempt(outcome, planning_seconds)
     return Attempt(proven, planning_seconds)
 

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from fleet.cli.loss_report import show_survival
 from fleet.cli.output import Output, OutputFormat
-from fleet.cli.survival import show_survival
 from fleet.model.errors import Conflict, NotFound
-from fleet.services.tasks import survival
+from fleet.services.tasks import loss_report
 from tests.support import fleet_setup, placement_setup
 from tests.support.reschedule_setup import running
 
@@ -22,11 +22,11 @@ def ctx(db):
 
 
 def test_command_joins_the_pages(ctx, monkeypatch, capsys):
-    monkeypatch.setattr(survival, "PAGE_SECONDS", 0)
-    assert survival.report(ctx, "node", 9)["next_cursor"] == "a"
+    monkeypatch.setattr(loss_report, "PAGE_SECONDS", 0)
+    assert loss_report.report(ctx, "node", 9)["next_cursor"] == "a"
 
     def get(_path, survive, cursor="", node=None):
-        return survival.report(ctx, survive, 9, cursor, node)
+        return loss_report.report(ctx, survive, 9, cursor, node)
 
     show_survival(
         SimpleNamespace(output=Output(OutputFormat.HUMAN), api=SimpleNamespace(get=get)), "node", None, everything=False
@@ -40,13 +40,13 @@ def test_command_joins_the_pages(ctx, monkeypatch, capsys):
 
 
 def test_pinned_instance_has_a_destination_unless_it_is_adopted(db, ctx):
-    assert survival.report(ctx, "node", 9, node="b")["survives"]
+    assert loss_report.report(ctx, "node", 9, node="b")["survives"]
     fleet_setup.execute(db, "UPDATE instances SET origin = 'adopted'")
-    assert "adopted" in survival.report(ctx, "node", 9, node="b")["items"][0]["instances"][0]["why"]
+    assert "adopted" in loss_report.report(ctx, "node", 9, node="b")["items"][0]["instances"][0]["why"]
 
 
 def test_unknown_node_and_missing_racks_are_errors(ctx):
     with pytest.raises(NotFound):
-        survival.report(ctx, "node", 9, node="absent")
+        loss_report.report(ctx, "node", 9, node="absent")
     with pytest.raises(Conflict, match="no node has the label rack"):
-        survival.report(ctx, "rack", 9)
+        loss_report.report(ctx, "rack", 9)

@@ -5,7 +5,7 @@ from typing import Any, Final
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.spelling import nearest
 from fleet.placement.moves.destinations import Destinations
-from fleet.placement.moves.survival import RACK_LABEL, Restart, failure_domains, foresee
+from fleet.placement.moves.loss import RACK_LABEL, Restart, failure_domains, foresee
 from fleet.placement.stages import failure_reserve
 from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context

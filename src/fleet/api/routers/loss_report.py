@@ -15,7 +15,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.request import Name
-from fleet.services.tasks import survival
+from fleet.services.tasks import loss_report
 
 router = make_router("nodes", "/placements")
 _reports: Final = CapacityLimiter(1)  # a separate thread, because a report can take seconds
@@ -58,6 +58,6 @@ async def survival_report(ctx: ContextDep, caller: AdminDep, query: Annotated[Su
     """For the loss of each node or rack, list where its instances could restart. A page ends after about 10 seconds."""
 
     def work() -> Response:
-        return json_response(survival.report(ctx, query.survive, query.limit, query.cursor or "", query.node))
+        return json_response(loss_report.report(ctx, query.survive, query.limit, query.cursor or "", query.node))
 
     return await run_sync(work, limiter=_reports)
