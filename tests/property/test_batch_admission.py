@@ -15,7 +15,8 @@ from fleet.ledger.records import namespaces
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
-from fleet.services.operations.create import Creation
+from fleet.services.operations.new_instance import prepare
+from fleet.services.scheduling.decided import decide
 from tests.support import fleet_setup, placement_setup
 from tests.support.sizes import sized
 
@@ -65,8 +66,8 @@ def broken_by(new, placed):
 def blind_plan(ctx, namespace, create, *, is_enforced):
     """The plan of a decision that has seen no neighbour."""
     body = {"cpus": 1, "memory_mb": 1, "tags": create["tags"], "placement": {"node": create["node"]}}
-    new = Creation(ctx, namespace, InstanceRequest.model_validate(body), None, None)
-    plan = new.plan(new.placer.first_candidate(ctx.snapshots.view()))
+    new = prepare(ctx, namespace, InstanceRequest.model_validate(body))
+    plan = new.plan(decide(ctx, new.applicant, ctx.snapshots.view()).first_candidate())
     request = InstanceRequest.model_validate({**body, "placement_rules": create["rules"]})
     arrival = plan.charge.arrival and replace(plan.charge.arrival, may_break=not is_enforced)
     return replace(

@@ -338,10 +338,11 @@ class FleetColumns:
     def with_mix(self, mix: Mix) -> FleetColumns:
         return _copy_with(self, mix=mix)
 
-    def after(self, taken: LocalCharge) -> FleetColumns:
-        """Return the fleet with one more charge."""
+    def after(self, *taken: LocalCharge) -> FleetColumns:
+        """Return the fleet with these charges added."""
         ledger = self.ledger.copy()
-        taken.add_to(ledger)
+        for charge in taken:
+            charge.add_to(ledger)
         frame = FleetColumns(
             nodes=self.nodes,
             ledger=ledger,

@@ -232,7 +232,7 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
     ("failing", "message", "node"),
     [
         ("base.snapshots.SnapshotCache.view", "schedule could not read the capacity counters", None),
-        ("operations.create_batch.apply", "instance placement write failed", "a"),
+        ("scheduling.admit.apply", "instance placement write failed", "a"),
     ],
 )
 def test_batch_logs_lost_database_for_each_create(db, monkeypatch, failing, message, node):

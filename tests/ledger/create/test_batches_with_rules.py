@@ -13,10 +13,12 @@ from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.base import batch_neighbours, neighbours, snapshots
-from fleet.services.operations.create import Created, Creation
+from fleet.services.operations.create import Created
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.new_instance import prepare
 from fleet.services.operations.update import update_instance
 from fleet.services.scheduling import place
+from fleet.services.scheduling.decided import decide
 from tests.support import fleet_setup, gpu_setup, placement_setup, reschedule_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import created, overtaken, process
@@ -273,8 +275,8 @@ def test_tight_survival_proof_does_not_outlive_a_tagged_create_that_is_left_out(
     proof = SurvivalProof(seen=0, unseen_max=0, is_tight=is_tight)
 
     def plan_of(body):
-        new = Creation(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body), None, None)
-        plan = new.plan(new.placer.first_candidate(ctx.snapshots.view()))
+        new = prepare(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body))
+        plan = new.plan(decide(ctx, new.applicant, ctx.snapshots.view()).first_candidate())
         return replace(plan, guards=replace(plan.guards, keep_reserve=True, proof=proof))
 
     plans = [plan_of(on("a")), plan_of({**CACHE, "placement": {"labels": {"rack": "r2"}}})]

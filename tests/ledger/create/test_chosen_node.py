@@ -6,7 +6,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import decisions
 from fleet.placement.storage.record import encode_decision
 from fleet.services.explaining.decisions import replay
-from fleet.services.operations.create import AWAITS_WORKER
+from fleet.services.operations.new_instance import AWAITS_WORKER
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node, overtaken, process, walk_of
 

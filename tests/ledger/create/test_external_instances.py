@@ -9,8 +9,8 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
 from fleet.model.errors import NotFound
 from fleet.model.lifecycle import InstanceState
-from fleet.services.operations.create import EXTERNAL_SETTLES_SECONDS, NOT_MADE
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.new_instance import EXTERNAL_SETTLES_SECONDS, NOT_MADE
 from tests.support import fleet_setup, placement_setup, time_travel
 
 

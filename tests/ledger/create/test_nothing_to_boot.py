@@ -3,7 +3,7 @@
 from fleet.ledger.nodes import node_registry
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
-from fleet.services.operations.create import replayed
+from fleet.services.operations.new_instance import replayed
 from fleet.services.scheduling.nothing_to_boot import WARNING
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import context, created, node, process

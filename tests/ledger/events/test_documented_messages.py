@@ -67,7 +67,8 @@ from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.recovery import domain_comparison, fencing
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
-from fleet.services.scheduling.place import Placer
+from fleet.services.scheduling.decided import Applicant
+from fleet.services.scheduling.place import place
 from fleet.services.tasks import drain, evacuate, fence
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import settle, worker_of
@@ -249,12 +250,13 @@ def unanswered(db: Database, ctx: Context) -> None:
         view = staticmethod(_away)
 
     request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_setup.NAMESPACE)
+    applicant = Applicant(request=request, instance_uuid=ctx.new_uuid(), decision_id=ctx.new_uuid())
 
     # An outage while planning is handled like an outage while writing.
     with pytest.raises(DatabaseUnavailable):
-        Placer(ctx, request, ctx.new_uuid()).place(_away)
+        place(ctx, applicant, _away)
     with pytest.raises(DatabaseUnavailable):
-        Placer(replace(ctx, snapshots=UnavailableSnapshots()), request, ctx.new_uuid()).place(_away)  # type: ignore[arg-type]
+        place(replace(ctx, snapshots=UnavailableSnapshots()), applicant, _away)  # type: ignore[arg-type]
 
 
 def drained(db: Database, ctx: Context) -> None:

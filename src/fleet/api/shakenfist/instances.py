@@ -34,7 +34,8 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.timeline import refused_create
-from fleet.services.operations.create import create_instance, image_of
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.new_instance import image_of
 from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
 

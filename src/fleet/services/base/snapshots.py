@@ -4,6 +4,7 @@ import itertools
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import reduce
 from typing import Generic, NamedTuple, TypeVar
 
 from fleet.ledger.db.database import Database
@@ -61,15 +62,19 @@ class View:
     changes: bytes
     neighbours: bytes = b""
 
-    def after(self, growth: Growth) -> "View":
-        """Return the view with a charge that is planned and not written yet."""
-        taken = LocalCharge(
-            at=self.snapshot.index_of_id(growth.node_id),
-            **growth.added.as_dict(),
-            demand_milli=to_milli(growth.demand),
-            sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
-        )
-        return View(Snapshot(self.snapshot.frame.after(taken)), self.base_id, append_taken(self.changes, taken))
+    def after(self, *growths: Growth) -> "View":
+        """Return the view with charges that it has not read from the ledger."""
+        taken = [
+            LocalCharge(
+                at=self.snapshot.index_of_id(growth.node_id),
+                **growth.added.as_dict(),
+                demand_milli=to_milli(growth.demand),
+                sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
+            )
+            for growth in growths
+        ]
+        changes = reduce(append_taken, taken, self.changes)
+        return View(Snapshot(self.snapshot.frame.after(*taken)), self.base_id, changes)
 
     def after_gpus(self, growth: Growth) -> "View":
         """Return the view without the GPUs that a planned charge will take."""

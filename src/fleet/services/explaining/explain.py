@@ -27,9 +27,10 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations import addresses
-from fleet.services.operations.create import placement_request, with_image
 from fleet.services.operations.migrate import require_movable
+from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.scheduling import misspellings, nothing_to_boot, reschedule, survival_proof
+from fleet.services.scheduling.decided import avoiding
 from fleet.services.scheduling.reschedule import move_request, resize_request
 from fleet.services.scheduling.survival_proof import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
@@ -127,7 +128,7 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
     is_unpaid = refuses is not None
     if isinstance(survives, Unproven) and not is_unpaid:
-        refuses = {"code": survives.code, "detail": survival_proof.REFUSALS[survives]}
+        refuses = {"code": survives.veto.code, "detail": survives.veto.detail}
     unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added, grows=grows)]
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
@@ -175,7 +176,7 @@ def _without_stranding(
         if proven is Unproven.LATE:
             return first, proven
         stranding[growing.node] = proven
-        decision = decide(survival_proof.avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
+        decision = decide(avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
     return first, next(iter(stranding.values()))
 
 

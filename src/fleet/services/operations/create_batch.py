@@ -4,28 +4,24 @@ The batch makes each create's first try. A create that it does not admit continu
 decides again and walks the nodes.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import cache, partial
 from typing import NamedTuple
 
-from fleet.ledger.apply import Outcome, apply
-from fleet.ledger.plan import AddCharge, Postponed
 from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
-from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, with_default_disk
 from fleet.services.base.batch_neighbours import BatchNeighbours
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.base.snapshots import View
-from fleet.services.operations.create import Created, Creation, create_instance, image_of, placement_request
-from fleet.services.scheduling import survival_proof
-from fleet.services.scheduling.place import Candidate, Placed, Refusal, log_read_failure, log_write_failure
-from fleet.services.scheduling.survival_proof import Unproven
-
-PROOFS_MAX = 3  # under SURVIVE=node, another process's growth can outdate the proof of a batch
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.new_instance import Created, Creation, finish, image_of, placement_request, prepare
+from fleet.services.scheduling.admit import admit, log_write_failure
+from fleet.services.scheduling.decided import Decided, decide
+from fleet.services.scheduling.place import Placed, Refusal, log_read_failure
 
 Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
 
@@ -44,48 +40,54 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     began = ctx.elapsed()
     ctx.fault("api_before_decide")
     # Each step has a pass of its own. Its code then stays in the processor's caches, which saves a fifth of the time.
-    charged: list[tuple[int, Creation, AddCharge]] = []
-    planned: list[tuple[int, Creation, Candidate]] = []
     try:
         creations = _creations(ctx, creates)
         neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
-        original = ctx.snapshots.view(gpus=any(create.request.gpus for create in creates))
-        view = original
-        for at, new in creations.items():
+        view = ctx.snapshots.view(gpus=any(create.request.gpus for create in creates))
+        candidates = {}
+        for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
             with _LeftAlone():
-                own_view = neighbours.around(view, new.placer.request)
-                charge = None if own_view is None else new.placer.first_charge(own_view)
-                if charge is not None:
-                    charged.append((at, new, charge))
-                    neighbours.add(new.uuid, new.placer.request, charge.node_id)
-                    view = view.after(charge)
-                    if charge.gpus.count:
-                        view = view.after_gpus(charge)
-        for at, new, charge in charged:
-            with _LeftAlone():
-                planned.append((at, new, new.placer.candidate_with(charge)))
+                candidates[at] = decided.first_candidate()
     except DatabaseUnavailable as error:
         for _ in creates:
             log_read_failure(ctx.new_uuid(), error)  # no caller has seen a uuid yet
         raise
     ctx.fault("place_after_decide")
-    if len(planned) < 2:
+    if len(candidates) < 2:
         return results
     try:
-        outcomes = _write(ctx, original, [(new, on) for _, new, on in planned], began)
+        attempts = admit(ctx, view, [(on, creations[at].plan) for at, on in candidates.items()], began)
     except DatabaseUnavailable as error:
-        chosen = {at: (new.uuid, on.node) for at, new, on in planned}
-        for at in range(len(creates)):
-            uuid, node = chosen.get(at) or (ctx.new_uuid(), None)
-            log_write_failure(uuid, node, error)
+        for _ in range(len(creates) - len(candidates)):  # `admit` has logged the others
+            log_write_failure(ctx.new_uuid(), None, error)
         raise
-    if len(planned) == len(charged) and all(isinstance(outcome, Admitted) for outcome in outcomes):
-        ctx.snapshots.admitted(original, view)
-    for (at, new, on), outcome in zip(planned, outcomes, strict=True):
-        if isinstance(outcome, Admitted):
-            warnings = warnings_of(outcome.breaks)
-            results[at] = new.finish(Placed(on.node_id, on.node, on.decision.id, warnings=warnings))
+    for (at, on), attempt in zip(candidates.items(), attempts, strict=True):
+        if isinstance(attempt.outcome, Admitted):
+            results[at] = finish(ctx, creations[at], Placed.of(on.decided, attempt))
     return results
+
+
+def _decide_in_turn(
+    ctx: Context, creations: Mapping[int, Creation], view: View, neighbours: BatchNeighbours
+) -> dict[int, Decided]:
+    """Return the decisions that offer a node, by position."""
+    decisions = {}
+    for at, new in creations.items():
+        request = new.applicant.request
+        with _LeftAlone():
+            own_view = neighbours.around(view, request)
+            if own_view is None:
+                continue
+            decided = decide(ctx, new.applicant, own_view)
+            if decided.refused:
+                continue
+            decisions[at] = decided
+            charge = decided.charge(decided.first_try.index)
+            neighbours.add(new.uuid, request, charge.node_id)
+            view = view.after(charge)
+            if charge.gpus.count:
+                view = view.after_gpus(charge)
+    return decisions
 
 
 class _LeftAlone(AbstractContextManager[None]):
@@ -108,7 +110,7 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
         with _LeftAlone():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
-            creations[at] = Creation(ctx, namespace, with_default_disk(request, image), image, keyed)
+            creations[at] = prepare(ctx, namespace, with_default_disk(request, image), image, keyed)
     return creations
 
 
@@ -125,19 +127,3 @@ def _only_create(ctx: Context, create: WaitingCreate) -> Result:
         log_read_failure(ctx.new_uuid(), error)
         raise
     return alone() if is_cheap else alone
-
-
-def _write(ctx: Context, view: View, planned: Sequence[tuple[Creation, Candidate]], began: float) -> Sequence[Outcome]:
-    plans = [new.plan(on) for new, on in planned]
-    if not any(on.guards.keep_reserve for _, on in planned):
-        return apply(ctx.database, plans)
-    growing = [new.placer.growing(on) for new, on in planned]
-    postponed = [Postponed()] * len(plans)
-    for _ in range(PROOFS_MAX):
-        with survival_proof.proving(ctx, view.snapshot.frame, growing, began) as proven:
-            if isinstance(proven, Unproven) or proven.unprotected:  # alone, each gets another node or its warning
-                break
-            outcomes = apply(ctx.database, [proven.added_to(plan) for plan in plans])
-        if outcomes != postponed:
-            return outcomes
-    return postponed

@@ -21,7 +21,6 @@ from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import history
-from fleet.services.operations.create import Created, Creation, replayed
 from fleet.services.operations.held_operation import (
     Definition,
     HeldOperation,
@@ -29,9 +28,11 @@ from fleet.services.operations.held_operation import (
     facts_of,
     operation_call,
 )
+from fleet.services.operations.new_instance import Created, place_new, prepare, replayed
 from fleet.services.operations.submit import CONTENDED, require_machine, settled_sizes
 from fleet.services.operations.undo import failed_fork
-from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import PLACEABLE, subject
 
 FORCED: Final = "fork forced past the capacity guard"
@@ -86,7 +87,7 @@ def fork(
         # An open resize of the source may yet fail, so the fork reserves both sizes. `begin` releases the surplus.
         size = larger(Size(request.cpus, request.memory_mb, request.disk_gb), _size_of_copy(ctx.database, source))
         reserved = request.model_copy(update=size._asdict())
-        new = Creation(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
+        new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
 
         def make_plan(on: Candidate) -> Plan:
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
@@ -108,7 +109,7 @@ def fork(
             )
 
         try:
-            return new.place(make_plan)
+            return place_new(ctx, new, make_plan)
         except NotFound as error:
             raise Conflict("the instance was deleted or moved while its fork was placed") from error
 

@@ -86,7 +86,8 @@ from fleet.services.operations.node_queries import Copy, ask_variables, copy_on,
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_machine
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
 
 ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures

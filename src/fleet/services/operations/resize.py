@@ -40,7 +40,8 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import SIZE_BOUNDS, Chosen
 
 DEADLINE_SECONDS: Final = 600

@@ -1,11 +1,12 @@
-"""Places the instances that wait for capacity. The leading reconciler runs the queue.
+"""The instances that wait for capacity. A refused create joins the queue, and the leading reconciler runs it.
 
 A pass checks all pending instances against one snapshot, oldest first, and skips those that do not fit. Capacity that
 appears during a pass therefore goes to the oldest instance in the next one. A failed retry stores no decision.
 """
 
 from collections import defaultdict, deque
-from typing import Final
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity.cluster import now_us
@@ -15,17 +16,19 @@ from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import images, instances, tasks, waiting
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.model.admission import Stage
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import PlacementRequest, parse_stored_request
-from fleet.model.task import TaskKind
+from fleet.model.task import Task, TaskKind
 from fleet.placement.pipeline import decide_on
+from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
-from fleet.services.operations.create import Creation
+from fleet.services.operations.new_instance import Created, Creation, placement_request
 from fleet.services.scheduling.auto_spawn import request_node
-from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.decided import Applicant, Candidate
+from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.redaction import refusal_summary
 from fleet.services.scheduling.walk_events import no_capacity
 from fleet.telemetry import get_logger
@@ -39,8 +42,34 @@ EXPIRED: Final = "instance wait for capacity expired"
 _log = get_logger(__name__)
 
 
-def resume(ctx: Context, uuid: str) -> Creation | None:
-    """Return the creation of a pending instance, or None if its wait has ended."""
+def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None) -> Created | Refusal:
+    """Store a refused instance as pending if it asks to wait, or if a task makes room for it."""
+    can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
+    if not (task or (can_help and new.instance.request.wait_for_capacity_seconds)):
+        return refusal
+    response = Created(
+        uuid=new.uuid, node="", decision_id=refusal.decision_id or "", operation_id="", state=InstanceState.PENDING
+    )
+    waiting.enqueue(
+        ctx.database,
+        new.instance,
+        reason=refusal_summary(refusal),
+        decision_id=refusal.decision_id,
+        limit=ctx.configuration().pending_instances_max,
+        key=(new.keyed and replace(new.keyed, status=202), response.kept()),
+        task=task,
+    )
+    ctx.fault("api_after_wait_commit")
+    return response
+
+
+class _Pending(NamedTuple):
+    creation: Creation
+    revision: int
+
+
+def _read_pending(ctx: Context, uuid: str) -> _Pending | None:
+    """None: its wait has ended."""
     instance = instances.get(ctx.database, uuid)
     if instance is None or instance.state is not InstanceState.PENDING:
         return None
@@ -52,7 +81,45 @@ def resume(ctx: Context, uuid: str) -> Creation | None:
     else:
         image = images.by_id(ctx.database, instance.image_id or "")
     request = parse_stored_request(instance.request)
-    return Creation(ctx, instance.namespace, request, image, None, pending=instance)
+    operation_id = "" if request.external else ctx.new_uuid()
+    placement = placement_request(instance.namespace, request, image)
+    creation = Creation(
+        instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request),
+        applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),
+        operation_id=operation_id,
+    )
+    return _Pending(creation, instance.revision)
+
+
+def _place_pending(ctx: Context, pending: _Pending) -> Refusal | None:
+    """None: it no longer waits, or was updated meanwhile."""
+    new = pending.creation
+
+    def make_plan(on: Candidate) -> Plan:
+        placed = InstanceChange(
+            uuid=new.uuid,
+            states={InstanceState.PENDING},
+            revision=pending.revision,
+            to_state=new.placed_state,
+            node_id=on.node_id,
+            decision_id=on.decision.id,
+        )
+        # Its snapshot is not required here. If that is gone, the worker fails the create and says so.
+        return Plan(
+            charge=new.charge(on),
+            guards=on.guards,
+            changes=(placed,),
+            operation=new.operation(on),
+            decision=on.decision,
+            events=new.events(on, waited=True),
+            fault="reconciler_before_pending_commit",
+        )
+
+    result = place(ctx, new.applicant, make_plan)
+    if isinstance(result, Placed) and new.operation_id:
+        ctx.fault("reconciler_after_pending_commit_before_wake")
+        ctx.wake(WakeUp(new.operation_id, result.node_id))
+    return result if isinstance(result, Refusal) else None
 
 
 class WaitQueue:
@@ -125,9 +192,9 @@ class WaitQueue:
         """Place the instance, or return why it still waits."""
         key = (uuid, revision)
         if key not in self._requests:
-            if (creation := resume(self._ctx, uuid)) is None:
+            if (pending := _read_pending(self._ctx, uuid)) is None:
                 return None
-            request = creation.placer.request
+            request = pending.creation.applicant.request
             request = request.model_copy(update={"metadata": None, "affinity": request.affinity_spec})
             self._requests[key] = request.model_dump_json(exclude={"name", "wait_for_capacity_seconds"}), request
         text, request = self._requests[key]
@@ -142,10 +209,10 @@ class WaitQueue:
         refusal = self._check(uuid, request)
         if refusal:
             return refusal
-        creation = resume(ctx, uuid)
-        if creation is None:
+        pending = _read_pending(ctx, uuid)
+        if pending is None:
             return None
-        refusal = creation.retry()
+        refusal = _place_pending(ctx, pending)
         if refusal:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
             self._frames[1:] = [ctx.snapshots.peek().frame]

@@ -33,7 +33,9 @@ from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
 from fleet.services.scheduling import placed_event
-from fleet.services.scheduling.place import Candidate, Placer, Planner, Refusal
+from fleet.services.scheduling.admit import Planner
+from fleet.services.scheduling.decided import Applicant, Candidate
+from fleet.services.scheduling.place import Refusal, place
 
 PLACEABLE = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
 SIZE_BOUNDS = {"cpus": (1, CPUS_MAX), "memory_mb": (1, AMOUNT_MAX), "disk_gb": (0, AMOUNT_MAX)}
@@ -125,7 +127,7 @@ def leaving_request(
 def _scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
     """Return those of the guest's CPU features that some node lacks.
 
-    The request is stored and shown. Among equal nodes it so stays short, and earlier releases can read it.
+    The request is stored and shown. Among equal nodes it so stays short, and release 0.1.0 can read it.
     """
     needed = cpu_features.of_guest(instance.guest)
     if not needed:
@@ -231,7 +233,8 @@ def place_again(
 ) -> Chosen | Refusal | Outdated:
     """Apply the plan for the best node that admits it. Outdated: the instance or its queue has changed."""
     uuid = current.instance.uuid
-    placed = Placer(ctx, request, uuid, charged=amounts).place(make_plan)
+    applicant = Applicant(request=request, instance_uuid=uuid, decision_id=ctx.new_uuid(), charged=amounts)
+    placed = place(ctx, applicant, make_plan)
     if isinstance(placed, Outdated):
         return placed
     if isinstance(placed, Refusal):

@@ -10,7 +10,7 @@ The last two are *tight*: every later proof must have seen them, so they take tu
 `placement/moves/margins.py` explains the bound and its window.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
@@ -18,22 +18,26 @@ from typing import Any, Final, NamedTuple
 
 from fleet.ledger.apply import Outcome, apply
 from fleet.ledger.capacity.survival_proof import OUTDATED
-from fleet.ledger.plan import Growth, Plan, SurvivalProof
+from fleet.ledger.plan import Growth, Plan, Postponed, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.decision import Decision
-from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.census import Guest
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
+from fleet.placement.query import MOVES
 from fleet.placement.stages import failure_reserve
 from fleet.placement.trace import DecisionTrace
 from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
+from fleet.services.scheduling.attempt import Attempt, Veto
+from fleet.services.scheduling.decided import Candidate
 
 PLANNING_SECONDS: Final = 5.0  # for all proofs of one request
+BATCH_PROOFS_MAX: Final = 3  # another process's growth can outdate the proof of a batch
 UNPROTECTED: Final = "instance could not restart after the loss of its node"
 WARNING: Final = "no other node could restart the instance after the loss of its node, despite SURVIVE=node"
 
@@ -64,6 +68,13 @@ class Growing(NamedTuple):
             from_node=None if home < 0 else names[home],
         )
 
+    @classmethod
+    def on(cls, candidate: Candidate) -> "Growing":
+        decided = candidate.decided
+        charge = candidate.charge
+        at = decided.frame.nodes.index[candidate.node]
+        return cls.of(decided.decision, at, charge.instance_uuid, candidate.decision.request, charge.amounts)
+
 
 @dataclass(frozen=True, slots=True)
 class Proven:
@@ -87,14 +98,10 @@ class Unproven(Enum):
     LATE = auto()
 
     @property
-    def code(self) -> str:
-        return "placement_busy" if self is Unproven.LATE else "out_of_capacity"
-
-
-class Attempt(NamedTuple):
-    outcome: Outcome | Unproven
-    planning_seconds: float
-    warnings: tuple[str, ...] = ()
+    def veto(self) -> Veto:
+        is_late = self is Unproven.LATE
+        code = "placement_busy" if is_late else "out_of_capacity"
+        return Veto(code=code, detail=REFUSALS[self], stage="failure_reserve", is_final=is_late)
 
 
 NOT_PROVEN: Final = Proven(SurvivalProof(seen=-1, unseen_max=0, is_tight=True))  # its guard never matches
@@ -131,8 +138,31 @@ def proving(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began
         yield result
 
 
-def apply_with_proof(ctx: Context, trace: DecisionTrace, growing: Growing, plan: Plan, began: float) -> Attempt:
-    """Write one growth if it strands no instance. Prove it again if other growths have outdated the proof."""
+def apply_with_proof(
+    ctx: Context, candidates: Sequence[Candidate], plans: Sequence[Plan], began: float
+) -> list[Attempt]:
+    """The part of `admit` under `SURVIVE=node`: write the growths that keep the reserve and strand no instance."""
+    if len(plans) > 1:
+        return [Attempt(outcome) for outcome in _apply_batch(ctx, candidates, plans, began)]
+    (candidate,) = candidates
+    (plan,) = plans
+    query = candidate.decided.trace.query
+    if plan.guards is not None and query.request.reason not in MOVES:  # the reserve is there for moves
+        plan = _keeping_reserve(plan)
+        if failure_reserve.increase(query) != Amounts():
+            return [_apply_one(ctx, candidate, plan, began)]
+    return [Attempt(outcome) for outcome in apply(ctx.database, [plan])]
+
+
+def _keeping_reserve(plan: Plan) -> Plan:
+    assert plan.guards is not None
+    return replace(plan, guards=replace(plan.guards, keep_reserve=True))
+
+
+def _apply_one(ctx: Context, candidate: Candidate, plan: Plan, began: float) -> Attempt:
+    """Prove the growth again as long as other growths outdate its proof."""
+    trace = candidate.decided.trace
+    growing = Growing.on(candidate)
     planning_seconds = 0.0
     while True:
         before = ctx.elapsed()
@@ -144,19 +174,29 @@ def apply_with_proof(ctx: Context, trace: DecisionTrace, growing: Growing, plan:
         if outcome != OUTDATED:
             return Attempt(outcome, planning_seconds, (WARNING,) if proven.unprotected else ())
         if ctx.elapsed() >= began + PLANNING_SECONDS:
-            return Attempt(Unproven.LATE, planning_seconds)
+            return Attempt(Unproven.LATE.veto, planning_seconds)
     # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
     if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=began).snapshot.frame):
         (outcome,) = apply(ctx.database, [NOT_PROVEN.added_to(plan)])
         if outcome != OUTDATED:
             return Attempt(outcome, planning_seconds)
-    return Attempt(proven, planning_seconds)
+    return Attempt(proven.veto, planning_seconds)
 
 
-def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:
-    """Rule nodes out. A decision then also offers those that affinity or a resize in place have kept back."""
-    names = frame.nodes.names if request.destinations is None else request.destinations
-    return request.model_copy(update={"destinations": [name for name in names if name not in nodes]})
+def _apply_batch(
+    ctx: Context, candidates: Sequence[Candidate], plans: Sequence[Plan], began: float
+) -> Sequence[Outcome]:
+    """The creates share one proof."""
+    growing = [Growing.on(candidate) for candidate in candidates]
+    postponed = [Postponed()] * len(plans)
+    for _ in range(BATCH_PROOFS_MAX):
+        with proving(ctx, candidates[0].decided.frame, growing, began) as proven:
+            if isinstance(proven, Unproven) or proven.unprotected:  # alone, each gets another node or its warning
+                break
+            outcomes = apply(ctx.database, [proven.added_to(_keeping_reserve(plan)) for plan in plans])
+        if outcomes != postponed:
+            return outcomes
+    return postponed
 
 
 def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began: float) -> Proven | Unproven:

@@ -160,7 +160,13 @@ def note_of_try(node: str, outcome: AdmissionOutcome, *, waived: bool) -> dict[s
     return note
 
 
-def note_of_stranding(node: str) -> dict[str, Any]:
+def note_of_passing(why: WalkOutcome, count: int, first: str) -> dict[str, Any]:
+    """Return the note for nodes that fit, but are left out or left for last."""
+    reason = {"reason": "over_demand_target"} if why is WalkOutcome.OVER_TARGET else {}
+    return {"outcome": why, **reason, "nodes": count, "first": first}
+
+
+def note_of_veto(node: str) -> dict[str, Any]:
     """Return the note for a node that was not tried, because the growth would strand an instance."""
     return {"node": node, "outcome": WalkOutcome.REFUSED, "failing_stage": str(Stage.RESERVE), "dimensions": []}
 

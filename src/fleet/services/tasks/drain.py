@@ -29,7 +29,8 @@ from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.place import Candidate, Refusal
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import group_moves, steps
 from fleet.services.tasks.group_moves import Group, Leaver
 

@@ -35,7 +35,8 @@ from fleet.services.operations import clean
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import fencing, moves_in_doubt
-from fleet.services.scheduling.place import Candidate, Placed, Placer, Refusal
+from fleet.services.scheduling.decided import Applicant, Candidate
+from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
 from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
 from fleet.services.tasks.group_moves import Group, Leaver
@@ -426,7 +427,10 @@ def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, reque
             _plan(task, move, current, on, operation_id), task=started, fault="reconciler_before_move_commit"
         )
 
-    placed = Placer(ctx, request, move.instance_uuid, charged=current.charge.amounts).place(make_plan)
+    applicant = Applicant(
+        request=request, instance_uuid=move.instance_uuid, decision_id=ctx.new_uuid(), charged=current.charge.amounts
+    )
+    placed = place(ctx, applicant, make_plan)
     if isinstance(placed, Placed):
         ctx.fault("reconciler_after_move_commit")
         ctx.wake(WakeUp(operation_id, placed.node_id))

@@ -30,7 +30,8 @@ from fleet.placement.storage.record import neighbour_bytes
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.forecast import Forecast
-from fleet.services.scheduling.place import Candidate, Placer, Refusal
+from fleet.services.scheduling.decided import Applicant, Candidate, decide
+from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance
 from fleet.services.tasks import steps
 
@@ -196,9 +197,12 @@ def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Seq
         )
         frame = view.snapshot.frame.with_instances(neighbours)
         own_view = replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, neighbours.values()))
-        on = Placer(ctx, request, uuid, charged=leaver.current.charge.amounts).first_candidate(own_view)
-        if on is None:
+        amounts = leaver.current.charge.amounts
+        applicant = Applicant(request=request, instance_uuid=uuid, decision_id=ctx.new_uuid(), charged=amounts)
+        decided = decide(ctx, applicant, own_view)
+        if decided.refused:
             return False
+        on = decided.first_candidate()
         operation_id = ctx.new_uuid()
         # The plan has weighed the load. Otherwise the first member's demand could shut out the others.
         on = replace(on, guards=replace(on.guards, target_load=Decimal(0)))

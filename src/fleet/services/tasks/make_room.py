@@ -12,7 +12,8 @@ from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, pos
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
-from fleet.services.operations.create import Created, Creation, placement_request, replayed, with_image
+from fleet.services.operations import wait_queue
+from fleet.services.operations.new_instance import Created, place_new, placement_request, prepare, replayed, with_image
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
@@ -48,16 +49,16 @@ def create(
     """Create an instance, with moves if it needs them. Raises Conflict while room is made for another one."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        creation = Creation(ctx, namespace, *with_image(ctx, namespace, request), keyed)
-        result = creation.place()
+        new = prepare(ctx, namespace, *with_image(ctx, namespace, request), keyed)
+        result = place_new(ctx, new)
         if not isinstance(result, Refusal):
             return result
         task = preview(ctx, namespace, request)
         if task.moves:
             params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds}
-            details = {**task.details, "instance": creation.uuid}
-            return creation.wait(result, replace(task, id=creation.uuid, by=by, details=details, params=params))
-        return creation.wait(replace(result, detail=f"{result.detail}; {task.reason}"))
+            details = {**task.details, "instance": new.uuid}
+            return wait_queue.join(ctx, new, result, replace(task, id=new.uuid, by=by, details=details, params=params))
+        return wait_queue.join(ctx, new, replace(result, detail=f"{result.detail}; {task.reason}"))
 
     return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 
