@@ -126,7 +126,7 @@ def decline(operation: HeldOperation, reason: Text, preflight: Details | None = 
 
 @operation_call("create.count_failure", OperationKind.CREATE)
 def count_failure(operation: HeldOperation, error: Text, *, by_node: bool = False) -> None:
-    """`by_node`: the worker has ruled out the request as the cause. Workers up to 0.1.0 report every failure."""
+    """`by_node`: the worker has ruled out the request as the cause. compat(0.1.0): its workers report all failures."""
     if not by_node and _may_fail_anywhere(operation):
         return
     if operations.note_failure(operation.db, operation.leased):

@@ -45,7 +45,7 @@ class Created:
     warnings: tuple[str, ...] = ()
 
     def kept(self) -> dict[str, Any]:
-        """Return the response to a retry. Releases up to 0.1.0 read it too, and know no warnings."""
+        """Return the response to a retry. compat(0.1.0): it reads this too, and knows no warnings."""
         return {name: value for name, value in asdict(self).items() if name != "warnings"}
 
 
