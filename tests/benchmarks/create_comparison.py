@@ -7,22 +7,33 @@ unless its name says otherwise.
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import psutil
 
+from fleet.client import Client
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
+from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import BODY, Bodies, Load, drive, joined, median_of, plain
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation, peer_release
+from tests.benchmarks.load import BODY, SIZES, Bodies, Load, drive, joined, median_of, mixed, plain
+from tests.benchmarks.peer import (
+    FLEET,
+    PEER,
+    PROCESSOR_TIME_RATIO_MAX,
+    TURNS_PER_ROUND,
+    against_peer,
+    by_round,
+    in_rotation,
+    peer_release,
+)
 from tests.benchmarks.stage import METRICS, ProcessorTime, Stage, serving, stage, token_of
 from tests.servers import MariaDBServer
 from tests.support import large_fleet
@@ -40,12 +51,15 @@ WITH_GPU = "one GPU"
 GROUP = 8
 RACKS = 125
 CARDS = 8
+NAMESPACES = 4
+EQUAL = "equal requests"
+MIXED = f"{len(SIZES)} sizes from {NAMESPACES} namespaces"
 
 
 @dataclass(frozen=True)
 class Variant:
     port: int
-    token: str
+    tokens: Sequence[str]
     processes: list[psutil.Process]
     reset: Callable[[], None] = lambda: None
     bodies: Bodies = plain
@@ -54,7 +68,7 @@ class Variant:
     def drive(self, clients: int, seconds: float) -> Load:
         return drive(
             self.port,
-            self.token,
+            *self.tokens,
             clients=clients,
             seconds=seconds,
             warm_s=0.0,
@@ -76,13 +90,13 @@ def beside_floors(server: MariaDBServer, pace: Pace) -> list[Figure]:
         variants = {
             FLEET: _start(stack, built, 1000),
             PRODUCTION: _start_as_in_production(stack),
-            BARE: Variant(port, "-", processes),
+            BARE: Variant(port, ["-"], processes),
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [Figure(name=f"floor: bare transaction, {CLIENTS} processes", value=transactions, unit="/s")]
     for pair in measured.values():
         figures += pair
-    return [*figures, _share(measured, FLEET, BARE, at_least=0.6)]
+    return [*figures, _share(measured, FLEET, BARE)]
 
 
 def beside_larger_fleet(server: MariaDBServer, pace: Pace) -> list[Figure]:
@@ -104,9 +118,9 @@ def with_rules(server: MariaDBServer, pace: Pace) -> list[Figure]:
         without = _start(stack, stack.enter_context(stage(server)), 1000)
         variants = {
             PLAIN: without,
-            APART: Variant(without.port, without.token, without.processes, bodies=_apart(None)),
-            APART_IN_RACK: Variant(without.port, without.token, without.processes, bodies=_apart("rack")),
-            LABELLED: Variant(without.port, without.token, without.processes, bodies=_in_some_rack),
+            APART: Variant(without.port, without.tokens, without.processes, bodies=_apart(None)),
+            APART_IN_RACK: Variant(without.port, without.tokens, without.processes, bodies=_apart("rack")),
+            LABELLED: Variant(without.port, without.tokens, without.processes, bodies=_in_some_rack),
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     figures = [figure for pair in measured.values() for figure in pair]
@@ -122,7 +136,8 @@ def with_gpus(server: MariaDBServer, pace: Pace) -> list[Figure]:
         with_cards = [SampleIn(name, METRICS, gpus=[card() for _ in range(CARDS)]) for name in built.names]
         samples.publish(built.database, with_cards, cluster_config.load(built.database))
         plane = stack.enter_context(built.service())
-        with_gpu = Variant(plane.port, token_of(plane.client()), serving(plane), bodies=lambda *_: {**BODY, "gpus": 1})
+        tokens = [token_of(plane.client())]
+        with_gpu = Variant(plane.port, tokens, serving(plane), bodies=lambda *_: {**BODY, "gpus": 1})
         variants = {PLAIN: _start(stack, stack.enter_context(stage(server)), 1000), WITH_GPU: with_gpu}
         measured = in_turns(server, variants, CLIENTS, pace)
     return [*measured[WITH_GPU], _share(measured, WITH_GPU, PLAIN)]
@@ -154,23 +169,41 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
     if peer is None:
         return []
     with ExitStack() as stack:
-        variants = {
-            FLEET: _start(stack, stack.enter_context(stage(server)), 1000),
-            PEER: _start(stack, stack.enter_context(stage(server)), 1000, peer.daemon("api")),
+        started = {
+            name: _start(stack, stack.enter_context(stage(server)), 1000, command, namespaces=NAMESPACES)
+            for name, command in ((FLEET, ()), (PEER, peer.daemon("api")))
         }
-        for clients in (1, CLIENTS, 64):
-            measured = in_turns(server, variants, clients, pace)
-            figures += [*measured[FLEET], *measured[PEER]]
-            name = f"processor time of a create, {_clients(clients)}"
-            figures.append(against_peer(name, measured[FLEET].processor_time, measured[PEER].processor_time))
+        equal = {name: replace(variant, tokens=variant.tokens[:1]) for name, variant in started.items()}
+        unequal = {name: replace(variant, bodies=mixed) for name, variant in started.items()}
+        for work, variants, clients, ratio_max in (
+            (EQUAL, equal, CLIENTS, 0.70),
+            (MIXED, unequal, CLIENTS, 0.88),
+            (MIXED, unequal, 1, 1.05),
+            (EQUAL, equal, 64, PROCESSOR_TIME_RATIO_MAX),
+        ):
+            of_work = {f"{work}, {name}": variant for name, variant in variants.items()}
+            own, peers = in_turns(server, of_work, clients, pace).values()
+            name = f"processor time of a create, {_clients(clients)}, {work}"
+            figures += [*own, *peers, against_peer(name, own.processor_time, peers.processor_time, ratio_max)]
     return figures
 
 
-def _start(stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = ()) -> Variant:
+def _start(
+    stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = (), *, namespaces: int = 0
+) -> Variant:
+    """Without `namespaces`, the admin makes the creates."""
     built.grow(nodes)
     plane = stack.enter_context(built.service(api_command=api_command))
     processes = [*serving(plane), psutil.Process(plane.processes.children["redis"].pid)]
-    return Variant(port=plane.port, token=token_of(plane.client()), processes=processes, reset=built.forget_instances)
+    tokens = [_token_of_new(plane, f"tenant-{number}") for number in range(namespaces)] or [token_of(plane.client())]
+    return Variant(port=plane.port, tokens=tokens, processes=processes, reset=built.forget_instances)
+
+
+def _token_of_new(plane: LocalControlPlane, namespace: str) -> str:
+    with plane.client() as admin:
+        admin.namespaces.create(namespace)
+        key = admin.keys.create(namespace, "bench").key
+    return token_of(Client(plane.url, namespace, key))
 
 
 def _start_as_in_production(stack: ExitStack) -> Variant:
@@ -180,7 +213,7 @@ def _start_as_in_production(stack: ExitStack) -> Variant:
     site.start_api()
     return Variant(
         port=site.ports[0],
-        token=token_of(site.client()),
+        tokens=[token_of(site.client())],
         processes=[process for server in site.servers().values() for process in server],
         certificate=site.certificate,
     )

@@ -7,6 +7,7 @@ import http.client
 import itertools
 import json
 import multiprocessing
+import random
 import ssl
 import statistics
 import time
@@ -23,6 +24,10 @@ CREATED = 201
 ANSWER_SECONDS_MAX = 30
 START_SECONDS_MAX = 60
 BODY: Mapping[str, Any] = {"name": "bench", "cpus": 2, "memory_mb": 4096, "disk_gb": 20}
+SIZES = [
+    {"cpus": cpus, "memory_mb": memory_mb, "disk_gb": disk_gb}
+    for cpus, memory_mb, disk_gb in itertools.product((1, 2, 3, 4), (1024, 2048, 4096, 8192), (10, 40))
+]
 Bodies = Callable[[int, int], Mapping[str, Any]]
 """Maps a client number and n to the body of that client's n-th create. No n repeats in a later call of `drive`."""
 _first_numbers = itertools.count(step=10**6)
@@ -67,17 +72,24 @@ def plain(_client: int, _nth: int) -> Mapping[str, Any]:
     return BODY
 
 
+def mixed(client: int, nth: int) -> Mapping[str, Any]:
+    """Use one of the `SIZES` at random, the same one in each run."""
+    return {**BODY, **random.Random(f"{client} {nth}").choice(SIZES)}
+
+
 def drive(
     port: int,
-    token: str,
-    *,
+    *tokens: str,
     clients: int,
     seconds: float,
     warm_s: float = 1.0,
     bodies: Bodies = plain,
     certificate: Path | None = None,
 ) -> Load:
-    """Run clients for `warm_s` unmeasured and `seconds` measured. With a certificate, they use TLS."""
+    """Run clients for `warm_s` unmeasured and `seconds` measured. They get the tokens in turn.
+
+    With a certificate, they use TLS.
+    """
     context = multiprocessing.get_context("fork")
     signals = _Signals(context.Barrier(clients + 1), context.Event(), warm_s)
     ends: list[Connection] = []
@@ -91,6 +103,7 @@ def drive(
         else:
             tls = ssl.create_default_context(cafile=certificate)
             connection = http.client.HTTPSConnection(HOST, port, timeout=ANSWER_SECONDS_MAX, context=tls)
+        token = tokens[number % len(tokens)]
         process = context.Process(target=_client, args=(connection, token, signals, theirs, asked), daemon=True)
         process.start()
         theirs.close()

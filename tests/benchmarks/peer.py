@@ -52,8 +52,6 @@ def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Seque
     return [turns[first : first + per_round] for first in range(0, len(turns), per_round)]
 
 
-def against_peer(name: str, own: Figure, peers: Figure) -> Figure:
+def against_peer(name: str, own: Figure, peers: Figure, at_most: float = PROCESSOR_TIME_RATIO_MAX) -> Figure:
     """The ratio of two processor times, with its bar."""
-    return Figure(
-        name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=PROCESSOR_TIME_RATIO_MAX
-    )
+    return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=at_most)

@@ -71,7 +71,7 @@ def creates(server: MariaDBServer, pace: Pace) -> list[Figure]:
             built.grow(NODES)
             plane = stack.enter_context(built.service(api_command=release.daemon("api") if name == PEER else ()))
             variants[name] = Variant(
-                port=plane.port, token=token_of(plane.client()), processes=serving(plane), bodies=lambda *_: SMALL
+                port=plane.port, tokens=[token_of(plane.client())], processes=serving(plane), bodies=lambda *_: SMALL
             )
         # The second fill adds two fifths of the instances, so a quarter of those is a tenth of all.
         for fill, rules, state in ((0.5, 0, "half full"), (0.85, 0.25, "85 % full, with rules")):
@@ -94,7 +94,7 @@ def _warm_up(variant: Variant, title: str) -> None:
     refusals: Counter[str] = Counter()
 
     def has_created() -> bool:
-        load = drive(variant.port, variant.token, clients=CLIENTS, seconds=1, bodies=variant.bodies)
+        load = drive(variant.port, *variant.tokens, clients=CLIENTS, seconds=1, bodies=variant.bodies)
         refusals.update(load.other)
         return bool(load.times)
 

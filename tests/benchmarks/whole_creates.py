@@ -22,7 +22,15 @@ from fleet.client import Client
 from fleet.ledger.records import cluster_config
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.load import BODY, Load
-from tests.benchmarks.peer import FLEET, PEER, against_peer, by_round, in_rotation, sites_with_fleets
+from tests.benchmarks.peer import (
+    FLEET,
+    PEER,
+    PROCESSOR_TIME_RATIO_MAX,
+    against_peer,
+    by_round,
+    in_rotation,
+    sites_with_fleets,
+)
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
@@ -42,6 +50,7 @@ POLL_SECONDS = 0.005
 LAST_ANSWER_SECONDS = 0.02  # the API counts an operation's last call after its commit
 OPERATION_SECONDS_MAX = 60
 KINDS = ("create", "delete")
+PEER_RATIO_MAX = {"create": 0.95, "delete": PROCESSOR_TIME_RATIO_MAX}
 UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
 FAILED = "SELECT kind, error FROM operations WHERE state IN ('failed', 'cancelled') LIMIT 1"
 # The ledger does not keep the time of a lease.
@@ -122,7 +131,8 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
             rate, costs[name] = _summary(f"whole {kind}", name, turns[kind, name])
             figures += [rate, costs[name]]
         if PEER in costs:
-            figures.append(against_peer(f"whole {kind}, processor time", costs[FLEET], costs[PEER]))
+            title = f"whole {kind}, processor time"
+            figures.append(against_peer(title, costs[FLEET], costs[PEER], PEER_RATIO_MAX[kind]))
     return figures
 
 
