@@ -15,3 +15,4 @@ class WalkOutcome(StrEnum):
     SIMULATED = "simulated"
     FAILING = "failing"
     OVER_TARGET = "skipped"
+    TAKEN = "taken"  # by earlier creates of its batch

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from typing import Final
 
 import numpy as np
 
@@ -10,6 +11,8 @@ from fleet.model.request import Reason
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.columns import Indexes, Mask
 from fleet.placement.trace import DecisionTrace
+
+TAKEN_WEIGHT_MAX: Final = 1 / 8  # of the best band
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,12 @@ class Choice:
             if len(nodes):
                 return int(nodes[0])
         return None
+
+    def after_taken(self, count: int) -> "Choice":
+        """Leave out the best nodes, which other creates have taken."""
+        if count == 0:
+            return self
+        return Choice(self.nodes[count:], self.over_demand, {**self.passed_over, WalkOutcome.TAKEN: self.nodes[:count]})
 
 
 def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Collection[int] = ()) -> Choice:
@@ -69,6 +78,28 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
     if over.any():
         passed_over[WalkOutcome.OVER_TARGET] = ranked[over]
     return Choice(ranked[~over], ranked[over], passed_over)
+
+
+def takeable(decision: Decision, choice: Choice) -> int:
+    """Return how many of the best nodes others may take, so that the next one is still as good as a new draw.
+
+    A new draw would choose one of the taken nodes again with a chance of at most `TAKEN_WEIGHT_MAX`. Otherwise it
+    would choose as this one has. So the next node is never in a worse band, failing, or over its load target.
+    """
+    trace = decision.evidence
+    assert isinstance(trace, DecisionTrace)
+    ordering = trace.ordering
+    if ordering is None or ordering.bands is None:
+        return 0
+    is_sound = trace.frame.mask(choice.nodes)
+    if WalkOutcome.FAILING in choice.passed_over:
+        is_sound[choice.passed_over[WalkOutcome.FAILING]] = False
+    places = np.flatnonzero(is_sound[ordering.ranked])
+    if len(places) == 0:
+        return 0
+    bands = ordering.bands[places]
+    summed = np.cumsum(ordering.weights[places[bands == bands[0]]])
+    return int(np.searchsorted(summed, TAKEN_WEIGHT_MAX * summed[-1], side="right"))
 
 
 def as_tried(decision: Decision, failing: Collection[int] = ()) -> Decision:

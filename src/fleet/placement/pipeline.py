@@ -18,7 +18,7 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.stage import Drops, NamedStage, Scorer, all_stages, cluster_strategy, strategy_named
+from fleet.placement.stage import Drops, NamedStage, Ordering, Scorer, all_stages, cluster_strategy, strategy_named
 from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace, StageStep
 
@@ -40,7 +40,10 @@ def decide(request: PlacementRequest, snapshot: Snapshot, seed: int, *, explain:
     return decide_on(request, snapshot.frame, seed, explain=explain)
 
 
-def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, explain: bool = False) -> Decision:
+def decide_on(
+    request: PlacementRequest, frame: FleetColumns, seed: int, *, explain: bool = False, known: Ordering | None = None
+) -> Decision:
+    """`known` is the order of another decision with this frame, seed and strategy. It only saves work."""
     if not 0 <= seed <= SEED_MAX:
         raise refusal_of([{"field": "seed", "message": f"{seed} is not within 0 to {SEED_MAX}"}])
     name = request.strategy or frame.config.placement_strategy
@@ -56,7 +59,8 @@ def decide_on(request: PlacementRequest, frame: FleetColumns, seed: int, *, expl
     trace = DecisionTrace(query, frame, result.steps)
     if result.emptied:
         return _refused(cause.of_emptying(result.emptied, trace), trace, name, seed)
-    trace.ordering = strategy.order(query, frame, np.flatnonzero(result.left), seed)
+    reused = None if known is None else known.among(result.left)
+    trace.ordering = reused or strategy.order(query, frame, np.flatnonzero(result.left), seed)
     ranked = trace.ordering.ranked
     weights = trace.ordering.weights
     home = query.resize_home

@@ -15,6 +15,7 @@ from types import ModuleType
 from typing import Any, TypeAlias
 
 import numpy as np
+from numpy.typing import NDArray
 
 from fleet.model.cluster_config import parse_cluster_value
 from fleet.model.errors import InvalidRequest, InvariantViolation, StrategyUnavailable
@@ -95,10 +96,29 @@ class NamedStage:
 
 @dataclass(frozen=True, slots=True)
 class Ordering:
+    """`bands` says that the order ignores the request, and is a draw by weight among the nodes of each band.
+
+    The creates of a batch can then share it. Only built-in strategies can say so.
+    """
+
     ranked: Indexes  # every candidate once, best first
     weights: Floats
     note: Callable[[int], str]  # a few words for the summary, by position in `ranked`
     figures: Callable[[int], Figures]  # by node index
+    bands: NDArray[np.int16] | None = None  # aligned with `ranked`
+
+    def among(self, candidates: Mask) -> "Ordering | None":
+        """Return the order for another request on the same frame and seed. None: the strategy must compute it."""
+        places = np.flatnonzero(candidates[self.ranked])
+        if self.bands is None or len(places) < np.count_nonzero(candidates):
+            return None
+        return Ordering(
+            ranked=self.ranked[places],
+            weights=self.weights[places],
+            note=lambda place: self.note(int(places[place])),
+            figures=self.figures,
+            bands=self.bands[places],
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +151,8 @@ class NamedStrategy:
             raise self._error(problem)
         note = partial(self._call, ordering.note)
         figures = partial(self._call, ordering.figures)
-        return Ordering(ordering.ranked, ordering.weights, note, figures)
+        bands = None if self.origin else ordering.bands
+        return Ordering(ranked=ordering.ranked, weights=ordering.weights, note=note, figures=figures, bands=bands)
 
     def _call(self, function: Callable[..., Any], *args: object) -> Any:
         try:

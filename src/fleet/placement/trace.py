@@ -129,17 +129,17 @@ class DecisionTrace:
         )
         return "; ".join(filter(None, (before, counts, explanation.other_kind(self.query, self.frame), after)))
 
-    def placed_summary(self, decision: Decision, at: int, simulated: Indexes | None = None) -> str:
+    def placed_summary(self, decision: Decision, at: int, simulated: Indexes | None = None, taken: int = 0) -> str:
         """Return the summary of a placement on node `at`, which need not be the first of the ranking.
 
-        The `simulated` nodes are ranked, but were left out.
+        The `simulated` nodes are ranked, but were left out. Other creates have `taken` that many of the better ones.
         """
         ranked = decision.ranked_indices
         if simulated is not None:
-            return self._ranking_summary(decision, ranked[~np.isin(ranked, simulated)], at)
-        return decision.summary if at == ranked[0] else self._ranking_summary(decision, ranked, at)
+            return self._ranking_summary(decision, ranked[~np.isin(ranked, simulated)], at, taken)
+        return decision.summary if at == ranked[0] else self._ranking_summary(decision, ranked, at, taken)
 
-    def _ranking_summary(self, decision: Decision, ranked: Indexes, at: int) -> str:
+    def _ranking_summary(self, decision: Decision, ranked: Indexes, at: int, taken: int = 0) -> str:
         node = self.names[at]
         if self.query.is_fork:
             return f"{node} has the source instance: a fork goes there and skips all stages"
@@ -157,7 +157,8 @@ class DecisionTrace:
             choice = f"is the first choice of the {len(ranked)} nodes that fit{others}"
         else:
             rank = np.argmax(ranked == at) + 1
-            choice = f"is choice {rank} of the {len(ranked)} nodes that fit{others}; the earlier ones were passed over"
+            fate = "went to concurrent creates" if rank == taken + 1 else "were passed over"
+            choice = f"is choice {rank} of the {len(ranked)} nodes that fit{others}; the earlier ones {fate}"
         note = self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
         return f"{node} {choice}; strategy {decision.strategy}: {note}"
 

@@ -25,6 +25,7 @@ ATTEMPTS: Final = {
     WalkOutcome.FAILING: "left for last, creates failed there: {nodes} nodes, {first} among them",
     WalkOutcome.NO_WORKER: "left out, their worker has never reported: {nodes} nodes, {first} among them",
     WalkOutcome.SIMULATED: "left out, they boot no image: {nodes} simulated nodes, {first} among them",
+    WalkOutcome.TAKEN: "left out, concurrent creates took them: {nodes} nodes, {first} among them",
     WalkOutcome.RULE_BROKEN: "tried {node}: another placement broke a rule there meanwhile",
 }
 

@@ -109,7 +109,7 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: Indexes, seed:
             "weight": round(float(weights(frame, one)[0]), 6),
         }
 
-    return Ordering(candidates[best], weight, note, figures)
+    return Ordering(ranked=candidates[best], weights=weight, note=note, figures=figures, bands=band[best])
 
 
 STRATEGY = Strategy(order=order, axis="bucket")

@@ -14,6 +14,7 @@ from fleet.model.errors import InvalidRequest, NotFound
 from fleet.model.input_errors import invalid
 from fleet.model.request import PlacementRequest
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.seeded_random import SEED_MAX, name_hash
 from fleet.placement.storage.record import time_of_changes
 from fleet.services.explaining.decisions import SnapshotReader, readable_request
 from fleet.simulation.backtest import history
@@ -68,6 +69,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
     requests: list[PastRequest] = []
     decision_ids = []
     requested = set()
+    seeds = set()
     starts_at_us = now_us
     is_cut = False
     for row in request_history.decisions_newest_first(db, since_us, now_us):
@@ -87,11 +89,14 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
             continue
         if request.namespace in claimants or row.code == "claim_exceeded":
             ignored["claim"] += 1
+        # The creates of a batch can share a seed. The model decides each alone, and would put them all on one node.
+        seed = name_hash(row.id) & SEED_MAX if row.seed in seeds else row.seed
+        seeds.add(row.seed)
         past = PastRequest(
             at_us=_answered_at_us(row),
             request=request,
             name=body.get("name", ""),
-            seed=row.seed,
+            seed=seed,
             ends_at_us=None if row.code else row.ends_at_us,
             deleting_us=row.ends_at_us - row.stops_at_us if row.ends_at_us and row.stops_at_us else 0,
             refusal=row.code,

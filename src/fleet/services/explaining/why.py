@@ -153,6 +153,7 @@ def _tries(row: DecisionRow) -> Iterator[_Sentence]:
         WalkOutcome.NO_WORKER: "Nodes whose worker has never reported were left out, such as {}.",
         WalkOutcome.SIMULATED: "Simulated nodes, which boot no image, were left out, such as {}.",
         WalkOutcome.OVER_TARGET: "Nodes over their load target were left for last, such as {}.",
+        WalkOutcome.TAKEN: "Better nodes went to concurrent creates, such as {}.",
     }.items():
         if nodes := {note.get("node") or note["first"] for note in row.walk if note.get("outcome") == outcome}:
             yield _Sentence(text.format(abbreviate(sorted(nodes), TRIES_SHOWN_MAX)))

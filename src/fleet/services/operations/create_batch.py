@@ -20,8 +20,9 @@ from fleet.services.base.snapshots import View
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.new_instance import Created, Creation, finish, image_of, placement_request, prepare
 from fleet.services.scheduling.admit import admit, log_write_failure
-from fleet.services.scheduling.decided import Decided, decide
+from fleet.services.scheduling.decided import Decided
 from fleet.services.scheduling.place import Placed, Refusal, log_read_failure
+from fleet.services.scheduling.shared_ranking import SharedRanking
 
 Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
 
@@ -33,7 +34,7 @@ class WaitingCreate(NamedTuple):
 
 
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
-    """Return a result for each create, in order. Each decision sees the charges, tags and rules of the earlier ones."""
+    """Return a result for each create, in order. Each respects the charges, tags and rules of the earlier ones."""
     if len(creates) == 1:
         return [_only_create(ctx, creates[0])]
     results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
@@ -72,13 +73,14 @@ def _decide_in_turn(
 ) -> dict[int, Decided]:
     """Return the decisions that offer a node, by position."""
     decisions = {}
+    ranking = SharedRanking(ctx)
     for at, new in creations.items():
         request = new.applicant.request
         with _LeftAlone():
             own_view = neighbours.around(view, request)
             if own_view is None:
                 continue
-            decided = decide(ctx, new.applicant, own_view)
+            decided = ranking.decide(new.applicant, own_view)
             if decided.refused:
                 continue
             decisions[at] = decided

@@ -1,7 +1,7 @@
 """One decision as a frozen value. The candidates, and the row that stores the decision, are computed from it."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import cached_property
 from typing import Any
@@ -60,10 +60,12 @@ class Decided:
     """A decision with everything that it was made from."""
 
     applicant: Applicant
+    request: PlacementRequest  # the applicant's, without the nodes that it avoids
     view: View
     decision: Decision
     choice: Choice
     version: str  # of this release
+    encoded: bytes = b""  # the decision, if an equal request has encoded it already
 
     @property
     def refused(self) -> bool:
@@ -92,6 +94,10 @@ class Decided:
         assert best is not None, "the decision offers a node"
         return Try(best, waived=len(self.choice.nodes) == 0)
 
+    def for_equal(self, applicant: Applicant) -> "Decided":
+        """Return the decision for a request that differs only in its name."""
+        return replace(self, applicant=applicant, request=applicant.request, encoded=self._record)
+
     def first_candidate(self) -> Candidate:
         return self.candidate(self.first_try, self.notes)
 
@@ -108,7 +114,8 @@ class Decided:
             wait=step.wait,
         )
         simulated = self.choice.passed_over.get(WalkOutcome.SIMULATED)
-        summary = self.trace.placed_summary(self.decision, step.index, simulated)
+        taken = len(self.choice.passed_over.get(WalkOutcome.TAKEN, ()))
+        summary = self.trace.placed_summary(self.decision, step.index, simulated, taken)
         return Candidate(
             node_id=node_id,
             node=nodes.names[step.index],
@@ -165,11 +172,11 @@ class Decided:
 
     @cached_property
     def _record(self) -> bytes:
-        return encode_decision(self.decision)
+        return self.encoded or encode_decision(self.decision)
 
     @cached_property
     def _stored_request(self) -> Mapping[str, Any]:
-        stored = self.trace.query.request.model_dump(mode="json", exclude_defaults=True)
+        stored = self.request.model_dump(mode="json", exclude_defaults=True)
         # Metadata can be large, and placement reads only its affinity.
         affinity = stored.pop("metadata", {}).get("affinity")
         if affinity is not None:
@@ -199,7 +206,9 @@ def decide(
     decision = decide_on(request, frame, ctx.seed())
     ctx.decided(ctx.elapsed() - began, decision.outcome)
     choice = choose(decision, failing=ctx.failing.last(), excluded=applicant.excluded)
-    return Decided(applicant=applicant, view=view, decision=decision, choice=choice, version=ctx.version)
+    return Decided(
+        applicant=applicant, request=request, view=view, decision=decision, choice=choice, version=ctx.version
+    )
 
 
 def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:

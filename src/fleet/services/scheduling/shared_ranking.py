@@ -1,0 +1,106 @@
+"""Creates of a batch share one ranking, and each takes the best node that no earlier one has taken (docs/adr/0019).
+
+They have the same view and seed. That view lacks the charges of the earlier creates, but it is exact for a node that
+none of them has taken. A stored decision replays like any other, and its walk says how many nodes were taken.
+
+| the create                                       | its decision                                           |
+|--------------------------------------------------|--------------------------------------------------------|
+| asks for more than `_is_plain` allows            | is its own, and sees the charges of the earlier ones   |
+| is the first, or too many of its nodes are taken | likewise, and begins a new ranking                     |
+| differs from an earlier one only in its name     | is that one's                                          |
+| any other                                        | runs the stages, and takes the order of the first      |
+"""
+
+from dataclasses import replace
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from fleet.model.request import PlacementRequest
+from fleet.placement.choice import choose, takeable
+from fleet.placement.pipeline import decide_on
+from fleet.services.base.context import Context
+from fleet.services.base.snapshots import View
+from fleet.services.scheduling.decided import Applicant, Decided, decide
+
+# The fields that a create may set. A new field is left out until someone has checked that it cannot make a charge on
+# one node matter for another, as a resource that nodes share does.
+PLAIN_FIELDS: Final = frozenset(
+    {
+        *("name", "namespace", "tags", "metadata", "cpus", "memory_mb", "disk_gb", "max_cpus", "max_memory_mb"),
+        *("image", "image_needs", "networks", "region", "arch", "restart", "external", "wait_for_capacity_seconds"),
+        *("snapshot_every_seconds", "snapshot_keep"),
+    }
+)
+_other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))
+_UNSET: Final = _other_fields(PlacementRequest(cpus=1, memory_mb=1))
+
+
+class _Ranked(NamedTuple):
+    """A decision on the shared view, before any node is taken."""
+
+    request: dict[str, Any]  # without its name
+    decided: Decided
+    takeable: int
+
+    @classmethod
+    def of(cls, decided: Decided) -> "_Ranked":
+        return cls(_nameless(decided.request), decided, takeable(decided.decision, decided.choice))
+
+
+class SharedRanking:
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self._ranked: list[_Ranked] = []
+        self._taken: set[int] = set()  # the indexes of the nodes that were chosen since the ranking began
+
+    def decide(self, applicant: Applicant, view: View) -> Decided:
+        """Decide the next create. `view` has its neighbours, and the charges of the earlier creates."""
+        is_plain = _is_plain(applicant.request, view)
+        decided = self._follow(applicant) if is_plain else None
+        if decided is None:
+            decided = decide(self._ctx, applicant, view)
+            if is_plain and not decided.refused:
+                self._ranked = [_Ranked.of(decided)]
+                self._taken = set()
+        if not decided.refused:
+            self._taken.add(decided.first_try.index)
+        return decided
+
+    def _follow(self, applicant: Applicant) -> Decided | None:
+        """Return None if the ranking has no node for it that is as good as a new decision's."""
+        if not self._ranked or len(self._taken) > self._ranked[0].takeable:
+            return None
+        began = self._ctx.elapsed()
+        request = _nameless(applicant.request)
+        ranked = next((ranked for ranked in self._ranked if ranked.request == request), None)
+        if ranked is None:
+            ranked = _Ranked.of(self._in_shared_order(applicant))
+            self._ranked.append(ranked)
+        choice = ranked.decided.choice
+        within_reach = choice.nodes[: ranked.takeable + 1]
+        place = next((place for place, node in enumerate(within_reach) if node not in self._taken), None)
+        if place is None:
+            return None
+        self._ctx.decided(self._ctx.elapsed() - began, ranked.decided.decision.outcome)
+        return replace(ranked.decided.for_equal(applicant), choice=choice.after_taken(place))
+
+    def _in_shared_order(self, applicant: Applicant) -> Decided:
+        first = self._ranked[0].decided
+        decision = decide_on(applicant.request, first.frame, first.decision.seed, known=first.trace.ordering)
+        return Decided(
+            applicant=applicant,
+            request=applicant.request,
+            view=first.view,
+            decision=decision,
+            choice=choose(decision, failing=self._ctx.failing.last()),
+            version=first.version,
+        )
+
+
+def _is_plain(request: PlacementRequest, view: View) -> bool:
+    """Whether it may share a ranking. GPUs, other resources, rules, labels and a strategy of its own rule that out."""
+    return not view.neighbours and _other_fields(request) == _UNSET
+
+
+def _nameless(request: PlacementRequest) -> dict[str, Any]:
+    return {**vars(request), "name": ""}
