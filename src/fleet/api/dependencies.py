@@ -116,9 +116,11 @@ class _Authentication(HTTPBearer):
         return caller
 
 
+caller_of: Final = _Authentication(accepts_nodes=False)
+
 ContextDep = Annotated[Context, Depends(_context)]
 AuthenticatorDep = Annotated[Authenticator, Depends(_authenticator)]
-CallerDep = Annotated[Caller, Depends(_Authentication(accepts_nodes=False))]
+CallerDep = Annotated[Caller, Depends(caller_of)]
 CallerOrNodeDep = Annotated[Caller, Depends(_Authentication(accepts_nodes=True))]
 
 

@@ -9,6 +9,7 @@ from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from starlette.responses import Response
 
+from fleet.api.create_route import CreateRoute
 from fleet.api.dependencies import KEY_PARAMETER, CallerDep, ContextDep, InstancePath, RetryKeyDep, retry_key
 from fleet.api.instance_schemas import (
     AcceptedAnswer,
@@ -124,17 +125,9 @@ def _accepted(result: object) -> Response:
     return json_response(content, 202, {"Location": f"/operations/{answer.operation_id}"})
 
 
-@router.post(
-    "",
-    operation_id="instance_create",
-    status_code=201,
-    response_model=CreatedAnswer,
-    responses={202: {"model": CreatedAnswer, "description": "It waits for capacity"}, **errors(404, 409, 422, 507)},
-    openapi_extra={"parameters": [KEY_PARAMETER]},
-)
 async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> Response:
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
-    # This is the hot path: it avoids declared parameters, nested dependencies and the response model.
+    # This is the hot path: `CreateRoute` passes these three arguments, and no response model is applied.
     require_right_to_addresses(caller, body)
     key = await retry_key(request, caller, request.headers.get("idempotency-key"))
     state = request.app.state
@@ -163,6 +156,19 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
         warnings += await run_sync(guest_warnings, body)
     content = _with_warnings(content, warnings)
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
+
+
+router.add_api_route(
+    "",
+    create,
+    methods=["POST"],
+    route_class_override=CreateRoute,
+    operation_id="instance_create",
+    status_code=201,
+    response_model=CreatedAnswer,
+    responses={202: {"model": CreatedAnswer, "description": "It waits for capacity"}, **errors(404, 409, 422, 507)},
+    openapi_extra={"parameters": [KEY_PARAMETER]},
+)
 
 
 @router.get("", operation_id="instance_list")
