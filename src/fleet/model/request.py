@@ -148,6 +148,10 @@ class Placement(StrictModel):
             raise ValueError("host is another name for node; give only one of them")
         return body
 
+    def __hash__(self) -> int:
+        """Pydantic makes a deep copy of an unhashable default for each request."""
+        return hash((self.node, frozenset(self.labels.items())))
+
 
 class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from decimal import Decimal
 from enum import EnumType
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
 import pymysql
@@ -187,7 +187,7 @@ class Batch:
         if self.connection.dialect.name == "sqlite" or not statements:
             return [self._run(statement, rows) for statement, rows in statements]
         cursor = self.connection.connection.cursor()
-        escape = cursor.connection.escape
+        escape = lru_cache(maxsize=None, typed=True)(cursor.connection.escape)  # the rows repeat most of their values
         templates = []
         texts = []
         results = list[StatementResult]()

@@ -1,7 +1,7 @@
 """The stored descent of an instance's disk (`model/descent.py`), and the operations that it does not include yet."""
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, fields
 from typing import Final
 
 from fleet.ledger.db.database import Database
@@ -23,6 +23,7 @@ GET = Sql(f"""
     WHERE i.uuid = :uuid ORDER BY o.created_at DESC LIMIT 1
 """)
 FORGET = Sql("UPDATE instances SET descent = NULL, descent_at = {now} WHERE state <> 'deleted'")
+_SPAN_FIELDS: Final = [field.name for field in fields(Span)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +64,8 @@ def forget_all(db: Database) -> None:
 
 
 def to_column(descent: Descent) -> str | None:
-    return to_json([asdict(span) for span in descent]) if descent else None
+    spans = [{name: getattr(span, name) for name in _SPAN_FIELDS} for span in descent]  # `asdict` would copy each value
+    return to_json(spans) if spans else None
 
 
 def from_column(text: str | None) -> Descent:
