@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +19,7 @@ from fleet.agent.drivers import (
     simulated_drivers,
 )
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
-from fleet.config import Settings
+from fleet.config import Settings, load_settings
 from fleet.hypervisor.pki import certificate_paths
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
@@ -82,6 +83,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         uses_huge_pages=settings.node_backend != LIBVIRT,
         gpus=_gpus(settings),
         certificates=_certificates(settings),
+        read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
     )
 
 

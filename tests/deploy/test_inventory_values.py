@@ -39,6 +39,7 @@ GOOD: list[tuple[str, Any, str]] = [
     ("sf_gpu_inventory_file", "/etc/sf/cards.yml", "GPU_INVENTORY_FILE='/etc/sf/cards.yml'"),
     ("sf_gpu_inventory", {"gpus": [{"uuid": "GPU-1"}]}, "GPU_INVENTORY_FILE='/etc/sf/gpus.json'"),
     ("sf_gpu_inventory", {}, ""),
+    ("sf_node_custom_resources", {"licence": 4, "gbit": 25}, "NODE_CUSTOM_RESOURCES='gbit=25,licence=4'"),
     ("sf_node_labels", "rack=a,disk=ssd", "NODE_LABELS='rack=a,disk=ssd'"),
     (
         "sf_database_url",

@@ -10,7 +10,7 @@ from fleet.ledger.db.statements import Sql
 
 INVENTORY = gpus.NodeGpus.inventory
 BIND_ANYWAY = Sql("""
-    UPDATE node_gpus SET bound_to = :instance_uuid, updated_at = {now} WHERE node_id = :node_id AND uuid IN :uuids
+    UPDATE node_gpus SET bound_to = :holder, updated_at = {now} WHERE node_id = :node_id AND uuid = :part
 """)
 
 

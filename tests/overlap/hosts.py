@@ -222,7 +222,7 @@ class Host(Hypervisor):
             announces_stop=True,
             machines=(MACHINE,),
             landing=MigrationEndpoint(uri=self.uri),
-            features=(Feature.SNAPSHOTS, Feature.HARD_REBOOT, Feature.RESTART),
+            features=(Feature.SNAPSHOTS, Feature.HARD_REBOOT, Feature.RESTART, Feature.CUSTOM_RESOURCES),
             updates=True,
         )
 

@@ -3,7 +3,9 @@
 import json
 from contextlib import suppress
 
+from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.records import decisions, instances
+from fleet.model.custom_resources import amounts_of
 from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.lifecycle import InstanceState
@@ -21,6 +23,7 @@ from tests.overlap.world import World
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
+    "node_resources": ("used",),
     "storages": ("used_", "pending_"),
     "cluster_capacity": ("unclaimed_used_", "overage_"),
     "namespace_claims": ("used_",),
@@ -135,6 +138,9 @@ def _check_instance(world: World, instance) -> None:
     charged = [(row["node_id"], row["cpus"], row["memory_mb"], row["disk_gb"]) for row in charges]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
         raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
+    held = amounts_of(holdings_of(charges[0]["holdings"]))
+    if held != instance.custom_resources:
+        raise Violation("a charge differs from the request", f"{shown}: it holds {held} of {instance.custom_resources}")
     if not guest.adopted and has_own_disk(instance) != node.host.folders[instance.uuid].own_disk:
         raise Violation("the ledger has the wrong kind of disk", f"{shown}: {instance.guest}")
     is_outdated = needed is not None and node.host.history(instance.uuid) != needed

@@ -58,6 +58,8 @@ from tests.overlap.world import RENAMED, World
 
 ADMIN = Caller(namespace="system", key="admin")
 SILENT_SECONDS = 121  # after this time without a sample, a node may be evacuated
+LICENSED_TENANT = TENANTS[1]  # its creates and resizes ask for a licence with each vCPU
+LICENCES = 100  # of each node; so many that the vCPUs decide where an instance fits
 
 
 class Impossible(Exception):
@@ -130,8 +132,11 @@ def create(world, name, cpus="1", option=""):
         "attached": {"tags": ["app"], "affinity": {"require_with_tag": ["app"]}},
         "keep-room": {"strategy": "keep-room"},
     }
-    request = InstanceRequest(name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, **options.get(option, {}))
     tenant = TENANTS[ord(name[0]) % len(TENANTS)]
+    resources = {"licence": int(cpus)} if tenant == LICENSED_TENANT else {}
+    request = InstanceRequest(
+        name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, custom_resources=resources, **options.get(option, {})
+    )
     world.uuids[name] = _placed(create_instance(world.ctx, tenant, request)).uuid
 
 
@@ -199,7 +204,9 @@ def update(world, name, change):
 @step(4, choices.resizes)
 def resize(world, name, change):
     dimension, amount = change.split("=")
-    _placed(resize_instance(world.ctx, _instance(world, name).uuid, {dimension: int(amount)}))
+    instance = _instance(world, name)
+    resources = {"licence": int(amount)} if dimension == "cpus" and instance.custom_resources else {}
+    _placed(resize_instance(world.ctx, instance.uuid, {dimension: int(amount)}, resources=resources))
 
 
 @step(1.5, choices.guests, choices.new_names, one_of("", "", "force"))
@@ -409,7 +416,8 @@ def register(world, name):
     """The node also gets its new token."""
     node = _node(world, name)
     require(not node.is_registered)
-    view, _ = nodes.register(world.db, nodes.NodeBody(name=name, backend="libvirt"), None, ADMIN)
+    body = nodes.NodeBody(name=name, backend="libvirt", custom_resources={"licence": LICENCES})
+    view, _ = nodes.register(world.db, body, None, ADMIN)
     node.node_id = view.node_id
     node.is_registered = True
     if node.host.is_on:

@@ -8,6 +8,7 @@ from decimal import Decimal
 from fleet.ledger.plan import AddCharge, Growth, Guards, RedirectCharge, ReserveCharge, ResizeCharge
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
+from fleet.model.supply import Need
 from fleet.placement.rules import Constraints
 
 
@@ -32,6 +33,7 @@ class NodeAsk:
     enforce: bool = True
     held: Amounts | None = None
     gpus: GpuRequest = NO_GPUS_REQUESTED
+    resources: tuple[Need, ...] | None = None  # None: a resize keeps them
     sleepy: bool = False
     enforced: Constraints | None = None
 
@@ -60,8 +62,10 @@ class NodeAsk:
 
     def resized(self, per_vcpu: Decimal = Decimal(0)) -> ResizeCharge:
         """A resize in place."""
-        return ResizeCharge(demand_per_vcpu=per_vcpu, **{**self._common(), "held": self.held})
+        return ResizeCharge(
+            demand_per_vcpu=per_vcpu, sets_resources=self.resources is not None, **{**self._common(), "held": self.held}
+        )
 
     def _common(self) -> dict[str, object]:
         names = ("instance_uuid", "namespace", "node_id", "amounts", "demand", "gpus", "sleepy")
-        return {name: getattr(self, name) for name in names}
+        return {name: getattr(self, name) for name in names} | {"resources": self.resources or ()}

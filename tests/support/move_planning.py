@@ -9,6 +9,7 @@ from fleet.model.domain import MigrationEndpoint
 from fleet.model.node import CapacityRow, NodeAbilities, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
+from fleet.model.supply import Holding, totals_of
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves.layout import Layout, Resident
@@ -33,7 +34,14 @@ class World:
 
     def add(self, node: str, request: PlacementRequest, *, movable: bool = True) -> str:
         uuid = f"i{len(self.residents)}"
-        record = InstanceRecord(uuid, request.namespace or "", node, tags=request.tags, amounts=request.amounts())
+        record = InstanceRecord(
+            uuid,
+            request.namespace or "",
+            node,
+            tags=request.tags,
+            amounts=request.amounts(),
+            holdings=tuple(Holding(*pair) for pair in request.custom_resources.items()),
+        )
         self.residents[uuid] = Resident(record, request, movable)
         return uuid
 
@@ -66,7 +74,10 @@ class World:
                 "disk_total_gb": limits.disk_gb,
                 "disk_free_gb": limits.disk_gb - use.disk_gb,
             }
-            records.append(replace(node, metrics=metrics, capacity=CapacityRow(limits, use)))
+            here = (one.record for one in self.residents.values() if one.record.node == node.name)
+            held = totals_of(holding for record in here for holding in record.holdings)
+            supplies = tuple(supply._replace(used=held[supply.name]) for supply in node.supplies)
+            records.append(replace(node, supplies=supplies, metrics=metrics, capacity=CapacityRow(limits, use)))
         return FleetColumns.of(records, self.config, 0, [one.record for one in self.residents.values()])
 
     def layout(self) -> Layout:

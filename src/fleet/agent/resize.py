@@ -6,6 +6,7 @@ from the domain and lowers the charge to them. While the hypervisor does not ans
 
 from typing import Final, NamedTuple
 
+from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Hypervisor, HypervisorError, refused
 from fleet.model.domain import StopCause
@@ -32,6 +33,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(resize.begin)
     if isinstance(job, WorkResult):
         return job
+    if "custom_resources" in attempt.leased.params:  # a rebuild of the ledger takes them from the domain
+        update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     try:
         problem = job.problem or _change_domain(attempt, running=job.running)
         for _ in range(TRIES_MAX):

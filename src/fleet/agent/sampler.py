@@ -18,6 +18,7 @@ from fleet.measure.probes import write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
+from fleet.model import custom_resources
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
@@ -55,6 +56,7 @@ class RealNode:
     uses_huge_pages: bool = True  # its guests can
     gpus: MachineGpus | None = None
     certificates: Sequence[Path] = ()
+    read_counts: Callable[[], Mapping[str, int]] = dict  # its custom resources
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -73,6 +75,7 @@ class RealNode:
         self._rounds_to_report = 0
         self._contradictions: tuple[str, ...] = ()
         self._previous: NodeSample | None = None
+        self._counts = self.read_counts()
 
     def names(self) -> Sequence[str]:
         return (self.name,)
@@ -100,6 +103,10 @@ class RealNode:
         if self._storage_problem:
             sample.metrics[STORAGE_OFFLINE] = self._storage_problem
             sample.unwritable = self._unwritable or None  # a node in error has not proved that it can write again
+        with sample.collector(custom_resources.METRIC):  # while the file is invalid, the last counts hold
+            self._counts = self.read_counts()
+        if self._counts:
+            sample.metrics[custom_resources.METRIC] = dict(self._counts)
         with sample.collector("certificates"):
             if (expiry := earliest_expiry(self.certificates)) is not None:
                 sample.metrics["certificate_expiry"] = expiry

@@ -78,6 +78,7 @@ class InstanceAnswer(ResponseModel):
     gpu_kind: str = source("request.gpu_kind", "")
     gpu_profile: str = source("request.gpu_profile", "")
     gpu_uuids: list[str]
+    custom_resources: dict[str, int]
     networks: list[str] = source("request.networks", [], "As requested; empty means the node's first network")
     fixed_addresses: dict[str, FixedAnswer] = source("request.fixed_addresses", {}, "As requested, by network")
     mac_addresses: list[str] = Field(description="Of its interfaces, in order; empty until its node has reported")

@@ -6,7 +6,9 @@ from pydantic import Field, model_validator
 
 from fleet.api.schemas import ResponseModel, ShownState
 from fleet.model.body_problems import StrictModel
-from fleet.model.request import AMOUNT_MAX, CPUS_MAX
+from fleet.model.custom_resources import RequestedChanges
+from fleet.model.request import CPUS_MAX
+from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sizes import Size
 
 DEADLINE_SECONDS_MAX: Final = 7 * 86_400
@@ -29,6 +31,9 @@ class ResizeBody(StrictModel):
     cpus: int | None = Field(None, ge=1, le=CPUS_MAX)
     memory_mb: int | None = Field(None, ge=1, le=AMOUNT_MAX)
     disk_gb: int | None = Field(None, ge=0, le=AMOUNT_MAX, description="A disk only grows")
+    custom_resources: RequestedChanges = Field(
+        default_factory=dict, description="New amounts by name; 0 or null removes one, and those not named stay"
+    )
     deadline_seconds: int | None = Field(
         None, ge=1, le=DEADLINE_SECONDS_MAX, description="Default: 10 minutes, or 6 hours with a migration"
     )
@@ -38,8 +43,8 @@ class ResizeBody(StrictModel):
 
     @model_validator(mode="after")
     def _check_amounts(self) -> Self:
-        if not self.amounts():
-            raise ValueError("needs at least one of cpus, memory_mb and disk_gb")
+        if not self.amounts() and not self.custom_resources:
+            raise ValueError("needs at least one of cpus, memory_mb and disk_gb, or custom_resources")
         return self
 
 

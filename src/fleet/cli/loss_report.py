@@ -5,9 +5,10 @@ from typing import Any, Final
 
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
+from fleet.model.resources import COLUMNS
 
 ROWS_MAX: Final = 20
-UNITS: Final = {"cpus": "vCPUs", "memory_mb": "MiB of memory", "disk_gb": "GiB of local disk", "instances": "slots"}
+UNITS: Final = {name: dimension.unit for name, dimension in COLUMNS.items()} | {"disk_gb": "GiB of local disk"}
 
 
 def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: bool) -> None:

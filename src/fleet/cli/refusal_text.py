@@ -23,6 +23,8 @@ FLAGS: Final = {
     "grace_seconds": "--grace",
     "max_moves": "--max-moves",
     "gpu_count": "--gpus",
+    "custom_resources": "--resource",
+    "limit_resources": "--resource",
     "memory_mb": "memory (MiB)",
     "disk_gb": "disk (GiB)",
     "min_disk_gb": "--min-disk (GiB)",

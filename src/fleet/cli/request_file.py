@@ -21,11 +21,14 @@ TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
     "restart",
     *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
-    *("snapshot", "snapshot_every_seconds", "snapshot_keep"),
+    *("snapshot", "snapshot_every_seconds", "snapshot_keep", "custom_resources"),
 )
 KEYS: Final = {
     "": (*TOP_LEVEL, "resources", "placement"),
-    "resources.": ("cpus", "memory", "disk", "storage", "region", "gpu", "gpus", "gpu_kind", "gpu_profile"),
+    "resources.": (
+        *("cpus", "memory", "disk", "storage", "region"),
+        *("gpu", "gpus", "gpu_kind", "gpu_profile", "custom_resources"),
+    ),
     "placement.": ("node", "host", "labels"),
 }
 API_NAMES: Final = {"memory": "memory_mb", "disk": "disk_gb", "storage": "disk_gb", "gpu": "gpus", "host": "node"}

@@ -1,9 +1,9 @@
 """Sentences about a resize."""
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
-UNITS: Final = {"cpus": "vCPUs", "memory_mb": "MiB of memory", "disk_gb": "GiB of disk"}
+from fleet.model.resources import CLUSTER_DIMENSIONS, COLUMNS
 
 
 def target_size(instance: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -15,13 +15,20 @@ def target_size(instance: Mapping[str, Any]) -> Mapping[str, Any]:
 def describe_pending(pending: Mapping[str, Any]) -> str:
     current = pending["current"]
     target = pending["target"]
-    changes = [f"{current[name]} to {target[name]} {UNITS[name]}" for name in UNITS if current[name] != target[name]]
+    changed = [name for name in CLUSTER_DIMENSIONS if current[name] != target[name]]
+    changes = [f"{current[name]} to {target[name]} {COLUMNS[name].unit}" for name in changed]
     return f"at the next start: {', '.join(changes)}"
 
 
-def describe_resize(name: str, answer: Mapping[str, Any], *, is_done: bool) -> str:
+def describe_resize(
+    name: str, answer: Mapping[str, Any], *, is_done: bool, resources: Mapping[str, int | None] | None = None
+) -> str:
+    """`resources` are the custom resources that the request has named."""
     size = "{cpus} vCPU(s), {memory_mb} MiB of memory and {disk_gb} GiB of disk".format_map(answer)
     lines = [f"{name} is {'resized' if is_done else 'being resized'} to {size} on {answer['node']}."]
+    if resources:
+        amounts = " and ".join(f"{amount or 'no'} {resource}" for resource, amount in resources.items())
+        lines.append(f"It {'will hold' if answer['migrates'] and not is_done else 'holds'} {amounts}.")
     if answer["migrates"]:
         lines.append(f"It {'migrated' if is_done else 'migrates'}, because its old node cannot take the increase.")
     if pending := answer["pending_resize"]:

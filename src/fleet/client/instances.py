@@ -43,6 +43,7 @@ class InstanceFields(TypedDict, total=False):
     gpus: int
     gpu_kind: str
     gpu_profile: str
+    custom_resources: dict[str, int]
     strategy: str
     sleep_after_idle_seconds: int
     restart: str
@@ -148,10 +149,20 @@ class Instances:
         cpus: int | None = None,
         memory_mb: int | None = None,
         disk_gb: int | None = None,
+        custom_resources: dict[str, int | None] | None = None,
         deadline_seconds: int | None = None,
     ) -> Accepted:
-        """It migrates if its node has no room. What cannot apply live stays in `pending_resize` until a reboot."""
-        body = without_none(cpus=cpus, memory_mb=memory_mb, disk_gb=disk_gb, deadline_seconds=deadline_seconds)
+        """It migrates if its node has no room. What cannot apply live stays in `pending_resize` until a reboot.
+
+        Of `custom_resources`, only those that are named change; 0 removes one.
+        """
+        body = without_none(
+            cpus=cpus,
+            memory_mb=memory_mb,
+            disk_gb=disk_gb,
+            custom_resources=custom_resources,
+            deadline_seconds=deadline_seconds,
+        )
         return self._act(instance, "resize", body, DISK_WAIT_SECONDS)
 
     def explain_resize(
@@ -161,8 +172,16 @@ class Instances:
         cpus: int | None = None,
         memory_mb: int | None = None,
         disk_gb: int | None = None,
+        custom_resources: dict[str, int | None] | None = None,
     ) -> Explanation:
-        return self._explain_again(instance, reason="resize", cpus=cpus, memory_mb=memory_mb, disk_gb=disk_gb)
+        return self._explain_again(
+            instance,
+            reason="resize",
+            cpus=cpus,
+            memory_mb=memory_mb,
+            disk_gb=disk_gb,
+            custom_resources=custom_resources,
+        )
 
     def migrate(self, instance: InstanceReference, *, node: str | None = None) -> Accepted:
         """Move it to the best other node. Only the admin can name one."""

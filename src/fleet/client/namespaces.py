@@ -17,11 +17,12 @@ class RotateOptions(TypedDict, total=False):
 
 
 class ClaimChanges(TypedDict, total=False):
-    """With `expires_in_seconds=None`, the claim never expires."""
+    """With `expires_in_seconds=None`, the claim never expires. In `limit_resources`, None removes a quota."""
 
     limit_cpus: int
     limit_memory_mb: int
     limit_disk_gb: int
+    limit_resources: dict[str, int | None]
     expires_in_seconds: int | None
 
 
@@ -82,6 +83,7 @@ class Claims:
         limit_memory_mb: int,
         limit_disk_gb: int,
         expires_in_seconds: int | None,
+        limit_resources: dict[str, int] | None = None,
     ) -> Claim:
         """Reserve capacity for a namespace. With `expires_in_seconds=None`, the claim never expires."""
         body = {
@@ -89,6 +91,7 @@ class Claims:
             "limit_memory_mb": limit_memory_mb,
             "limit_disk_gb": limit_disk_gb,
             "expires_in_seconds": expires_in_seconds,
+            **without_none(limit_resources=limit_resources or None),
         }
         return Claim.of(self._session.request("POST", f"{_path(namespace)}/claims", body))
 

@@ -15,7 +15,7 @@ PLAN_SECONDS: Final = 600  # the plan for thousands of nodes takes longer than o
 
 
 class NodeFields(TypedDict, total=False):
-    """`labels` and `mig_profiles` replace all former entries."""
+    """`labels` and `mig_profiles` replace all former entries. `custom_resources` sets some; None removes one."""
 
     labels: dict[str, str]
     region: str
@@ -26,6 +26,7 @@ class NodeFields(TypedDict, total=False):
     gpu_kind: str
     gpu_count: int
     mig_profiles: dict[str, int]
+    custom_resources: dict[str, int | None]
 
 
 class DrainOptions(TypedDict, total=False):

@@ -72,6 +72,7 @@ class Instance(Record):
     gpu_kind: str
     gpu_profile: str
     gpu_uuids: list[str]
+    custom_resources: dict[str, int]
     networks: list[str]
     fixed_addresses: dict[str, dict[str, Any]]
     mac_addresses: list[str]
@@ -224,6 +225,9 @@ class Node(Record):
     gpu_count_used: int
     mig_profiles: dict[str, int]
     mig_profiles_used: dict[str, int]
+    custom_resources: dict[str, int]
+    custom_resources_used: dict[str, int]
+    custom_resources_in_file: list[str]
     gpus: list[dict[str, Any]]
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None
@@ -277,6 +281,8 @@ class Namespace(Record):
     used_cpus: int | None
     used_memory_mb: int | None
     used_disk_gb: int | None
+    limit_resources: dict[str, int]
+    used_resources: dict[str, int]
     claim_enforcement: str | None
     claim_expires_at: datetime | None
 
@@ -310,6 +316,8 @@ class Claim(Record):
     used_cpus: int
     used_memory_mb: int
     used_disk_gb: int
+    limit_resources: dict[str, int]
+    used_resources: dict[str, int]
     expires_at: datetime | None
     created_at: datetime
     updated_at: datetime

@@ -187,6 +187,7 @@ class LibvirtHypervisor(Hypervisor):
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
+            features.append(Feature.CUSTOM_RESOURCES)
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:

@@ -17,6 +17,7 @@ from fleet.ledger.records.tasks import TaskChange
 from fleet.model.admission import AdmissionOutcome, Stage
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.resources import Amounts
+from fleet.model.supply import Need
 from fleet.placement.rules import Constraints
 
 
@@ -64,6 +65,7 @@ class Growth:
     amounts: Amounts  # what the instance holds there afterwards, including overhead
     demand: Decimal = Decimal(0)
     gpus: GpuRequest = NO_GPUS_REQUESTED
+    resources: tuple[Need, ...] = ()  # its needs apart from GPUs
     sleepy: bool = False
     held: Amounts | None = None  # its primary charge as the caller read it; this much is paid already
     gpu_uuids: tuple[str, ...] = ()  # the GPUs that its domain has already
@@ -78,6 +80,11 @@ class Growth:
     def of(cls, other: Growth, **changes: Any) -> Self:
         """Convert another kind of growth to this one."""
         return cls(**{field.name: getattr(other, field.name) for field in fields(Growth)} | changes)
+
+    @property
+    def needs(self) -> tuple[Need, ...]:
+        """What it must get from the node's supplies."""
+        return (self.gpus.as_need(self.gpu_uuids), *self.resources) if self.gpus.count else self.resources
 
     @property
     def added(self) -> Amounts:
@@ -120,9 +127,14 @@ class ResizeCharge(Growth):
     """Another size on the same node. Only the increase is checked. The ledger fills in `held` and `demand`."""
 
     demand_per_vcpu: Decimal = Decimal(0)
+    sets_resources: bool = False  # otherwise the charge keeps its holdings; it always keeps its GPUs
 
     schedulings: ClassVar[tuple[str, ...]] = ("enabled", "cordoned")
     unchecked_up_to: ClassVar[int] = 0
+
+    @property
+    def needs(self) -> tuple[Need, ...]:
+        return self.resources if self.sets_resources else ()
 
     @property
     def added(self) -> Amounts:

@@ -11,6 +11,7 @@ from fleet.config.plain_file import read_plain_file
 from fleet.measure.gpu_file import DeclaredGpus, file_problems, normalized
 from fleet.model.body_problems import StrictModel
 from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.model.custom_resources import Counts
 from fleet.model.input_errors import kind_of, shown
 
 AMOUNT_MAX = 10**12
@@ -47,13 +48,15 @@ class SimulatedNode(StrictModel):
     labels: dict[str, Any] = Field(default_factory=dict)
     sleepy_pool: bool = False
     max_instances: Whole | None = None
+    custom_resources: Counts = Field(default_factory=dict)
     faults: dict[str, Any] = Field(default_factory=dict)
     gpu_inventory: Annotated[DeclaredGpus, BeforeValidator(normalized)] = Field(default_factory=DeclaredGpus)
 
     def registration(self) -> dict[str, Any]:
         """Return the body for `POST /nodes`."""
         body = self.model_dump(
-            include={"name", "labels", "region", "sleepy_pool", "max_instances"}, exclude_defaults=True
+            include={"name", "labels", "region", "sleepy_pool", "max_instances", "custom_resources"},
+            exclude_defaults=True,
         )
         return {**body, "backend": "simulated", "arch": self.arch, **self.gpu_inventory.registration()}
 

@@ -7,6 +7,7 @@ from enum import StrEnum
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.neighbour_rules import Break
 from fleet.model.resources import Amounts, DimensionFigure
+from fleet.model.supply import Holding
 
 NOTHING = Amounts()
 
@@ -16,6 +17,7 @@ class Stage(StrEnum):
 
     NODE = "node"
     GPU = "gpu"
+    RESOURCES = "resources"
     CLAIM = "claim"
     CLUSTER = "cluster"
     RESERVE = "reserve"
@@ -91,6 +93,7 @@ class Charge:
     gpus: GpuRequest = NO_GPUS_REQUESTED
     gpus_counted: int = 0  # taken from the node's count; the other GPUs are bound by uuid
     sleepy: bool = False
+    holdings: tuple[Holding, ...] = ()  # without GPUs
 
     @property
     def paid(self) -> Amounts:

@@ -5,7 +5,8 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from fleet.model.body_problems import StrictModel
-from fleet.model.request import AMOUNT_MAX, CPUS_MAX, Amount, GpuKind, Name, Text
+from fleet.model.request import CPUS_MAX, Amount, GpuKind, Name, Text
+from fleet.model.resources import AMOUNT_MAX
 
 HISTORY_SECONDS_MAX: Final = 100 * 366 * 86_400
 REQUESTS_MAX: Final = 100_000

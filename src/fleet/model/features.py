@@ -13,3 +13,4 @@ class Feature(StrEnum):
     ATTACH = "attach"
     HARD_REBOOT = "hard_reboot"
     RESTART = "restart"  # tells a crash or a panic from a shutdown
+    CUSTOM_RESOURCES = "custom_resources"  # reads requests that have some, and writes their changes into the domain

@@ -1,11 +1,15 @@
-"""A node's GPUs: how many units are free for a request, and which ones it gets. A unit is a card or a MIG slice."""
+"""A node's GPUs, and the adapter that shows them as supplies (docs/adr/0039). A unit is a card or a MIG slice."""
 
 from collections import Counter
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from typing import Final, Self
 
 from fleet.model.gpu import device_kind_matches, mig_kind_matches, scalar_kind_matches
+from fleet.model.supply import Holding, Need, Supply, fit, resource_of
+
+GPUS: Final = "gpus"  # the name of the resource; a MIG profile is a variant of it
 
 
 class Form(StrEnum):
@@ -20,6 +24,13 @@ class GpuRequest:
     count: int
     kind: str = ""  # empty: any
     profile: str = ""  # empty: whole cards
+
+    @classmethod
+    def of(cls, need: Need) -> Self:
+        return cls(need.amount, need.kind, profile_of(need.name))
+
+    def as_need(self, uuids: tuple[str, ...] = ()) -> Need:
+        return Need(name=name_of(self.profile), amount=self.count, kind=self.kind, parts=uuids)
 
 
 NO_GPUS_REQUESTED = GpuRequest(0)
@@ -100,6 +111,18 @@ class GpuInventory:
 NO_GPUS = GpuInventory()
 
 
+def is_gpu(name: str) -> bool:
+    return resource_of(name) == GPUS
+
+
+def name_of(profile: str) -> str:
+    return f"{GPUS}:{profile}" if profile else GPUS
+
+
+def profile_of(name: str) -> str:
+    return name.partition(":")[2]
+
+
 def form_of(inventory: GpuInventory, request: GpuRequest) -> Form:
     """Return how the request is matched. An exhausted form never falls back to another."""
     if request.profile:
@@ -146,11 +169,31 @@ def _units(inventory: GpuInventory, request: GpuRequest, *, free: bool) -> int:
     return min(matching, max(0, declared - used) if free else declared)
 
 
+def supplies_for(inventory: GpuInventory, need: Need) -> list[Supply]:
+    """Return a unit for each listed GPU that the need can have, and one count for all other GPUs that match it."""
+    request = GpuRequest.of(need)
+    owned = owned_units(inventory, request)
+    free = free_units(inventory, request)
+    if form_of(inventory, request) in {Form.SCALAR, Form.MIG_PROFILES}:
+        return [Supply(need.name, total=owned, used=owned - free)]
+    units = _matching(inventory, request)
+    if need.parts:  # a domain keeps its own, whatever their kind, and gets all of them or none
+        listed: tuple[GpuDevice | MigInstance, ...] = (*inventory.devices, *inventory.instances)
+        units = [one for one in listed if one.uuid in need.parts and len(need.parts) == need.amount]
+    offered = [Supply(name=need.name, total=1, part=one.uuid, whole=True) for one in units if one.is_free][:free]
+    rest = owned - len(offered)
+    return [*offered, Supply(need.name, total=rest, used=rest)]
+
+
 def choose(inventory: GpuInventory, request: GpuRequest) -> tuple[str, ...] | None:
     """Return the first free uuids: empty if the node only counts its units, None if too few are free."""
-    if free_units(inventory, request) < request.count:
-        return None
-    return tuple(one.uuid for one in _matching(inventory, request) if one.is_free)[: request.count]
+    need = request.as_need()
+    holdings = fit(supplies_for(inventory, need), [need])
+    return None if holdings is None else uuids_of(holdings)
+
+
+def uuids_of(holdings: Sequence[Holding]) -> tuple[str, ...]:
+    return tuple(holding.part for holding in holdings if holding.part and is_gpu(holding.name))
 
 
 def with_all_free(inventory: GpuInventory) -> GpuInventory:
@@ -159,13 +202,16 @@ def with_all_free(inventory: GpuInventory) -> GpuInventory:
     return replace(inventory, used=0, profiles_used={}, devices=cards, instances=slices)
 
 
-def with_bound(inventory: GpuInventory, request: GpuRequest, instance: str) -> GpuInventory:
-    """Return the inventory after an instance has taken the units of a request that fits."""
-    if uuids := choose(inventory, request):
-        cards = tuple(replace(one, bound_to=instance) if one.uuid in uuids else one for one in inventory.devices)
-        slices = tuple(replace(one, bound_to=instance) if one.uuid in uuids else one for one in inventory.instances)
+def with_holder(inventory: GpuInventory, holdings: Sequence[Holding], holder: str | None) -> GpuInventory:
+    """Return the inventory after an instance has taken these GPUs. Without a `holder`, they are given back."""
+    if uuids := uuids_of(holdings):
+        cards = tuple(replace(one, bound_to=holder) if one.uuid in uuids else one for one in inventory.devices)
+        slices = tuple(replace(one, bound_to=holder) if one.uuid in uuids else one for one in inventory.instances)
         return replace(inventory, devices=cards, instances=slices)
-    if not request.profile:
-        return replace(inventory, used=inventory.used + request.count)
-    used = inventory.profiles_used.get(request.profile, 0) + request.count
-    return replace(inventory, profiles_used={**inventory.profiles_used, request.profile: used})
+    (counted,) = holdings
+    change = -counted.amount if holder is None else counted.amount
+    profile = profile_of(counted.name)
+    if not profile:
+        return replace(inventory, used=inventory.used + change)
+    used = inventory.profiles_used.get(profile, 0) + change
+    return replace(inventory, profiles_used={**inventory.profiles_used, profile: used})

@@ -9,6 +9,7 @@ from decimal import Decimal
 from types import MappingProxyType
 from urllib.parse import urlsplit
 
+from fleet.model import custom_resources
 from fleet.model.arch import parse_arch
 from fleet.model.config_parsers import FLAG, Parser, decimal, matching, one_of, or_empty, or_unlimited, whole
 from fleet.model.config_value import Scope, key, keys_of
@@ -57,6 +58,13 @@ def _labels(text: str) -> Mapping[str, str]:
     return MappingProxyType(labels)
 
 
+def _counts(text: str) -> Mapping[str, int]:
+    counts = custom_resources.parse_pairs(text.split(",") if text else (), custom_resources.declared_name_problem)
+    if len(counts) > custom_resources.DECLARED_MAX:
+        raise ValueError("has too many resources")
+    return MappingProxyType(counts)
+
+
 def _proxies(text: str) -> tuple[str, ...]:
     try:
         return tuple(str(ipaddress.ip_network(part.strip())) for part in text.split(","))
@@ -84,6 +92,7 @@ _GPU_KIND = matching(r"[A-Za-z0-9][\w ./-]{0,62}", "at most 63 letters, digits, 
 _SECRET = Parser("at least 32 characters, not guessable", _secret)
 _SLOTS = or_empty(or_unlimited(whole(0, INSTANCES_MAX)), None)
 _LABELS = Parser(f"up to {LABELS_MAX} pairs k=v,k=v; keys and values are {LABEL_SYNTAX}", _labels)
+_COUNTS = Parser(f"up to {custom_resources.DECLARED_MAX} pairs such as bandwidth-gbit=25,licence=4", _counts)
 _PROXIES = or_empty(Parser("addresses and networks such as 10.0.0.7, 10.1.0.0/16", _proxies), ())
 _NETWORKS = Parser(
     f"up to {NETWORKS_MAX} of NAME=bridge:BRIDGE, NAME=libvirt:NETWORK or NAME=user, separated by commas",
@@ -112,6 +121,7 @@ class NodeKeys(ReservationKeys):
     node_name: str = key(None, _NAME, "this node's name; not set: the host name")
     node_max_instances: int | None = key("", _SLOTS, "maximum number of instances; empty: unlimited" + _INITIAL)
     node_labels: Mapping[str, str] = key("", _LABELS, "the node's labels, k=v,k=v" + _INITIAL)
+    node_custom_resources: Mapping[str, int] = key("", _COUNTS, "the counts of the node's custom resources")
     node_region: str = key("", or_empty(_NAME), "the node's region" + _INITIAL)
     node_arch: str = key(None, _ARCH, "CPU architecture; not set: this machine's" + _INITIAL)
     node_backend: str = key("libvirt", one_of(*BACKENDS), "the node's hypervisor" + _INITIAL)

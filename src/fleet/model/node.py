@@ -9,6 +9,7 @@ from typing import Any
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
 from fleet.model.resources import Amounts, Limits
+from fleet.model.supply import Supply
 
 BACKENDS = ("libvirt", "qemu", "firecracker", "simulated")
 WITHOUT_DRIVER = frozenset({"qemu", "firecracker"})  # fleet places instances there but cannot create them
@@ -92,5 +93,6 @@ class NodeRecord:
     capacity: CapacityRow | None = None  # None: no ledger row yet
     counted: bool = True
     gpu: GpuInventory = NO_GPUS
+    supplies: tuple[Supply, ...] = ()
     offer: Offer | None = None  # None: no worker has reported, so images and networks are not checked
     storage: str = ""  # if set, used and pending disk in `capacity` are those of this shared storage

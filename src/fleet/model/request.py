@@ -18,6 +18,7 @@ from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
+from fleet.model.custom_resources import Requested, needs_of
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses, require_hosts
@@ -30,12 +31,12 @@ from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape,
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
-from fleet.model.resources import Amounts
+from fleet.model.resources import AMOUNT_MAX, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_key
+from fleet.model.supply import Need
 
-AMOUNT_MAX = 2**40  # far above any machine, far below an overflow of 64-bit sums
 CPUS_MAX = 1_000_000
 TAGS_MAX = 64
 METADATA_BYTES_MAX = 64 * 1024
@@ -188,6 +189,7 @@ class InstanceRequest(StrictModel):
     gpus: int = Field(default=0, ge=0, le=CPUS_MAX)
     gpu_kind: GpuKind = ""
     gpu_profile: GpuProfile = ""
+    custom_resources: Requested = Field(default_factory=dict, description="Amounts of what nodes declare, by name")
     strategy: Annotated[str, AfterValidator(_strategy)] = ""
     sleep_after_idle_seconds: int = Field(default=0, ge=0, le=2**31)
     restart: Restart = RestartPolicy.NO
@@ -287,6 +289,15 @@ class InstanceRequest(StrictModel):
         return GpuRequest(self.gpus, self.gpu_kind, self.gpu_profile)
 
     @property
+    def resource_needs(self) -> tuple[Need, ...]:
+        """Its needs apart from GPUs."""
+        return needs_of(self.custom_resources) if self.custom_resources else ()
+
+    @property
+    def needs(self) -> tuple[Need, ...]:
+        return (self.gpu_request.as_need(), *self.resource_needs) if self.gpus else self.resource_needs
+
+    @property
     def is_sleepy(self) -> bool:
         return self.sleep_after_idle_seconds > 0
 
@@ -352,6 +363,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.RESTART.value)
         if self.snapshot or self.snapshot_every_seconds:
             needed.add(Feature.SNAPSHOTS.value)
+        if self.custom_resources:
+            needed.add(Feature.CUSTOM_RESOURCES.value)
         return needed
 
     @property

@@ -4,11 +4,40 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
-DIMENSIONS = ("cpus", "memory_mb", "disk_gb", "instances")  # in the order in which refusals list them
+AMOUNT_MAX = 2**40  # far above any machine, far below an overflow of 64-bit sums
 
-CLUSTER_DIMENSIONS = ("cpus", "memory_mb", "disk_gb")  # claims and the cluster have no slots
+
+class Dimension(NamedTuple):
+    noun: str  # as in "not enough memory"
+    unit: str  # as in "512 MiB of memory"
+    is_claimed: bool = True  # claims and the cluster count it too
+
+
+# The four columns of a node's row, in the order in which refusals list them. `capacity.node_limits` has their formulas.
+COLUMNS = {
+    "cpus": Dimension("vCPUs", "vCPUs"),
+    "memory_mb": Dimension("memory", "MiB of memory"),
+    "disk_gb": Dimension("disk", "GiB of disk"),
+    "instances": Dimension("slots", "slots", is_claimed=False),
+}
+DIMENSIONS = tuple(COLUMNS)
+CLUSTER_DIMENSIONS = tuple(name for name, dimension in COLUMNS.items() if dimension.is_claimed)
+_WORDS = COLUMNS | {"gpus": Dimension("GPUs", "GPUs", is_claimed=False)}
+
+
+def noun_of(resource: str) -> str:
+    """A custom resource is called by its name."""
+    return _WORDS[resource].noun if resource in _WORDS else resource
+
+
+def amount_text(amount: int, resource: str, gpu_profile: str = "") -> str:
+    """Return `512 MiB of memory`, `1 vCPU` or `2 licence`. The name of a custom resource has no plural."""
+    if resource not in _WORDS:
+        return f"{amount} {resource}"
+    unit = "slices" if resource == "gpus" and gpu_profile else _WORDS[resource].unit
+    return f"{amount} {unit.removesuffix('s') if amount == 1 else unit}"
 
 
 @dataclass(frozen=True, slots=True)

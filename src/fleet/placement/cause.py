@@ -8,11 +8,14 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from fleet.model import custom_resources
 from fleet.model.labels import selector_text
+from fleet.model.resources import DIMENSIONS, amount_text
 from fleet.model.rules import within_keys
+from fleet.placement import stocks
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import explanation
-from fleet.placement.explain.explanation import abbreviate, all_drops, counted, filters_where, names_of, union
+from fleet.placement.explain.explanation import abbreviate, all_drops, filters_where, names_of, union
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
@@ -53,6 +56,8 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
                     f"{name} is a `user` network, where QEMU chooses the address; use a bridge or a libvirt network"
                 )
                 return Cause("invalid_request", "fixed_addresses", sentence=f"fixed_addresses: {problem}")
+    if undeclared := undeclared_resource(query, frame):
+        return Cause("invalid_request", "custom_resources", sentence=f"custom_resources: {undeclared}")
     if query.is_fork and query.fork_home < 0:
         return Cause("node_not_found", sentence="the node of the source instance is not registered any more")
     if len(frame):
@@ -60,6 +65,16 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
     if query.gpus.count:
         return Cause("no_gpu_nodes", sentence="gpu workloads require a registered gpu node: no node is registered")
     return Cause("no_nodes", sentence="placement requires registered nodes: no node is registered")
+
+
+def undeclared_resource(query: PlacementQuery, frame: FleetColumns) -> str | None:
+    """What an instance has already is no misspelling, even if no node declares it any more."""
+    if query.is_fork:
+        return None
+    for name in query.request.custom_resources:
+        if not frame.supplies.declaring(name).any() and name in query.added_resources:
+            return custom_resources.undeclared(name, frame.supplies.names())
+    return None
 
 
 def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
@@ -136,11 +151,11 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
     details = []
     transient = True
     if explanation.exceeds_every_limit(query, frame, among):
-        for dimension, limits in zip(explanation.DIMENSIONS, frame.limits, strict=True):
+        for dimension, limits in zip(DIMENSIONS, frame.limits, strict=True):
             most, text = _largest(frame, limits, among & (frame.limits >= 0).all(axis=0))
             if (wanted := getattr(query.amounts, dimension)) > most:
                 limit = f"its limit of {most}" if query.is_pinned else f"the largest limit, {text}"
-                details.append(f"{counted(wanted, dimension)} exceed {limit}")
+                details.append(f"{amount_text(wanted, dimension)} exceed {limit}")
         details = details or ["no node's limits hold all amounts of the request together"]
         transient = False
     elif stage == "gpu":
@@ -150,6 +165,15 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
         if transient := most >= query.gpus.count:
             text = f"the most free on one node is {_largest(frame, frame.gpus.free(query.gpus), among)[1]}"
         details = [_gpu_text(query), text]
+    elif stage == "resources":
+        transient = bool((among & ~stocks.too_small(query, frame)).any())
+        for need in query.request.resource_needs:
+            amounts = stocks.most(query, frame, need) if transient else stocks.total(frame, need).sum(axis=0)
+            most, text = _largest(frame, amounts, among)
+            if most < need.amount:
+                largest = "the most free" if transient else "the most"
+                details.append(f"asked: {need.amount} {need.name}; {largest} on one node is {text}")
+        details = details or ["no node has all requested resources together"]
     return Cause("out_of_capacity", stage, transient, detail="; ".join(details))
 
 
@@ -162,7 +186,7 @@ def _stage_detail(stage: str, trace: DecisionTrace) -> str:
     if stage == "cpu_max_per_instance":
         most, text = _largest(frame, frame.sample.column(stage), candidates)
         if most >= 0:
-            return f"{counted(request.cpus, 'cpus')} exceed the most that one instance may have, {text}"
+            return f"{amount_text(request.cpus, 'cpus')} exceed the most that one instance may have, {text}"
     if stage == neighbour_rules.NAME:
         at = int(candidates.argmax())
         return f"for example, it would break {neighbour_rules.figures(trace.query, frame, at)['breaks'][0]}"

@@ -39,6 +39,7 @@ from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.mix import Mix
 from fleet.placement.seeded_random import name_hash
+from fleet.placement.supplies import SupplyTable
 
 T = TypeVar("T")
 NO_VALUE: Final = -1
@@ -291,6 +292,7 @@ class FleetColumns:
     instances: InstanceIndex
     gpus: GpuTable = field(default_factory=GpuTable)
     mix: Mix = ()
+    supplies: SupplyTable = field(default_factory=SupplyTable)
 
     def __post_init__(self) -> None:
         self.ledger.flags.writeable = False
@@ -315,6 +317,7 @@ class FleetColumns:
             now_us=now_us,
             instances=InstanceIndex(instances),
             gpus=gpus,
+            supplies=SupplyTable.of([node.supplies for node in nodes]),
         )
 
     def __len__(self) -> int:
@@ -335,6 +338,9 @@ class FleetColumns:
     def with_gpus(self, gpus: GpuTable) -> FleetColumns:
         return _copy_with(self, gpus=gpus)
 
+    def with_supplies(self, supplies: SupplyTable) -> FleetColumns:
+        return _copy_with(self, supplies=supplies)
+
     def with_mix(self, mix: Mix) -> FleetColumns:
         return _copy_with(self, mix=mix)
 
@@ -351,6 +357,7 @@ class FleetColumns:
             instances=self.instances,
             gpus=self.gpus,
             mix=self.mix,
+            supplies=self.supplies,
         )
         frame.is_complete = self.is_complete
         frame._lasting = self._lasting

@@ -12,6 +12,7 @@ import numpy as np
 from fleet.model.admission import Charge
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.resources import Amounts
+from fleet.model.supply import Holding
 from fleet.placement.columns import Indexes
 
 
@@ -37,6 +38,7 @@ class InstanceRecord:
     draft: bool = False
     charge_age_seconds: Decimal | None = None
     rules: NeighbourRules | None = None  # those that other instances must respect
+    holdings: tuple[Holding, ...] = ()  # on `node`, without GPUs
 
     @classmethod
     def of_charges(
@@ -69,6 +71,7 @@ class InstanceRecord:
             draft=first.settled_at_us is None or first.settled_at_us > now_us,
             charge_age_seconds=Decimal(max(0, now_us - first.placed_at_us)) / 1_000_000,
             rules=rules,
+            holdings=first.holdings,
         )
 
     def nodes(self) -> Iterator[str]:

@@ -22,7 +22,7 @@ class Pool(NamedTuple):
 def full_pool(request: PlacementRequest, frame: FleetColumns) -> Pool | None:
     """Return the request's pool if it has no nodes, or if all its usable nodes are known to lack room."""
     # A provider learns only the pool and the size, so its node would not meet any further demand.
-    further = request.placement.node or request.placement.labels or request.region or request.gpus
+    further = request.placement.node or request.placement.labels or request.region or request.needs
     if further or request.reason is not Reason.CREATE:
         return None
     query = PlacementQuery.of(request, frame)

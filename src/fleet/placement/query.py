@@ -1,5 +1,6 @@
 """A placement request resolved against one view of the fleet."""
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeVar
@@ -10,6 +11,7 @@ from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.model.supply import Holding, totals_of
 from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 
@@ -31,6 +33,7 @@ class PlacementQuery:
     pin: int
     destinations: Mask | None
     unknown_destinations: tuple[str, ...]
+    holdings: tuple[Holding, ...] = ()  # of the instance that is moved or resized
     memo: dict[object, Any] = field(default_factory=dict, compare=False, repr=False)
 
     @classmethod
@@ -68,6 +71,7 @@ class PlacementQuery:
             pin=-1 if request.placement.node is None else index.get(request.placement.node, -1),
             destinations=None if names is None else frame.mask([index[name] for name in names if name in index]),
             unknown_destinations=tuple(name for name in names if name not in index) if names else (),
+            holdings=instance.holdings if instance and growth else (),
         )
 
     @property
@@ -77,6 +81,15 @@ class PlacementQuery:
     @property
     def gpus(self) -> GpuRequest:
         return self.request.gpu_request
+
+    @property
+    def added_resources(self) -> Counter[str]:
+        """What the instance would hold beyond what it has now, by resource. A move adds nothing."""
+        if self.request.reason in MOVES:
+            return Counter()
+        if self.request.reason is Reason.RESIZE:
+            return totals_of(self.request.resource_needs) - totals_of(self.holdings)
+        return totals_of(self.request.needs)
 
     @property
     def is_fork(self) -> bool:

@@ -9,14 +9,16 @@ import numpy as np
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
+from fleet.model.supply import NO_NODE, Supply
 from fleet.placement.columns import CounterRow, Indexes, Ints, counter_row, matrices
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.storage.document import read_document, write_document
+from fleet.placement.supplies import SupplyTable
 
 MARKS_MAX: Final = 4
-_LEDGER, _SAMPLE, _GPUS = range(3)
+_LEDGER, _SAMPLE, _GPUS, _SUPPLIES = range(4)
 
 
 class Snapshot:
@@ -29,7 +31,7 @@ class Snapshot:
     def __init__(self, frame: FleetColumns) -> None:
         self.frame = frame
         self.version = self.layout_version = 1
-        self._changed_at: Ints = np.zeros((3, len(frame)), dtype=np.int64)  # version by part and node
+        self._changed_at: Ints = np.zeros((4, len(frame)), dtype=np.int64)  # version by part and node
         self._marks: dict[int, FleetColumns] = {}
 
     @classmethod
@@ -93,10 +95,21 @@ class Snapshot:
         self._replace_counters(indexes, ledger)
         self._replace_samples(indexes, sample)
         self._replace_gpus({at: record.gpu for at, record in nodes.items()})
+        self._replace_supplies({at: record.supplies for at, record in nodes.items()})
 
     def update_gpus(self, by_node_id: Mapping[int, GpuInventory]) -> None:
         index = self.frame.nodes.by_id
         self._replace_gpus({index[node_id]: one for node_id, one in by_node_id.items() if node_id in index})
+
+    def update_supplies(self, by_node_id: Mapping[int, tuple[Supply, ...]]) -> None:
+        """The entry for `NO_NODE` has the shared counters."""
+        table = self.frame.supplies
+        shared = {counter.name: counter.used for counter in by_node_id.get(NO_NODE, ())}
+        if not shared.items() <= table.shared.items():
+            self.version += 1
+            self.frame = self.frame.with_supplies(table.with_shared(shared))
+        index = self.frame.nodes.by_id
+        self._replace_supplies({index[node_id]: own for node_id, own in by_node_id.items() if node_id in index})
 
     def update_counters(self, rows: Iterable[CounterRow]) -> list[int]:
         """Apply ledger rows. Return the ids of the nodes whose whole record must be loaded instead."""
@@ -127,6 +140,9 @@ class Snapshot:
 
     def gpus_changed_since(self, version: int) -> Indexes:
         return np.flatnonzero(self._changed_at[_GPUS] > version)
+
+    def supplies_changed_since(self, version: int) -> Indexes:
+        return np.flatnonzero(self._changed_at[_SUPPLIES] > version)
 
     def mark(self) -> int:
         """Keep the current frame so that later changes can be stored as differences. Return its version."""
@@ -163,6 +179,13 @@ class Snapshot:
             self._changed_at[_GPUS, list(changed)] = self.version
             self.frame = self.frame.with_gpus(self.frame.gpus.replace(changed))
 
+    def _replace_supplies(self, fresh: Mapping[int, tuple[Supply, ...]]) -> None:
+        table = self.frame.supplies
+        if changed := {at: own for at, own in fresh.items() if own != table.by_node.get(at, ())}:
+            self.version += 1
+            self._changed_at[_SUPPLIES, list(changed)] = self.version
+            self.frame = self.frame.with_supplies(table.replace(changed))
+
     def _change_layout(self, **parts: Any) -> None:
         self.frame = replace(self.frame, **parts)
         self.version = self.layout_version = self.version + 1
@@ -180,6 +203,7 @@ class Snapshot:
             [old.nodes.attributes[at] for at in keep] + [NodeAttributes.of(node) for node in new],
         )
         gpus = GpuTable.of([old.gpus.inventory(at) for at in keep] + [node.gpu for node in new])
+        supplies = SupplyTable.of([old.supplies.of_node(at) for at in keep] + [node.supplies for node in new])
         sample = SampleColumns(resized(old.sample.matrix), old.config)
         self._changed_at = resized(self._changed_at)
-        self._change_layout(nodes=node_index, ledger=resized(old.ledger), sample=sample, gpus=gpus)
+        self._change_layout(nodes=node_index, ledger=resized(old.ledger), sample=sample, gpus=gpus, supplies=supplies)

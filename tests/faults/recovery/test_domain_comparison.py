@@ -34,6 +34,7 @@ from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, m
 from tests.faults.operation_steps import assert_sizes
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.servers import wait_until
+from tests.support import supply_setup
 from tests.support.fleet_setup import execute
 from tests.support.operation_requests import cancel_operation, retry_operation
 
@@ -264,6 +265,19 @@ def test_rebuild_prefers_running_copy_and_skips_ambiguous_domain(rig: Rig) -> No
     assert {(row["name"], row["result"]) for row in rows} == {("db", "restored"), ("twice", "skipped")}
     assert ledger_state(rig, db.uuid) == ("running", "n2", 1)
     assert (rig.instance(db.uuid).namespace, rig.instance(db.uuid).tags) == ("shop", {"role": "db"})
+
+
+def test_rebuild_finds_the_resized_custom_resources_in_the_domain(rig: Rig) -> None:
+    node_registry.update(rig.db, "n1", {"custom_resources": {"licence": 3}})
+    uuid = running(rig, custom_resources={"licence": 1}).uuid
+    rig.carry_out(resize_instance(rig.context, uuid, {}, resources={"licence": 2}).operation_id)
+    (domain,) = rig.driver("n1").domains()
+    unknown = put(rig, "n2", replace(foreign("db"), owned=True, request=domain.request))
+
+    list(domain_audit.rebuild(rig.context, domain_audit.audit(rig.context), "ann", dry_run=False))
+
+    assert rig.instance(unknown.uuid).custom_resources == {"licence": 2}
+    assert (supply_setup.used(rig.db), rig.differences()) == ({"n1": 2, "n2": 2}, [])
 
 
 def test_lost_node_releases_charges_and_guests_recover_on_return(rig: Rig) -> None:

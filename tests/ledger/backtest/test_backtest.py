@@ -84,6 +84,21 @@ def test_window_starts_with_older_instances_and_follows_deletes(db: Database, ad
     assert (smaller["nodes"], smaller["refused"], smaller["existing_without_node"]) == (1, 3, 1)
 
 
+def test_custom_resources_are_taken_and_given_back(db: Database, admin: As) -> None:
+    admin.put("/nodes/n1", {"custom_resources": {"licence": 1}})
+    licensed = {"cpus": 1, "custom_resources": {"licence": 1}}
+    with ago(db, 70):
+        create(admin, "first", **licensed)
+        create(admin, "second", 507, **licensed)
+        admin.delete("/instances/first")
+    create(admin, "third", **licensed)
+
+    assert refusals(report_of(db)) == [1, 1]
+    assert refusals(report_of(db, without_nodes=["n1"]))[2] == 3
+    admin.put("/nodes/n1", {"custom_resources": {"licence": 2}})
+    assert refusals(report_of(db)) == [1, 0]
+
+
 def test_pins_and_labels_count_and_other_features_are_reported(db: Database, admin: As) -> None:
     create(admin, "a", placement={"node": "n1"}, affinity={"prefer_with_tag": ["x"]})
     create(admin, "b", 507, placement={"labels": {"rack": "n1"}})

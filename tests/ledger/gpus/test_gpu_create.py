@@ -62,7 +62,7 @@ def test_only_gpu_decisions_read_current_gpu_bindings(db: Database, monkeypatch:
     asked: list[int] = []
     read = rows.gpus_changed
 
-    def noted(db: Database, since: int) -> rows.GpuChanges:
+    def noted(db: Database, since: int) -> rows.StockChanges:
         asked.append(since)
         return read(db, since)
 
@@ -121,7 +121,7 @@ def test_gpu_guard_refusal_counts_as_capacity_and_walk_continues(db: Database, m
     ctx = context(db)
     nodes = {name: node(db, ctx, name, [card(f"GPU-{name}")]) for name in "ab"}
     create(ctx, 0)
-    monkeypatch.setattr(rows, "gpus_changed", lambda _db, _since: rows.GpuChanges({}, 0))
+    monkeypatch.setattr(rows, "gpus_changed", lambda _db, _since: rows.StockChanges({}, 0))
     monkeypatch.setattr(rows, "declared_since", lambda _db, _cursor: [])
     first = created(ctx).node
     assert created(ctx).node != first

@@ -21,7 +21,7 @@ from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_names, node_registry, snapshots
+from fleet.ledger.nodes import node_names, node_registry, snapshots, supplies
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.cluster_config import load
@@ -111,6 +111,19 @@ def test_node_is_published_at_once_and_then_every_minute(rig: RealRig) -> None:
 
     second = math.ceil(PUBLISH_SECONDS * phase("n1"))
     assert published == [second, second + PUBLISH_SECONDS, second + 2 * PUBLISH_SECONDS]
+
+
+def test_changed_counts_apply_with_the_next_sample_and_an_invalid_file_keeps_them(rig: RealRig) -> None:
+    read = Mock(side_effect=[{"licence": 4}, {"licence": 2, "gbit": 25}, ValueError("bad pair"), {}])
+    rig.resources.measurer.read_counts = read
+    seen = []
+
+    for _ in range(4):
+        assert rig.after(PUBLISH_SECONDS) == 1
+        seen.append((supplies.counts_of(rig.node.supplies), "custom_resources" in rig.node.failed))
+
+    changed = {"gbit": 25, "licence": 2}
+    assert seen == [({"licence": 4}, False), (changed, False), (changed, True), ({}, False)]
 
 
 def test_periodic_sample_takes_five_round_trips(maria: Database, tmp_path: Path, injector: Injector) -> None:

@@ -26,7 +26,9 @@ COUNTERS = [
     *(("namespace_claims", name) for name in CLAIM_COLUMNS),
     *(("cluster_capacity", name) for name in CLUSTER_COLUMNS),
     ("node_gpu_pools", "used"),
+    ("node_resources", "used"),
 ]
+FIGURES = {"node_gpu_pools": "gpus_used", "node_resources": "used licence"}
 
 
 def everything(db: Database) -> list[tuple[str, list[Any]]]:
@@ -42,7 +44,7 @@ def listed(db: Database) -> list[tuple[str, str, Any, Any]]:
 
 
 def test_every_counter_that_is_wrong_by_one_is_listed(db: Database) -> None:
-    node_id = fleet_setup.register(db, "n", backend="simulated", gpu_count=2)
+    node_id = fleet_setup.register(db, "n", backend="simulated", gpu_count=2, custom_resources={"licence": 2})
     fleet_setup.publish(db, "n", cpus=64)
     fleet_setup.claim(db, limit=(2, 20, 2), namespace="claimed")
     fleet_setup.admitted(db, ask(node_id, cpus=4, namespace="claimed"))
@@ -52,7 +54,7 @@ def test_every_counter_that_is_wrong_by_one_is_listed(db: Database) -> None:
     for table, name in COUNTERS:
         fleet_setup.execute(db, f"UPDATE {table} SET {name} = {name} + 1")
         found = [(figure, stored - true) for _, figure, stored, true in listed(db)]
-        assert (name if table != "node_gpu_pools" else "gpus_used", 1) in found, (table, name, found)
+        assert (FIGURES.get(table, name), 1) in found, (table, name, found)
         fleet_setup.execute(db, f"UPDATE {table} SET {name} = {name} - 1")
     assert listed(db) == []
 
@@ -60,7 +62,7 @@ def test_every_counter_that_is_wrong_by_one_is_listed(db: Database) -> None:
 def test_every_schema_counter_is_compared() -> None:
     counted = {
         (table, column.name)
-        for table in ("scheduler_node_capacity", "namespace_claims", "cluster_capacity", "node_gpu_pools")
+        for table in ("scheduler_node_capacity", "namespace_claims", "cluster_capacity", *FIGURES)
         for column in schema.metadata.tables[table].columns
         if column.name.startswith(("used", "pending_", "sleepy_", "total_", "unlimited_", "claimed_", "unclaimed_"))
         or column.name.startswith(("overage_", "counted_"))

@@ -9,6 +9,7 @@ from fleet.ledger.nodes import node_names, node_registry
 from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.records import cluster_config
 from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.supply import Need
 from fleet.services.base import snapshots
 from fleet.services.base.configuration import Configuration
 from tests.support import fleet_setup, gpu_setup
@@ -44,7 +45,7 @@ def meanwhile(monkeypatch):
 
 
 def fresh_frame(ctx):
-    return ctx.snapshots.view(fresh_since=ctx.elapsed(), gpus=True).snapshot.frame
+    return ctx.snapshots.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)]).snapshot.frame
 
 
 def cached_frame(ctx, monkeypatch):
@@ -120,12 +121,12 @@ def test_slow_read_keeps_later_gpus(db, ctx, meanwhile, monkeypatch, slow_read):
 
     def bind_and_read_gpus():
         fleet_setup.admitted(db, gpu_setup.ask(node_id, 1))
-        ctx.snapshots.view(gpus=True)
+        ctx.snapshots.view(needs=[Need("gpus", 1)])
 
     monkeypatch.setattr(rows, "QUICK_OVERLAP_US", 3600_000_000)
     meanwhile(rows, slow_read, bind_and_read_gpus)
 
-    ctx.snapshots.view(fresh_since=ctx.elapsed(), gpus=slow_read == "gpus_changed")
+    ctx.snapshots.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)] if slow_read == "gpus_changed" else [])
 
     frame = cached_frame(ctx, monkeypatch)
     assert frame.gpus.free(GpuRequest(1))[frame.nodes.by_id[node_id]] == 1

@@ -17,6 +17,7 @@ from fleet.ledger.nodes import snapshots as rows
 from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.supply import Need
 from fleet.placement.storage.record import decode
 from fleet.services.base import snapshots
 from fleet.services.base.configuration import Configuration
@@ -163,14 +164,14 @@ def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, c
         node_id = gpu_setup.node(db, gpus=[gpu_setup.card("GPU-1"), gpu_setup.card("GPU-2")])
 
     def free(**asked: float) -> int:
-        found = cache.view(gpus=True, **asked).snapshot.frame
+        found = cache.view(needs=[Need("gpus", 1)], **asked).snapshot.frame
         return int(found.gpus.free(GpuRequest(1))[found.nodes.by_id[node_id]])
 
     with time_travel.still(db) as now:
         assert free(fresh_since=time.monotonic()) == 2
         burst = rows.gpus_changed(db, 0)
-        assert set(burst.inventories) == {node_id}
-        assert not rows.gpus_changed(db, burst.now_us).inventories
+        assert set(burst.by_node_id) == {node_id}
+        assert not rows.gpus_changed(db, burst.now_us).by_node_id
     with time_travel.still(db, now - NEARLY_TOO_LATE_US):
         fleet_setup.execute(db, LATE)
 

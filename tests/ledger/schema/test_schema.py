@@ -25,6 +25,7 @@ from fleet.ledger.records.events import EventFilter
 from fleet.model.resources import Amounts
 from tests.compat import sql_script
 from tests.servers import MariaDBServer, fresh_database
+from tests.support.fleet_setup import execute
 from tests.support.reflected_schema import reflected
 from tests.support.row_locks import Other, open_transaction
 
@@ -85,6 +86,24 @@ def test_migration_gives_old_charges_zero_growth(ledger_url: str) -> None:
     assert (charge.amounts, charge.grown, charge.grown_at_us) == (Amounts(2, 64, 8, 1), Amounts(), None)
     migrate.run_alembic(db, "downgrade", "r0001")
     assert "grown_at" not in reflected(db)["charges"]["columns"]
+    db.close()
+
+
+def test_charges_of_an_earlier_release_keep_their_gpus_and_hold_nothing_else(ledger_url: str) -> None:
+    insert = """
+        INSERT INTO charges (instance_uuid, role, node_id, namespace, cpus, memory_mb, disk_gb, instances, gpus,
+            placed_at)
+        VALUES (:uuid, 'primary', 1, 'n', 2, 64, 8, 1, 2, 5)"""
+    db = Database(ledger_url)
+    migrate.run_alembic(db, "upgrade", "r0018")
+    earlier = reflected(db)
+    execute(db, insert, uuid="before")
+    migrate.migrate(db)
+    execute(db, insert, uuid="after")
+
+    assert [(charge.gpus.count, charge.holdings) for charge in charges.everything(db)] == [(2, ())] * 2
+    migrate.run_alembic(db, "downgrade", "r0018")
+    assert reflected(db) == earlier
     db.close()
 
 

@@ -50,6 +50,12 @@ class ResourceNodes(ResponseModel):
     in_total: int = Field(description="how many of them `total` includes")
 
 
+class SupplyFigures(ResponseModel):
+    limit: int
+    committed: int
+    available: int
+
+
 class NodeResources(ResponseModel):
     """A hypervisor. `*_available` is negative above the limit. A null limit is unlimited or unknown."""
 
@@ -96,6 +102,7 @@ class NodeResources(ResponseModel):
     disk_available: int | None
     instances_total: int | None
     instances_active: int | None
+    custom_resources: dict[str, SupplyFigures] | None
     instances_committed: int | None
     instances_limit: int | None
     queue_waiting: int | None

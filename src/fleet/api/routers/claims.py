@@ -14,8 +14,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime
 from fleet.model.body_problems import StrictModel
-from fleet.model.request import AMOUNT_MAX
-from fleet.model.resources import Amounts
+from fleet.model.custom_resources import LimitChanges
+from fleet.model.resources import AMOUNT_MAX, Amounts
 from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -30,6 +30,9 @@ class ClaimBody(StrictModel):
     limit_cpus: Limit
     limit_memory_mb: Limit
     limit_disk_gb: Limit
+    limit_resources: LimitChanges = Field(
+        default_factory=dict, description="Quotas on `gpus` and custom resources; they reserve nothing"
+    )
     expires_in_seconds: Lifetime | None = Field(description="null: never")
 
 
@@ -40,6 +43,9 @@ class ClaimFields(StrictModel):
     limit_cpus: Limit = Field(default_factory=int)
     limit_memory_mb: Limit = Field(default_factory=int)
     limit_disk_gb: Limit = Field(default_factory=int)
+    limit_resources: LimitChanges = Field(
+        default_factory=dict, description="Quotas by name; null removes one, and those that are not named stay"
+    )
     expires_in_seconds: Lifetime | None = Field(default_factory=int, description="null: never")
 
 
@@ -56,6 +62,8 @@ class ClaimAnswer(ResponseModel):
     used_cpus: int = source("used.cpus")
     used_memory_mb: int = source("used.memory_mb")
     used_disk_gb: int = source("used.disk_gb")
+    limit_resources: dict[str, int] = Field(description="a resource that is not listed is unlimited")
+    used_resources: dict[str, int] = Field(description="of those that have a limit")
     expires_at: Timestamp | None = Field(description="null: never")
     created_at: Timestamp
     updated_at: Timestamp
@@ -84,7 +92,16 @@ def create_claim(
     limits = Amounts(body.limit_cpus, body.limit_memory_mb, body.limit_disk_gb)
     lifetime: ClaimLifetime = body.expires_in_seconds or NEVER
     warnings = claims.warnings_about(ctx.database, lifetime)
-    claim = claims.create(ctx.database, caller, namespace, limits, lifetime, uuid=ctx.new_uuid(), retry_key=retry_key)
+    claim = claims.create(
+        ctx.database,
+        caller,
+        namespace,
+        limits,
+        lifetime,
+        uuid=ctx.new_uuid(),
+        retry_key=retry_key,
+        resources=body.limit_resources,
+    )
     response.headers["Location"] = f"/auth/namespaces/{claim.namespace}/claims/{claim.uuid}"
     return ClaimAnswer.of(claim, warnings=warnings)
 
@@ -100,11 +117,13 @@ def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> 
 def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
     """Grow, shrink or extend an active claim."""
     limits = {name.removeprefix("limit_"): value for name, value in body.model_dump(exclude_unset=True).items()}
+    resources = limits.pop("resources", None)
     lifetime: ClaimLifetime | None = None
     if "expires_in_seconds" in limits:
         lifetime = limits.pop("expires_in_seconds") or NEVER
     warnings = claims.warnings_about(ctx.database, lifetime)
-    return ClaimAnswer.of(claims.update(ctx.database, caller, namespace, uuid, limits, lifetime), warnings=warnings)
+    claim = claims.update(ctx.database, caller, namespace, uuid, limits, lifetime, resources=resources)
+    return ClaimAnswer.of(claim, warnings=warnings)
 
 
 @router.delete("/{uuid}", operation_id="claim_delete", responses=errors(404))

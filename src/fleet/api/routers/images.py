@@ -28,7 +28,8 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, FleetError, NoSuch
 from fleet.model.image import Firmware, Image, ImageFormat, without_queries
 from fleet.model.input_errors import invalid
-from fleet.model.request import AMOUNT_MAX, Arch, Name
+from fleet.model.request import Arch, Name
+from fleet.model.resources import AMOUNT_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import copies, registry

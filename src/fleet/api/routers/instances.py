@@ -295,7 +295,14 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
     """
     await run_sync(visible_instance, ctx, caller, uuid)
     result = await run_sync(
-        lambda: resize_instance(ctx, uuid, body.amounts(), deadline_seconds=body.deadline_seconds, by=caller.by)
+        lambda: resize_instance(
+            ctx,
+            uuid,
+            body.amounts(),
+            resources=body.custom_resources,
+            deadline_seconds=body.deadline_seconds,
+            by=caller.by,
+        )
     )
     if isinstance(result, Refusal):
         return await run_sync(refusal_response, ctx, result)

@@ -68,6 +68,8 @@ class NamespaceAnswer(ResponseModel):
     used_cpus: int = source("quota.used.cpus")
     used_memory_mb: int = source("quota.used.memory_mb")
     used_disk_gb: int = source("quota.used.disk_gb")
+    limit_resources: dict[str, int] = source("quota.limit_resources", description="quotas on GPUs and custom resources")
+    used_resources: dict[str, int] = source("quota.used_resources", description="of those that have a quota")
     claim_enforcement: str | None = source("quota.enforcement", description="`hard` refuses growth beyond the limits")
     claim_expires_at: Timestamp | None = source("quota.expires_at", description="also null if it never expires")
 

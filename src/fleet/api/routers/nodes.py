@@ -14,9 +14,10 @@ from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
+from fleet.model.custom_resources import is_custom
 from fleet.model.errors import Conflict
 from fleet.model.figures import memory_shortfall_of
 from fleet.model.gpu_declaration import InventoryBody
@@ -25,6 +26,7 @@ from fleet.model.input_errors import invalid
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
+from fleet.model.supply import Declarer
 from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
 from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes
@@ -99,6 +101,9 @@ class NodeAnswer(ResponseModel):
     gpu_count_used: int
     mig_profiles: dict[str, int]
     mig_profiles_used: dict[str, int]
+    custom_resources: dict[str, int] = Field(description="the declared counts")
+    custom_resources_used: dict[str, int] = Field(description="also of those that are held but no longer declared")
+    custom_resources_in_file: list[str] = Field(description="the names that only the node's file can change")
     gpus: list[CardAnswer]
     mig_instances: list[SliceAnswer]
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
@@ -157,12 +162,16 @@ DEFAULT_DRAIN = DrainBody()
 def node_answer(node: NodeView) -> NodeAnswer:
     pools = node.gpus.counts()
     cards = pools.pop("")
+    custom = [supply for supply in node.supplies if is_custom(supply.name) and supply.is_present]
     return NodeAnswer.of(
         node,
         gpu_count=cards.total,
         gpu_count_used=cards.used,
         mig_profiles={profile: pool.total for profile, pool in pools.items()},
         mig_profiles_used={profile: pool.used for profile, pool in pools.items()},
+        custom_resources=supplies.counts_of(custom),
+        custom_resources_used={supply.name: supply.used for supply in custom},
+        custom_resources_in_file=[supply.name for supply in custom if supply.declared_by == Declarer.NODE],
         gpus=node.gpus.of(Unit.CARD),
         mig_instances=node.gpus.of(Unit.SLICE),
         memory_shortfall_mb=None if node.row is None else memory_shortfall_of(node.metrics, node.row.used.memory_mb),
@@ -202,7 +211,7 @@ def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     return node_answer(nodes.get(ctx.database, name))
 
 
-@router.put("/{name}", operation_id="node_update", responses=errors(404))
+@router.put("/{name}", operation_id="node_update", responses=errors(404, 409))
 def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange) -> NodeAnswer:
     """Set the given fields. A new `max_instances` applies from the node's next sample."""
     return node_answer(nodes.update(ctx.database, name, body, caller))

@@ -16,9 +16,11 @@ from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
-from fleet.model.input_errors import refusal_of
+from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
+from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.labels import LABELS_MAX, parse_pair
-from fleet.model.request import AMOUNT_MAX, CPUS_MAX, InstanceRequest, Name, Reason
+from fleet.model.request import CPUS_MAX, InstanceRequest, Name, Reason
+from fleet.model.resources import AMOUNT_MAX
 from fleet.model.spelling import did_you_mean
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
@@ -43,14 +45,16 @@ class ExplainAgainBody(StrictModel):
     cpus: Annotated[int, Field(ge=1, le=CPUS_MAX)] | None = None
     memory_mb: Annotated[int, Field(ge=1, le=AMOUNT_MAX)] | None = None
     disk_gb: Annotated[int, Field(ge=0, le=AMOUNT_MAX)] | None = None
+    custom_resources: RequestedChanges | None = None
     node: Name | None = None
     destinations: Annotated[list[Name], Field(fail_fast=True)] | None = None
 
-    @field_validator(*SIZES, "node", "destinations")
+    @field_validator(*SIZES, "custom_resources", "node", "destinations")
     @classmethod
     def _matches_reason(cls, value: Any, info: ValidationInfo) -> Any:
         resize = info.data.get("reason") == "resize"
-        if value is not None and "reason" in info.data and resize is not (info.field_name in SIZES):
+        is_amount = info.field_name in {*SIZES, "custom_resources"}
+        if value is not None and "reason" in info.data and resize is not is_amount:
             raise ValueError("belongs to a move, not to a resize" if resize else "belongs to a resize, not to a move")
         return value
 
@@ -90,6 +94,9 @@ class ShapeQuery(Paging):
     region: Word = ""
     arch: Word = ""
     label: list[str] = Field([], max_length=LABELS_MAX, description="only nodes with this `key=value`; repeatable")
+    resource: list[str] = Field(
+        [], max_length=REQUESTED_MAX, description="a custom resource as `name=amount`; repeatable"
+    )
     namespace: Name | None = Field(None, description="the admin may name another namespace")
 
 
@@ -131,7 +138,15 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             uuid = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, body.instance)).uuid
             reason = Reason(body.reason)
             target = body.model_dump(include=SIZES, exclude_none=True)
-            result = explain_again(ctx, uuid, reason, target=target, node=body.node, destinations=body.destinations)
+            result = explain_again(
+                ctx,
+                uuid,
+                reason,
+                target=target,
+                resources=body.custom_resources,
+                node=body.node,
+                destinations=body.destinations,
+            )
             answer = result.as_dict(NODES_SHOWN_MAX)
             nodes = [body.node, *(body.destinations or ())]
             image = ""
@@ -175,7 +190,11 @@ def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
             problems.append(str(error))
     if problems:
         raise refusal_of([{"field": "label", "message": message} for message in problems])
-    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace"})
+    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace", "resource"})
+    try:
+        fields["custom_resources"] = parse_pairs(query.resource)
+    except ValueError as error:
+        raise invalid("resource", str(error)) from None
     try:
         request = InstanceRequest.model_validate({**fields, "placement": {"labels": labels}})
     except ValidationError as error:

@@ -14,6 +14,7 @@ from fleet.cli.name_notes import namespace_suggestion
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.refusal_text import reworded
+from fleet.cli.resource_option import quotas_of, resource_fields, resource_option
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.cli.sizes import DISK, MEMORY, NEW_CPUS, NEW_DISK, NEW_MEMORY, InvalidValue, absolute
 from fleet.client import ApiError, ClientError, NotFound
@@ -46,10 +47,13 @@ def create(
     cpus: Annotated[int, Option(help="vCPUs")],
     memory: Annotated[int, MEMORY],
     disk: Annotated[int, DISK],
+    *,
     expires_in: Annotated[Any, EXPIRES_IN],
+    resource: Annotated[list[str] | None, resource_option("A quota on gpus or a custom resource")] = None,
 ) -> None:
     """Reserve capacity for a namespace. Its existing instances count against the claim."""
     body = {"limit_cpus": cpus, "limit_memory_mb": memory, "limit_disk_gb": disk, **_expiry(expires_in)}
+    body |= resource_fields(resource, "limit_resources")
     with _with_hints(cli, namespace, None, body) as path:
         _print_claim(cli.output, cli.api.request("POST", path, body))
 
@@ -65,6 +69,7 @@ def list_claims(cli: CliContext, namespace: Annotated[str | None, Argument(help=
     for claim in claims:
         amounts = [(name, claim[f"used_{name}"], claim[f"limit_{name}"]) for name in FLAGS]
         claim.update({f"{name}_used/limit": f"{used}/{limit}" for name, used, limit in amounts})
+        amounts += quotas_of(claim)
         claim["over"] = ", ".join(f"{name} +{used - limit}" for name, used, limit in amounts if used > limit)
         claim["expires_at"] = claim["expires_at"] or NEVER
         if claim["namespace_deleted_at"]:
@@ -91,11 +96,15 @@ def update(
     memory: Annotated[Any, NEW_MEMORY] = None,
     disk: Annotated[Any, NEW_DISK] = None,
     expires_in: Annotated[Any, EXPIRES_IN] = None,
+    resource: Annotated[list[str] | None, resource_option("A quota; NAME= removes it")] = None,
 ) -> None:
     """Resize or extend a claim, by default the active one. The given values change atomically."""
     body = without_none(limit_cpus=cpus, limit_memory_mb=memory, limit_disk_gb=disk) | _expiry(expires_in)
+    body |= resource_fields(resource, "limit_resources", removes=True)
     if not body:
-        raise Misused("nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in")
+        raise Misused(
+            "nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in, --resource"
+        )
     with _with_hints(cli, namespace, uuid or _active(cli, namespace), body) as path:
         body |= absolute(body, lambda: cli.api.get(path))  # in place, because the hints read it
         _print_claim(cli.output, cli.api.request("PUT", path, body))
@@ -152,9 +161,11 @@ def _print_claim(output: Output, claim: Mapping[str, Any]) -> None:
     if not output.is_human:
         output.record(claim)
         return
-    fields = {**claim, "expires_at": claim["expires_at"] or NEVER, "warnings": None}
+    fields = {**claim, "expires_at": claim["expires_at"] or NEVER}
+    fields |= dict.fromkeys(("warnings", "limit_resources", "used_resources"))
     output.record({name: value for name, value in fields.items() if name not in AMOUNTS and value is not None})
     rows = [{"dimension": name, "limit": claim[f"limit_{name}"], "used": claim[f"used_{name}"]} for name in FLAGS]
+    rows += [{"dimension": name, "limit": limit, "used": used} for name, used, limit in quotas_of(claim)]
     if claim["coverage_state"] == "active":
         for row in rows:
             row.update(left=max(0, row["limit"] - row["used"]), over=max(0, row["used"] - row["limit"]))
@@ -198,7 +209,10 @@ def _hints(cli: CliContext, problem: Mapping[str, Any], namespace: str, uuid: st
                 claim = cli.api.get(_path(namespace, uuid))
             for name, figures in exceeded.items():
                 used = int(figures["used"])  # A claim that is already exceeded may keep its limit.
-                flags.append(f"{FLAGS[name]} {min(used, claim.get(f'limit_{name}', used))}")
+                if name in FLAGS:
+                    flags.append(f"{FLAGS[name]} {min(used, claim.get(f'limit_{name}', used))}")
+                else:
+                    flags.append(f"--resource {name}={min(used, claim.get('limit_resources', {}).get(name, used))}")
             yield f"The smallest it may be now: {' '.join(flags)}."
             yield f"Or delete instances of {namespace} first."
         case "claim_exists":

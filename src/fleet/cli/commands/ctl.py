@@ -126,6 +126,26 @@ def verify_ledger(cli: CliContext, config: Config = None) -> None:
 
 
 @app.command()
+def check_rollback(
+    cli: CliContext,
+    ledger_format: Annotated[
+        str, Argument(metavar="FORMAT", help="The earlier release's ledger format, such as r0017")
+    ],
+    config: Config = None,
+) -> None:
+    """List what uses a feature that an earlier release lacks. Changes nothing. Exits 1 if there is any."""
+    from fleet.ledger.checks.rollback import Blocker, blockers
+
+    if not re.fullmatch(r"r[0-9]{4}", ledger_format):
+        raise Misused(f"{ledger_format!r} is not a ledger format", "for example r0017, which is that of 0.2.0")
+    with _database(config) as database:
+        found = blockers(database, ledger_format)
+    cli.output.listing([blocker._asdict() for blocker in found], Blocker._fields, title="obstacles")
+    if found:
+        raise Exit(REFUSED)
+
+
+@app.command()
 def snapshot(
     cli: CliContext, out: Annotated[Path | None, Option(help="Write to this file")] = None, config: Config = None
 ) -> None:

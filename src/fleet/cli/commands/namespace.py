@@ -8,9 +8,11 @@ from typer import Argument, Option
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.resource_option import quotas_of
 from fleet.cli.session import CliContext
 from fleet.client import ApiError
 from fleet.client.routes import segment, without_none
+from fleet.model.resources import CLUSTER_DIMENSIONS
 
 app = CommandGroup()
 keys = CommandGroup()
@@ -53,11 +55,13 @@ def show(cli: CliContext, name: Namespace) -> None:
         claim = f"{namespace['claim_enforcement']}, {f'expires at {expiry}' if expiry else 'never expires'}"
     cli.output.record({"name": namespace["name"], "created_at": namespace["created_at"], "claim": claim})
     rows = []
-    for dimension in ("cpus", "memory_mb", "disk_gb"):
+    for dimension in CLUSTER_DIMENSIONS:
         limit = namespace[f"limit_{dimension}"]
         used = namespace[f"used_{dimension}"]
         left = None if limit is None else max(0, limit - used)
         rows.append({"dimension": dimension, "limit": limit, "used": used, "left": left})
+    for dimension, used, limit in quotas_of(namespace):
+        rows.append({"dimension": dimension, "limit": limit, "used": used, "left": max(0, limit - used)})
     cli.output.text()
     cli.output.listing(rows, ("dimension", "limit", "used", "left"))
 

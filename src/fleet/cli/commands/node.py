@@ -17,17 +17,20 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
+from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.session import CliContext
 from fleet.client import ClientError
 from fleet.client.credentials import SYSTEM
 from fleet.client.routes import segment, without_none
+from fleet.model.resources import DIMENSIONS
 
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
-DIMENSIONS: Final = ("cpus", "memory_mb", "disk_gb", "instances")
+RESOURCE_FIELDS: Final = ("custom_resources", "custom_resources_used", "custom_resources_in_file")
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
     *("gpus", "mig_instances", "worker", "ranks_last_until"),
+    *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {
     "gpus": ("uuid", "model", "memory_mb", "state", "bound_to"),
@@ -49,9 +52,11 @@ class NodeOptions:
     gpu_kind: Annotated[str | None, Option(help="The kind of its GPUs, if they report no model")] = None
     gpu_count: Annotated[int | None, Option("--gpus", min=0, help="The number of whole GPUs to use; 0: all")] = None
     mig_profile: Annotated[list[str] | None, Option(metavar="P=N", help="Slices per MIG profile; list all")] = None
+    resource: Annotated[list[str] | None, resource_option("The count of a custom resource; NAME= removes it")] = None
 
     def body(self) -> dict[str, Any]:
         body = without_none(**asdict(self))
+        body |= resource_fields(body.pop("resource", None), "custom_resources", removes=True)
         if self.label:
             body["labels"] = pairs(body.pop("label"), "--label")
         for profile, count in pairs(body.pop("mig_profile", []), "--mig-profile").items():
@@ -136,7 +141,7 @@ def spawns(
 
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
-    """Show a node's settings, last sample, capacity and GPUs."""
+    """Show a node's settings, last sample, capacity, custom resources and GPUs."""
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
 
     output = cli.output
@@ -151,7 +156,8 @@ def show(cli: CliContext, name: Name) -> None:
         worker["landing"] = (worker.get("landing") or {}).get("uri")
     elif _lacks_worker(node):
         node["worker"] = "no worker"
-    output.record({key: value for key, value in node.items() if key not in GPU_TABLES})
+    output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+    _print_resources(output, node)
     for key, columns in GPU_TABLES.items():
         if node[key]:
             output.text()
@@ -408,6 +414,17 @@ def _path(name: str) -> str:
 
 def _print_settings(output: Output, node: dict[str, Any]) -> None:
     output.record({key: value for key, value in node.items() if key not in MEASURED} if output.is_human else node)
+
+
+def _print_resources(output: Output, node: dict[str, Any]) -> None:
+    rows = []
+    for name, used in node.get("custom_resources_used", {}).items():  # compat(0.2.0): its API has none
+        count = node["custom_resources"].get(name)
+        in_file = name in node["custom_resources_in_file"]
+        rows.append({"resource": name, "count": count, "used": used, "in_file": in_file})
+    if rows:
+        output.text()
+        output.listing(rows, ("resource", "count", "used", "in_file"))
 
 
 def _emulates(node: dict[str, Any]) -> bool:

@@ -17,19 +17,20 @@ from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.resize_text import target_size
+from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, NEW_DISK, NEW_MEMORY, Change, absolute, new_cpus, parse_sizes
 from fleet.client import NotFound
 from fleet.client.routes import segment, without_none
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.resources import DIMENSIONS, noun_of
 from fleet.model.spelling import suggestion
 
 EXPLAIN_ROWS_MAX: Final = 10
 CAPACITY_ROWS_MAX: Final = 20
 IMAGE_DEFAULTS: Final = {"cpus": 1, "memory_mb": 1024, "disk_gb": 1}
 REASONS: Final = ("resize", "migrate", "evacuate")
-RESOURCES: Final = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk", "instances": "slots", "gpus": "GPUs"}
 NETWORK_HELP: Final = (
     "A network to join; repeatable; default: the node's first. The admin may add address, gateway, dns and mac, as in "
     "lan,address=192.0.2.50/24,gateway=192.0.2.1"
@@ -42,6 +43,7 @@ API_NAMES: Final = {
     "tag": "tags",
     "label": "labels",
     "rules": "placement_rules",
+    "resource": "custom_resources",
     "snapshot_every": "snapshot_every_seconds",
     "sleep_after": "sleep_after_idle_seconds",
     "wait_for_capacity": "wait_for_capacity_seconds",
@@ -57,6 +59,7 @@ class ConstraintOptions:
     gpus: Annotated[int | None, Option(help="The number of GPUs or MIG slices")] = None
     gpu_kind: Annotated[str | None, Option(help="The kind of GPU, such as A100")] = None
     gpu_profile: Annotated[str | None, Option(help="The MIG profile, such as 1g.10gb")] = None
+    resource: Annotated[list[str] | None, resource_option("An amount of a custom resource, such as licence=1")] = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,6 +117,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
             given["user_data"] = read_user_data(self.user_data)
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
+        body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
         if "network" in given:
             body.pop("fixed_addresses", None)  # they belong to the file's networks
             try:
@@ -161,7 +165,7 @@ def explain(
 ) -> None:
     """Show where an instance would be placed, and why not elsewhere. Changes nothing.
 
-    With --instance, explain a resize (--cpus, --memory, --disk) or a move (--node, --destination) of that instance.
+    With --instance, explain a resize (--cpus, --memory, --disk, --resource) or a move (--node, --destination).
     """
     if instance is None:
         if reason is not None or destination:
@@ -173,11 +177,12 @@ def explain(
         if reason not in REASONS:
             raise Misused(f"--instance needs --reason {', '.join(REASONS)}{suggestion(reason or '', REASONS)}")
         given = without_none(**asdict(options))
+        resources = resource_fields(given.pop("resource", None), API_NAMES["resource"], removes=True)
         if fixed := [f"--{name.replace('_', '-')}" for name in given if name not in {"cpus", "memory", "disk", "node"}]:
             raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
         body = absolute(body, lambda: target_size(cli.api.get(f"/instances/{segment(instance)}")))
-        body |= without_none(instance=instance, reason=reason, destinations=destination)
+        body |= without_none(instance=instance, reason=reason, destinations=destination) | resources
     print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
 
 
@@ -263,14 +268,14 @@ def capacity(
     output.text(f"{result['fits']} more of {shape} fit", style="bold")
     limiter, _, dimension = (result["binds"] or "").partition(" ")
     if limiter == "failure_reserve":
-        cause = f": limited by {RESOURCES[dimension]}" if dimension else ""
+        cause = f": limited by {noun_of(dimension)}" if dimension else ""
         output.text(f"the failure reserve (SURVIVE=node) allows no more than that{cause}")
     elif account["fits"] is not None and account["fits"] < result["on_nodes"]:
         payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
-        resource = RESOURCES[account["binds"]]
+        resource = noun_of(account["binds"])
         output.text(f"{result['on_nodes']} on the nodes, but {payer} allows {account['fits']}: limited by {resource}")
-    elif result["binds"] in RESOURCES:
-        output.text(f"limited by {RESOURCES[result['binds']]} on most nodes")
+    elif result["binds"] in {*DIMENSIONS, "gpus", *result.get("shape", {}).get("custom_resources", ())}:
+        output.text(f"limited by {noun_of(result['binds'])} on most nodes")
     elif result["binds"]:
         output.text(f"{result['binds']} excludes most nodes")
     output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")

@@ -1,6 +1,7 @@
 """`fleet resources`."""
 
 from collections.abc import Mapping
+from operator import itemgetter
 from typing import Annotated, Any, Final
 
 from typer import Option
@@ -51,6 +52,7 @@ def resources(
     if view["capacity_degraded"]:
         output.text("The ledger's counters cannot be read now; figures that need them are shown as -.", style=ALERT)
     _print_nodes(output, view)
+    _print_custom_resources(output, view["per_node"])
     if cluster := view["cluster"]:
         rows = []
         for name in CLUSTER_DIMENSIONS:
@@ -129,6 +131,17 @@ def _print_nodes(output: Output, view: Mapping[str, Any]) -> None:
     output.listing(rows, columns, title="hypervisors")
     if rows and summed < count:
         output.text("The total counts only hypervisors that accept instances.", style="dim")
+
+
+def _print_custom_resources(output: Output, nodes: Mapping[str, Any]) -> None:
+    rows = [
+        {"resource": name, "node": node, **amounts, "left": amounts["available"]}
+        for node, figures in nodes.items()
+        for name, amounts in (figures.get("custom_resources") or {}).items()  # compat(0.2.0): its API has none
+    ]
+    if rows:
+        output.text()
+        output.listing(sorted(rows, key=itemgetter("resource")), ("resource", "node", "left", "committed", "limit"))
 
 
 def _print_last_pass(output: Output, last: Mapping[str, Any]) -> None:

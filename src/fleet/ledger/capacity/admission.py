@@ -6,14 +6,14 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules,
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
-    3. GPUs               guard: free units, or a pool's count
+    3. supplies           guard: GPUs and custom resources (`holdings.py`); shared counters are locked by name
     4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
-    6. claims, by uuid    guard: only under hard enforcement
+    6. claims, by uuid    guard: only under hard enforcement; then their quotas
     7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
-A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and GPUs add some. A batch of
-creates takes the same, and one more for each create with GPUs.
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and supplies add some. A
+batch of creates takes the same, and one more for each create that needs supplies.
 """
 
 from collections.abc import Collection, Sequence
@@ -23,7 +23,8 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, failure_reserve, gpus, moves, resize_charge, storages
+from fleet.ledger.capacity import charges, failure_reserve, moves, quota_guard, resize_charge, storages
+from fleet.ledger.capacity.holdings import LockedStocks
 from fleet.ledger.capacity.one_admission import Admission
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.capacity.vicinity import Vicinity
@@ -40,8 +41,9 @@ from fleet.ledger.plan import (
     ResizeCharge,
     Rollback,
 )
-from fleet.ledger.records import addresses, events, idempotency, instance_names, watches
+from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, watches
 from fleet.model.admission import Admitted, Busy, Stage
+from fleet.model.custom_resources import amounts_of
 from fleet.model.lifecycle import Origin
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
@@ -91,15 +93,16 @@ PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespa
 LOCK_CLAIM = Sql("SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", _SHORT_WAIT)
 CHARGE = Insert("""
     INSERT INTO charges (instance_uuid, role, node_id, namespace, payer, cpus, memory_mb, disk_gb, instances,
-                         gpus, gpus_counted, gpu_kind, gpu_profile, sleepy, placed_at, settled_at, operation_uuid)
+                         gpus, gpus_counted, gpu_kind, gpu_profile, holdings, sleepy, placed_at, settled_at,
+                         operation_uuid)
     VALUES (:instance_uuid, :role, :node_id, :namespace, :payer, :cpus, :memory_mb, :disk_gb, :instances,
-            :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :sleepy, {now},
+            :gpus, :gpus_counted, :gpu_kind, :gpu_profile, :holdings, :sleepy, {now},
             CASE WHEN :settled = 1 THEN {now} + :settles_in_us END, :holder)
 """)
 # The size must match: the source was credited with what the charge holds, the destination charged with the plan's.
 MOVE_CHARGE = Sql("""
     UPDATE charges SET node_id = :node_id, placed_at = {now}, settled_at = CASE WHEN :settled = 1 THEN {now} END,
-        gpus = :gpus, gpus_counted = :gpus_counted,
+        gpus = :gpus, gpus_counted = :gpus_counted, holdings = :holdings,
         grown_cpus = 0, grown_memory_mb = 0, grown_disk_gb = 0, grown_at = NULL
     WHERE instance_uuid = :instance_uuid AND role = 'primary' AND node_id = :source
         AND (:settled = 1 OR (settled_at IS NULL AND gpus = :gpus))
@@ -125,6 +128,7 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
         admitted = admissions
     else:
         admitted = _grow_batch(conn, admissions)
+    quota_guard.check(conn, admitted)
     if any(admission.keeps_reserve for admission in admitted):  # only under SURVIVE=node
         failure_reserve.check(conn, admitted, left_out=set(admissions) - set(admitted))
     return {index: admission.result for index, admission in enumerate(admissions) if admission in admitted}
@@ -155,8 +159,9 @@ def _grow_one(conn: Connection, admission: Admission) -> None:
             raise GuardRefused(Stage.NODE)
 
     # Step 3
-    if not admission.take_gpus(_stock_for(conn, [admission])):
-        raise GuardRefused(Stage.GPU)
+    admission.read_charge(conn)
+    if refused := admission.take_supplies(conn, _stocks_for(conn, [admission])):
+        raise Rollback(refused)
 
     # Step 4
     if admission.plan.key is not None:
@@ -191,13 +196,13 @@ def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admis
     if any(admission.has_rules_to_check for admission in charged):
         changes = {admission: admission.as_change(conn) for admission in charged}
     vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
-    stock = _stock_for(conn, charged)
+    stocks = _stocks_for(conn, charged)
     admitted = []
     refunds = Batch(conn)
     for admission in charged:
         change = changes.get(admission)
         breaks_rule = change is not None and admission.check_rules(vicinity, change) is not None
-        if breaks_rule or not admission.take_gpus(stock):
+        if breaks_rule or admission.take_supplies(conn, stocks) is not None:
             growth = admission.growth
             NODE_FORCED.into(refunds, admission.node_values(), **(-growth.added).as_dict(), demand=-growth.demand)
             continue
@@ -281,9 +286,10 @@ def _credit_source(conn: Connection, instance_uuid: str, node_id: int, refunds: 
     refunds.remove_from_node(conn, held[0], node)
 
 
-def _stock_for(conn: Connection, admissions: Sequence[Admission]) -> gpus.Stock:
+def _stocks_for(conn: Connection, admissions: Sequence[Admission]) -> LockedStocks:
     """Read what step 3 takes from. The nodes are locked."""
-    return gpus.Stock(conn, {admission.growth.node_id for admission in admissions if admission.needs_gpus})
+    needs = [(admission.growth.node_id, need) for admission in admissions for need in admission.growth.needs]
+    return LockedStocks(conn, needs, [holding for admission in admissions for holding in admission.held])
 
 
 def _write_creates(batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()) -> None:
@@ -326,14 +332,16 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
                 if classify(error) is Trouble.DUPLICATE:
                     raise ChargeConflict from error
                 raise
-            admission.claim = moves.begin(conn, growth).payer
+            admission.claim = moves.begin(conn, growth, admission.held).payer
         case _:
             assert isinstance(growth, ResizeCharge)
-            before = resize_charge.rewrite(conn, growth, refunds)
+            before = resize_charge.rewrite(conn, growth, admission.holdings, refunds)
             admission.claim = before.payer
             shrunk = (before.amounts - growth.amounts).floored()
             admission.result = replace(admission.result, payer=before.payer)
     plan_rows.write(Batch(conn), admission.plan)
+    if isinstance(growth, ResizeCharge) and growth.sets_resources:
+        instances.set_custom_resources(conn, growth.instance_uuid, amounts_of(admission.holdings))
     if growth.paid != Amounts():
         admission.charge_payer(conn)
     refunds.to_payer(admission.claim, shrunk)

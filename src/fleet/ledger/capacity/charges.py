@@ -1,20 +1,25 @@
 """Reading and settling charges. A charge is what one instance holds on one node."""
 
-from collections.abc import Collection
+import json
+from collections.abc import Collection, Sequence
 
 from sqlalchemy import Connection
 
-from fleet.ledger.db.statements import Batch, Record, Source, Sql, WideSelect, amounts_of, each, from_row
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, WideSelect, amounts_of, each, from_row, to_json
 from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import GpuRequest
+from fleet.model.gpu_inventory import GpuRequest, is_gpu
+from fleet.model.supply import Holding
 
 _COLUMNS = f"""id, instance_uuid, role, node_id, namespace, payer, {each("#, grown_#, ahead_#")}, instances,
     placed_at, settled_at, grown_at, gpus, gpus_counted, gpu_kind, gpu_profile, sleepy"""
 _OF_INSTANCE = "FROM charges WHERE instance_uuid = :instance_uuid [AND role = :role]"
-FIND = WideSelect(_COLUMNS, _OF_INSTANCE + " ORDER BY id")
+FIND = WideSelect(_COLUMNS, _OF_INSTANCE + " ORDER BY id", ["holdings"])
 # To order a table that it believes small by id, MariaDB would scan it, and wait for the charges of other instances.
-LOCK = WideSelect(_COLUMNS, _OF_INSTANCE + " {for_update}")
-ALL = WideSelect(_COLUMNS, "FROM charges [WHERE instance_uuid IN :uuids] ORDER BY id")
+LOCK = WideSelect(_COLUMNS, _OF_INSTANCE + " {for_update}", ["holdings"])
+ALL = WideSelect(_COLUMNS, "FROM charges [WHERE instance_uuid IN :uuids] ORDER BY id", ["holdings"])
+WITH_HOLDINGS = WideSelect(
+    _COLUMNS, "FROM charges WHERE (gpus > 0 OR holdings IS NOT NULL) [AND node_id = :node_id]", ["holdings"]
+)
 # The subquery takes no lock, so the node is locked before the charge.
 LOCK_NODE = Sql("""
     SELECT 1 FROM scheduler_node_capacity
@@ -34,6 +39,11 @@ def everything(source: Source, instance_uuids: Collection[str] | None = None) ->
     return [charge_of(row) for row in ALL.all(source, uuids=instance_uuids)]
 
 
+def with_holdings(source: Source, node_id: int | None = None) -> list[Charge]:
+    """Return the charges that hold GPUs or other supplies."""
+    return [charge_of(row) for row in WITH_HOLDINGS.all(source, node_id=node_id)]
+
+
 def lock(conn: Connection, instance_uuid: str, role: str | None = None) -> list[Charge]:
     rows = LOCK.all(conn, instance_uuid=instance_uuid, role=role)
     return sorted(map(charge_of, rows), key=lambda charge: charge.charge_id)
@@ -48,4 +58,14 @@ def settle(target: Connection | Batch, instance_uuid: str) -> None:
 def charge_of(row: Record) -> Charge:
     sizes = {"amounts": amounts_of(row), "grown": amounts_of(row, "grown_"), "ahead": amounts_of(row, "ahead_")}
     gpus = GpuRequest(row["gpus"], row["gpu_kind"], row["gpu_profile"])
-    return from_row(Charge, row, charge_id=row["id"], gpus=gpus, **sizes)
+    return from_row(Charge, row, charge_id=row["id"], gpus=gpus, holdings=holdings_of(row["holdings"]), **sizes)
+
+
+def holdings_of(column: str | None) -> tuple[Holding, ...]:
+    return tuple(Holding(*fields) for fields in json.loads(column)) if column else ()
+
+
+def holdings_column(holdings: Sequence[Holding]) -> str | None:
+    """GPUs are left out, because their own tables are the only record of them."""
+    stored = [holding for holding in holdings if not is_gpu(holding.name)]
+    return to_json(stored) if stored else None

@@ -1,20 +1,35 @@
-"""GPU allocation. Cards and slices ("units") are bound by uuid; GPUs that a node only counts are taken from pools.
+"""The adapter between the common code for resources and the GPU tables, which 0.2.0 writes too (docs/adr/0039).
 
+Cards and slices ("units") are bound by uuid; GPUs that a node only counts are taken from pools.
 Every writer of `node_gpus` and `node_gpu_pools` holds the node's capacity row, so reads under that lock are exact. The
 only exception is `gpu_refresh.TAKE_OVER`. A moving instance holds units on both nodes.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection
 
+from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, from_row
+from fleet.ledger.records import events
 from fleet.model.admission import Charge
-from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuRequest, MigInstance, choose, with_bound
+from fleet.model.gpu_inventory import (
+    GPUS,
+    GpuDevice,
+    GpuInventory,
+    MigInstance,
+    choose,
+    name_of,
+    profile_of,
+)
 from fleet.model.gpu_report import HELD_BY, ReportedUnit, Unit
+from fleet.model.supply import CounterKey, Holding
+
+CORRECTED = "gpus of an instance corrected"
+CANNOT_BIND = "gpus of an instance cannot be bound"
 
 UNITS = Sql("SELECT * FROM node_gpus WHERE node_id IN :nodes ORDER BY node_id, position, uuid")
 POOLS = Sql("""
@@ -24,18 +39,34 @@ POOLS = Sql("""
 _OF_INSTANCE = " WHERE bound_to = :instance_uuid AND node_id = :node_id"
 BOUND = Sql("SELECT uuid, missing, details FROM node_gpus" + _OF_INSTANCE + " ORDER BY uuid")
 BIND = Sql("""
-    UPDATE node_gpus SET bound_to = :instance_uuid, updated_at = {now}
-    WHERE node_id = :node_id AND uuid IN :uuids
-        AND bound_to IS NULL AND missing = 0 AND (unit = 'slice' OR mig_mode = 0)
+    UPDATE node_gpus SET bound_to = :holder, updated_at = {now}
+    WHERE node_id = :node_id AND uuid = :part AND bound_to IS NULL AND missing = 0 AND (unit = 'slice' OR mig_mode = 0)
 """)
-UNBIND = Sql("UPDATE node_gpus SET bound_to = NULL, updated_at = {now}" + _OF_INSTANCE + " [AND uuid IN :uuids]")
+UNBIND = Sql("""
+    UPDATE node_gpus SET bound_to = NULL, updated_at = {now}
+    WHERE node_id = :node_id AND uuid = :part AND bound_to = :holder
+""")
 TAKE_COUNTED = Sql("""
-    UPDATE node_gpu_pools SET used = used + :count, updated_at = {now}
-    WHERE node_id = :node_id AND profile = :profile AND used + :count <= total
+    UPDATE node_gpu_pools SET used = used + :amount, updated_at = {now}
+    WHERE node_id = :node_id AND profile = :profile AND used + :amount <= total
 """)
 RETURN_COUNTED = Sql("""
-    UPDATE node_gpu_pools SET used = {greatest}(0, used - :count), updated_at = {now}
+    UPDATE node_gpu_pools SET used = {greatest}(0, used - :amount), updated_at = {now}
     WHERE node_id = :node_id AND profile = :profile
+""")
+# A charge does not name its units, so the verification counts them by holder.
+COUNTERS = Sql("""
+    SELECT node_id, profile, '' AS holder, used FROM node_gpu_pools [WHERE node_id = :node_id]
+    UNION ALL SELECT node_id, '', bound_to, COUNT(*) FROM node_gpus WHERE bound_to IS NOT NULL [AND node_id = :node_id]
+    GROUP BY node_id, bound_to
+""")
+SET_COUNTED = Sql("""
+    INSERT INTO node_gpu_pools (node_id, profile, used, updated_at) VALUES (:node_id, :profile, :used, {now})
+    {or_update} used = :used, updated_at = {now}
+""")
+REPORTED_TODAY = Sql("""
+    SELECT id FROM events WHERE object_type = 'instance' AND object_id = :uuid AND message = :message
+        AND at > {now} - 86400 * 1000000 LIMIT 1
 """)
 
 
@@ -137,50 +168,69 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, NodeGpus]:
     return {node_id: NodeGpus(kind, tuple(units[node_id]), pools[node_id]) for node_id, kind in kinds.items()}
 
 
-class Stock:
-    """The GPUs of some locked nodes. They are read once, however many instances take some."""
-
-    def __init__(self, conn: Connection, node_ids: Collection[int]) -> None:
-        self._conn = conn
-        self._inventories = {node_id: known.inventory() for node_id, known in of_nodes(conn, node_ids).items()}
-
-    def take(
-        self, node_id: int, instance_uuid: str, request: GpuRequest, required: tuple[str, ...] = ()
-    ) -> tuple[str, ...] | None:
-        """Allocate GPUs. Return the bound units, nothing if they come from a pool, or None if too few are free.
-
-        `required` are the units that the domain has already: it gets exactly these or none. It is never in a batch.
-        """
-        conn = self._conn
-        inventory = self._inventories.get(node_id, NO_GPUS)
-        uuids = choose(inventory, request)
-        if uuids and required:
-            units: tuple[GpuDevice | MigInstance, ...] = (*inventory.devices, *inventory.instances)
-            free = {unit.uuid for unit in units if unit.is_free}
-            uuids = required if len(required) == request.count and free.issuperset(required) else None
-        if uuids is None:
-            return None
-        if not uuids:
-            if not TAKE_COUNTED.run(conn, node_id=node_id, profile=request.profile, count=request.count).rowcount:
-                return None
-        elif not bind(conn, node_id, instance_uuid, uuids):  # another node has taken one over
-            UNBIND.run(conn, instance_uuid=instance_uuid, node_id=node_id, uuids=uuids)
-            return None
-        self._inventories[node_id] = with_bound(inventory, request, instance_uuid)
-        return uuids
+def take_statement(key: CounterKey) -> Sql:
+    return BIND if key.part else TAKE_COUNTED
 
 
-def bind(conn: Connection, node_id: int, instance_uuid: str, uuids: Sequence[str]) -> bool:
-    """Bind free units. On False, one was not free, and the caller must undo the others."""
-    return BIND.run(conn, uuids=uuids, node_id=node_id, instance_uuid=instance_uuid).rowcount == len(uuids)
+def give_back_statement(key: CounterKey) -> Sql:
+    return UNBIND if key.part else RETURN_COUNTED
 
 
-def release(conn: Connection, charge: Charge) -> None:
-    """Free the GPUs of one charge, on its node only."""
+def holdings_of(conn: Connection, charge: Charge) -> list[Holding]:
+    name = name_of(charge.gpus.profile)
+    holdings = [Holding(name, charge.gpus_counted)] if charge.gpus_counted else []
     if charge.gpus.count > charge.gpus_counted:
-        UNBIND.run(conn, instance_uuid=charge.instance_uuid, node_id=charge.node_id, uuids=None)
-    if charge.gpus_counted:
-        RETURN_COUNTED.run(conn, node_id=charge.node_id, profile=charge.gpus.profile, count=charge.gpus_counted)
+        uuids = BOUND.scalars(conn, instance_uuid=charge.instance_uuid, node_id=charge.node_id)
+        holdings += [Holding(name, 1, uuid) for uuid in uuids]
+    return holdings
+
+
+def stored_counters(conn: Connection, node_id: int | None) -> dict[CounterKey, int]:
+    """Return the use of each pool, and the number of units of each holder, whose uuid is then the `part`."""
+    rows = COUNTERS.run(conn, node_id=node_id)
+    return {CounterKey(row.node_id, name_of(row.profile), row.holder): int(row.used) for row in rows}
+
+
+def expected_counters(charge: Charge) -> dict[CounterKey, int]:
+    """Return what a charge adds to `stored_counters`."""
+    return {
+        CounterKey(charge.node_id, name_of(charge.gpus.profile)): charge.gpus_counted,
+        CounterKey(charge.node_id, GPUS, charge.instance_uuid): charge.gpus.count - charge.gpus_counted,
+    }
+
+
+def counter_name(key: CounterKey) -> str:
+    return f"gpus bound to {key.part}" if key.part else f"gpus_used {profile_of(key.name)}".strip()
+
+
+def set_counter(conn: Connection, key: CounterKey, count: int) -> bool:
+    """Correct one of `stored_counters`. False: too few units are free."""
+    node_id, name, holder = key
+    if not holder:
+        SET_COUNTED.run(conn, node_id=node_id, profile=profile_of(name), used=count)
+        return True
+    known = of_node(conn, node_id)
+    bound = [unit.uuid for unit in known.units if unit.bound_to == holder]
+    payload = {"node_id": node_id, "bound": len(bound), "charged": count}
+    if surplus := bound[count:]:
+        for uuid in surplus:
+            UNBIND.run(conn, node_id=node_id, part=uuid, holder=holder)
+        events.record(conn, "instance", holder, CORRECTED, {**payload, "unbound_uuids": surplus}, "warning")
+        return True
+    (request,) = (charge.gpus for charge in charges.of_instance(conn, holder) if charge.node_id == node_id)
+    missing = count - len(bound)
+    uuids = choose(known.inventory(), replace(request, count=missing))
+    if uuids and bind(conn, node_id, holder, uuids):
+        events.record(conn, "instance", holder, CORRECTED, {**payload, "bound_uuids": list(uuids)}, "warning")
+        return True
+    if not REPORTED_TODAY.first(conn, uuid=holder, message=CANNOT_BIND):
+        events.record(conn, "instance", holder, CANNOT_BIND, {**payload, "missing": missing}, "error")
+    return False
+
+
+def bind(conn: Connection, node_id: int, holder: str, uuids: Sequence[str]) -> bool:
+    """Give free units to a charge that exists already."""
+    return all(BIND.run(conn, node_id=node_id, part=uuid, holder=holder).rowcount for uuid in uuids)
 
 
 def held_by(db: Database, instance_uuid: str, node_id: int) -> dict[str, BoundUnit]:

@@ -4,17 +4,20 @@ The destination holds an incoming charge in the new size, without a payer. If th
 increase from the start. The primary charge records it in `ahead_*`, so an instance always has one payer.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, locked_neighbours, release
+from fleet.ledger.capacity import charges, holdings, locked_neighbours, release
 from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback, SettleMove, Written
-from fleet.ledger.records import events
+from fleet.ledger.records import events, instances
 from fleet.model.admission import Charge, Refused, Stage
+from fleet.model.custom_resources import amounts_of
 from fleet.model.resources import Amounts
+from fleet.model.supply import Holding
 
 PAY_AHEAD = Sql(f"UPDATE charges SET {each('ahead_# = :#')} WHERE id = :id")
 ARRIVE = Sql("""
@@ -27,15 +30,16 @@ TOUCH = Sql("UPDATE instances SET updated_at = {now} WHERE uuid = :uuid")
 REVISION = Sql("SELECT revision FROM instances WHERE uuid = :uuid")
 
 
-def begin(conn: Connection, growth: ReserveCharge) -> Charge:
-    """Lock, check and return the primary charge, after the incoming one was inserted."""
+def begin(conn: Connection, growth: ReserveCharge, seen: Sequence[Holding]) -> Charge:
+    """Lock, check and return the primary charge, after the incoming one was inserted. It must still hold `seen`."""
+    expected = (growth.held, growth.gpus, growth.sleepy, seen)
     # A concurrent release has either deleted the primary charge already, or will find the incoming one.
     primary = next(iter(charges.lock(conn, growth.instance_uuid, "primary")), None)
     if primary is None:
         reason = "nothing_to_move"
     elif primary.node_id == growth.node_id:
         reason = "already_there"  # the GPUs of two charges on one node could not be told apart
-    elif (primary.amounts, primary.gpus, primary.sleepy) != (growth.held, growth.gpus, growth.sleepy):
+    elif (primary.amounts, primary.gpus, primary.sleepy, primary.holdings) != expected:
         reason = "charge_changed"  # settling would undo that change
     elif growth.revision is not None and REVISION.scalar(conn, uuid=growth.instance_uuid) != growth.revision:
         raise Rollback(Outdated("instance"))  # an update locks the primary charge too, so none is under way
@@ -58,6 +62,7 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     about_breaks = locked_neighbours.left_behind(conn, stays, incoming.placed_at_us)
     batch = Batch(conn)
     refunds = release.Credits(conn, uuid)
+    holdings.release(conn, [leaves], [stays])
     DELETE.into(batch, id=leaves.charge_id)
     refunds.remove_from_node(batch, leaves, nodes[leaves.node_id])
     if stays is incoming:
@@ -71,6 +76,8 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     if isinstance(wanted, SettleMove):
         ends = {"from_node_id": primary.node_id, "to_node_id": incoming.node_id}
         events.record(batch, "instance", uuid, "instance move settled", ends)
+        if amounts_of(incoming.holdings) != amounts_of(primary.holdings):  # it has moved for a resize
+            instances.set_custom_resources(batch, uuid, amounts_of(incoming.holdings))
     else:
         payload = {"node_id": primary.node_id, "refused_node_id": incoming.node_id, "reason": wanted.reason}
         events.record(batch, "instance", uuid, "instance move aborted", payload, "warning")

@@ -1,17 +1,20 @@
 """The state of one growth in `admission.grow`, and the steps that are the same alone and in a batch."""
 
+from collections import Counter
 from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import locked_neighbours, locked_rules, payer
-from fleet.ledger.capacity.gpus import Stock
+from fleet.ledger.capacity import charges, holdings, locked_neighbours, locked_rules, payer
+from fleet.ledger.capacity.holdings import LockedStocks
 from fleet.ledger.capacity.vicinity import Change, Vicinity
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.plan import AddCharge, Growth, Plan, ResizeCharge
+from fleet.ledger.plan import AddCharge, Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
-from fleet.model.admission import Admitted
+from fleet.model.admission import Admitted, Charge, Refused, Stage
+from fleet.model.gpu_inventory import GPUS, is_gpu, uuids_of
+from fleet.model.supply import Holding, only_shared, totals_of, use_of
 
 
 class Admission:
@@ -28,8 +31,8 @@ class Admission:
         self.claim: str | None = None
         self.may_be_watched = growth.arrival is not None  # a constraint of another instance may refer to its tags
         self.on_shared_storage = False
-        self.gpus = growth.gpus.count  # of its charge
-        self.gpus_counted = 0  # those of them that come from a pool
+        self.before: Charge | None = None  # its primary charge, unless this is its first
+        self.holdings: tuple[Holding, ...] = ()  # of its new charge
 
     def node_values(self) -> dict[str, Any]:
         """Return the values for the statement that charges the node."""
@@ -50,6 +53,7 @@ class Admission:
     def charge_values(self) -> dict[str, Any]:
         """Return the values for the row in `charges`."""
         growth = self.growth
+        gpus = [holding for holding in self.holdings if is_gpu(holding.name)]
         return {
             **growth.added.as_dict(),
             "instance_uuid": growth.instance_uuid,
@@ -58,8 +62,9 @@ class Admission:
             "sleepy": growth.sleepy,
             "settled": growth.settled,
             "settles_in_us": growth.settles_in_seconds * 1_000_000 if isinstance(growth, AddCharge) else 0,
-            "gpus": self.gpus,
-            "gpus_counted": self.gpus_counted,
+            "holdings": charges.holdings_column(self.holdings),
+            "gpus": sum(holding.amount for holding in gpus),
+            "gpus_counted": sum(holding.amount for holding in gpus if not holding.part),
             "gpu_kind": growth.gpus.kind,
             "gpu_profile": growth.gpus.profile,
         }
@@ -74,8 +79,17 @@ class Admission:
         return self.may_be_watched or (self.guards is not None and self.guards.rules is not None)
 
     @property
-    def needs_gpus(self) -> bool:
-        return self.growth.gpus.count > 0 and not isinstance(self.growth, ResizeCharge)
+    def held(self) -> tuple[Holding, ...]:
+        """What the instance has before this growth, without GPUs."""
+        return self.before.holdings if self.before else ()
+
+    @property
+    def added_resources(self) -> Counter[str]:
+        """What the instance holds more than before, by resource. Only a first charge adds GPUs."""
+        added = totals_of(self.holdings) - totals_of(self.held)
+        if not isinstance(self.growth, AddCharge):
+            del added[GPUS]
+        return added
 
     @property
     def keeps_reserve(self) -> bool:
@@ -95,26 +109,52 @@ class Admission:
             self.result = replace(self.result, breaks=verdict)
         return None
 
-    def take_gpus(self, stock: Stock) -> bool:
-        """Return False if too few are free. A growth without guards records a fact, so it goes on without them."""
-        if not self.needs_gpus:
-            return True
+    def read_charge(self, conn: Connection) -> None:
+        """Read what the instance has so far. A move does not lock its source, so `moves.begin` compares this again."""
+        if not isinstance(self.growth, AddCharge):
+            self.before = next(iter(charges.of_instance(conn, self.growth.instance_uuid, "primary")), None)
+
+    def take_supplies(self, conn: Connection, stocks: LockedStocks) -> Refused | None:
+        """Step 3. A growth without guards records a fact, so it goes above a count, or on without its GPUs."""
         growth = self.growth
-        uuids = stock.take(growth.node_id, growth.instance_uuid, growth.gpus, growth.gpu_uuids)
-        if uuids is not None:
-            self.gpus_counted = growth.gpus.count - len(uuids)
-            self.result = replace(self.result, gpu_uuids=uuids)
-            payload = {"node_id": growth.node_id, "gpu_uuids": list(uuids), "gpus_counted": self.gpus_counted}
+        needs = growth.needs
+        in_place = isinstance(growth, ResizeCharge)
+        if isinstance(growth, ResizeCharge) and not growth.sets_resources:
+            return None
+        if not needs and not (self.before and (self.held or self.before.gpus.count)):
+            return None
+        stock = stocks.of_node(growth.node_id)
+        usable = self.held if in_place else only_shared(self.held)
+        chosen = stock.fit(needs, usable)
+        if chosen is None and self.guards is None:
+            chosen = stock.overdraw(needs, usable)
+        before = use_of([(growth.node_id, usable)])
+        is_guarded = self.guards is not None
+        if chosen is None or not stocks.take(growth.node_id, growth.instance_uuid, chosen, before, guarded=is_guarded):
+            figures = tuple(stock.figure(need, usable) for need in needs)
+            exceeded = [figure for figure in figures if figure.exceeded] or figures
+            return Refused(growth.node_id, Stage.GPU if exceeded[0].dimension == GPUS else Stage.RESOURCES, figures)
+        self.holdings = chosen
+        if self.before and not isinstance(growth, ReserveCharge):  # the new holdings replace the old ones
+            old = before if in_place else holdings.use_by(conn, [self.before])
+            holdings.give_back(conn, growth.instance_uuid, old - use_of([(growth.node_id, chosen)]))
+        if growth.gpus.count and not in_place:
+            self._note_gpus()
+        return None
+
+    def _note_gpus(self) -> None:
+        growth = self.growth
+        uuids = uuids_of(self.holdings)
+        self.result = replace(self.result, gpu_uuids=uuids)
+        if GPUS in totals_of(self.holdings):
+            counted = growth.gpus.count - len(uuids)
+            payload = {"node_id": growth.node_id, "gpu_uuids": list(uuids), "gpus_counted": counted}
             event = Event("instance", growth.instance_uuid, "gpus bound to instance", payload)
-        elif self.guards is None:
-            self.gpus = 0
+        else:
             message = "gpus of an instance are not known where its domain is"
             payload = {"node_id": growth.node_id, "gpus": growth.gpus.count}
             event = Event("instance", growth.instance_uuid, message, payload, "error")
-        else:
-            return False
         self.plan = replace(self.plan, events=(event, *self.plan.events))
-        return True
 
     def charge_payer(self, conn: Connection) -> None:
         hard = self.guards is not None and self.guards.claim_hard

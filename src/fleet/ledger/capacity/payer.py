@@ -35,7 +35,7 @@ def charge(
         if row := claim_charges.charge(conn, claim, paid, unchecked=unchecked if hard else None):
             over = tuple(figure for figure in cluster.headroom(row, less=paid).figures(paid) if figure.exceeded)
             if over:
-                _record_overage(conn, growth, over)
+                record_overage(conn, growth, over)
             claim_charges.update_overage(conn, row, before=-paid)
             return claim, over
         refunds = Credits(conn, growth.instance_uuid)
@@ -52,7 +52,7 @@ def charge(
     return None, ()
 
 
-def _record_overage(conn: Connection, growth: Growth, over: tuple[DimensionFigure, ...]) -> None:
+def record_overage(conn: Connection, growth: Growth, over: tuple[DimensionFigure, ...]) -> None:
     node = node_rows.name_of(conn, growth.node_id)
     uuid = growth.instance_uuid
     payload = {"node": node, "namespace": growth.namespace, "claim_dimensions": [figure.as_dict() for figure in over]}

@@ -2,13 +2,12 @@
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import cluster, gpus, storages
+from fleet.ledger.capacity import cluster, storages
 from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, decimal_of
 from fleet.ledger.plan import Growth, GuardRefused, Guards, Plan, ResizeCharge
 from fleet.model.admission import Refused, Stage
-from fleet.model.gpu_inventory import free_units, owned_units
 from fleet.model.resources import DIMENSIONS, DimensionFigure
 
 NODE = Sql("SELECT c.*, {now} - c.sample_at AS age_us FROM scheduler_node_capacity c WHERE node_id = :node_id")
@@ -22,12 +21,6 @@ def explain(db: Database, plan: Plan, refused: GuardRefused) -> Refused:
         assert plan.guards is not None
         with db.read() as conn:
             return _node(conn, growth, plan.guards)
-    if stage is Stage.GPU:
-        inventory = gpus.of_node(db, growth.node_id).inventory()
-        owned = owned_units(inventory, growth.gpus)
-        free = free_units(inventory, growth.gpus)
-        figure = DimensionFigure.of("gpus", limit=owned, used=owned - free, requested=growth.gpus.count)
-        return Refused(growth.node_id, stage, (figure,))
     row = cluster.require(cluster.READ.first(db))
     grows = growth.held is not None
     unclaimed = cluster.unclaimed(row).figures(growth.paid, grows=grows)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger import plan_rows
-from fleet.ledger.capacity import charges, gpus, pending, storages
+from fleet.ledger.capacity import charges, holdings, pending, storages
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
@@ -21,7 +21,7 @@ from fleet.model.resources import DIMENSIONS, Amounts
 RELEASED = "instance placement released"
 CLAMPED = "capacity counter clamped at zero"
 
-NODES = Sql("SELECT node_id FROM charges WHERE instance_uuid = :uuid")
+NODES = Sql("SELECT node_id, holdings FROM charges WHERE instance_uuid = :uuid")
 DELETE = Sql("DELETE FROM charges WHERE instance_uuid = :uuid")
 CREDIT_NODE = Sql(f"""
     UPDATE scheduler_node_capacity SET {each("used_# = {greatest}(0, used_# - :#)", DIMENSIONS)},
@@ -62,8 +62,7 @@ class Credits:
         self.clamped: list[Record] = []
 
     def remove_from_node(self, target: Connection | Batch, charge: Charge, node: Record | None) -> None:
-        """Return a whole charge with its GPUs. `node` is the locked capacity row, if the node has one."""
-        gpus.release(self._conn, charge)
+        """Return the amounts of a whole charge. `node` is the locked capacity row, if the node has one."""
         if node is not None:
             self.to_node(target, node, charge.amounts, pending.amounts(charge, node["sample_at"]), sleepy=charge.sleepy)
 
@@ -103,9 +102,11 @@ class Credits:
 
 
 def lock_charges(conn: Connection, uuid: str) -> tuple[list[Charge], dict[int, Record | None]]:
-    """Lock an instance's nodes, storages and charges. Return the charges, and the capacity rows by node id."""
-    nodes = {node_id: node_rows.lock(conn, node_id) for node_id in sorted(NODES.scalars(conn, uuid=uuid))}
+    """Lock an instance's nodes, shared counters and charges. Return the charges, and the capacity rows by node id."""
+    rows = NODES.all(conn, uuid=uuid)
+    nodes = {node_id: node_rows.lock(conn, node_id) for node_id in sorted(row["node_id"] for row in rows)}
     storages.lock(conn, {node["storage"] for node in nodes.values() if node and node["storage"]})
+    holdings.lock_shared(conn, {one.shared for row in rows for one in charges.holdings_of(row["holdings"])})
     held = charges.lock(conn, uuid)
     if any(charge.node_id not in nodes for charge in held):
         raise ChargeMovedError(uuid)
@@ -118,6 +119,7 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
     held, nodes = lock_charges(conn, uuid)
     batch = Batch(conn)
     refunds = Credits(conn, uuid)
+    holdings.release(conn, held)
     DELETE.into(batch, uuid=uuid)
     for charge in held:
         refunds.remove_from_node(batch, charge, nodes[charge.node_id])

@@ -17,9 +17,10 @@ from fleet.ledger.plan import ResizeCharge, Rollback
 from fleet.model import capacity
 from fleet.model.admission import AlreadyPlaced, Charge, Refused, Stage
 from fleet.model.resources import Amounts
+from fleet.model.supply import Holding, totals_of
 
 REWRITE = Sql(f"""
-    UPDATE charges SET {each("# = :#, grown_# = :grown_#")},
+    UPDATE charges SET {each("# = :#, grown_# = :grown_#")}, holdings = :holdings,
         grown_at = CASE WHEN :grows = 1 THEN {{now}} ELSE grown_at END
     WHERE id = :id
 """)
@@ -42,7 +43,7 @@ def early_result(growth: ResizeCharge, held: Sequence[Charge]) -> AlreadyPlaced 
         reason = "no_charge"
     elif primary.node_id != growth.node_id:
         reason = "charge_elsewhere"
-    elif primary.amounts == growth.amounts:
+    elif primary.amounts == growth.amounts and not _changes_holdings(growth, primary):
         return AlreadyPlaced(growth.node_id)
     elif len(held) > 1:
         reason = "charge_moving"  # settling the move would undo the resize
@@ -53,7 +54,11 @@ def early_result(growth: ResizeCharge, held: Sequence[Charge]) -> AlreadyPlaced 
     return Refused(growth.node_id, Stage.NODE, ineligible=reason)
 
 
-def rewrite(conn: Connection, growth: ResizeCharge, refunds: Credits) -> Charge:
+def _changes_holdings(growth: ResizeCharge, charge: Charge) -> bool:
+    return growth.sets_resources and totals_of(growth.resources) != totals_of(charge.holdings)
+
+
+def rewrite(conn: Connection, growth: ResizeCharge, holdings: Sequence[Holding], refunds: Credits) -> Charge:
     """Store the new size, credit the node with what shrinks, and return the old charge."""
     # Lock only the primary charge: a move that begins holds its incoming one while it waits for the primary.
     uuid = growth.instance_uuid
@@ -66,7 +71,8 @@ def rewrite(conn: Connection, growth: ResizeCharge, refunds: Credits) -> Charge:
     # Growth that the sample includes is dropped. Shrinking reduces the rest.
     grown = (pending.grown_since(before, sample_at) + growth.amounts - before.amounts).floored()
     values = {**growth.amounts.as_dict(), **columns_of(grown=grown)}
-    REWRITE.run(conn, values, grows=growth.added != Amounts(), id=before.charge_id)
+    column = charges.holdings_column(holdings if growth.sets_resources else before.holdings)
+    REWRITE.run(conn, values, holdings=column, grows=growth.added != Amounts(), id=before.charge_id)
     shrunk = (before.amounts - growth.amounts).floored()
     if node and shrunk != Amounts():
         after = replace(before, amounts=growth.amounts, grown=grown, grown_at_us=sample_at)

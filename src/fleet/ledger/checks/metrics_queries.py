@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity.cluster import by_dimension
+from fleet.ledger.claims import quotas
 from fleet.ledger.claims.claim_views import NEVER_US
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql, each, from_row
+from fleet.ledger.db.statements import Record, Sql, each, from_row
 from fleet.ledger.records.instance_states import ALL_PAUSED, ALL_SLEEPING, IS_PENDING, LIVE, STORED_AS
 from fleet.model.resources import CLUSTER_DIMENSIONS
 
@@ -72,12 +73,17 @@ def read(db: Database) -> Figures:
             unlimited={name: bool(cluster.get(f"unlimited_{name}")) for name in CLUSTER_DIMENSIONS},
             operations=OPERATIONS.load(OperationFigures, conn),
             instances=_instances_by_state(conn),
-            claims=[
-                from_row(ClaimFigures, row, limits=by_dimension(row, "limit"), used=by_dimension(row, "used"))
-                for row in CLAIMS.all(conn, limit=CLAIMS_SHOWN_MAX)
-            ],
+            claims=[_claim_figures(conn, row) for row in CLAIMS.all(conn, limit=CLAIMS_SHOWN_MAX)],
             claims_active=CLAIMS_ACTIVE.scalar(conn),
         )
+
+
+def _claim_figures(conn: Connection, row: Record) -> ClaimFigures:
+    limits = quotas.limits_of(row)
+    used = quotas.use(conn, row["namespace"], limits)
+    return from_row(
+        ClaimFigures, row, limits=by_dimension(row, "limit") | limits, used=by_dimension(row, "used") | used
+    )
 
 
 def _instances_by_state(conn: Connection) -> Mapping[str, int]:

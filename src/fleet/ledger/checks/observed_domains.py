@@ -18,6 +18,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted
+from fleet.model.custom_resources import amounts_of, needs_of
 from fleet.model.domain import ComparedNode
 from fleet.model.lifecycle import InstanceState
 
@@ -131,8 +132,16 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
     growth: Growth = AddCharge.of(seen, settled=True)
     if held:
         (old,) = held
-        size = {"amounts": old.amounts, "held": old.amounts, "gpus": old.gpus, "sleepy": old.sleepy}
-        growth = RedirectCharge.of(seen, from_node_id=old.node_id, settled=True, **size)
+        growth = RedirectCharge.of(
+            seen,
+            from_node_id=old.node_id,
+            settled=True,
+            amounts=old.amounts,
+            held=old.amounts,
+            gpus=old.gpus,
+            resources=needs_of(amounts_of(old.holdings)),
+            sleepy=old.sleepy,
+        )
     payload = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
     event = Event("instance", uuid, RECORDED, {**payload, **growth.amounts.as_dict()}, "warning")
     moved = InstanceChange(uuid=uuid, node_id=seen.node_id, optional=True)

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import release, storages, totals
-from fleet.ledger.checks import demand, expected_gpus, expected_totals
+from fleet.ledger.checks import demand, expected_holdings, expected_totals
 from fleet.ledger.checks.expected_totals import CLUSTER_COLUMNS, NODE_COLUMNS, Figures, wrong
 from fleet.ledger.claims import claim_charges, rehome
 from fleet.ledger.db.database import Database
@@ -23,6 +23,7 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.records import events, leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.model.supply import NO_NODE
 
 R = TypeVar("R")
 CORRECTED = "capacity counter corrected"
@@ -103,10 +104,12 @@ def reconcile(
     recounted = for_each("node", _miscounted(db), partial(fenced, _recount))
     with db.read() as conn:
         nodes = expected_totals.nodes(conn)
+        counters = expected_holdings.differences(conn)
         repairs: list[tuple[str, Callable[..., Figures], list[Any]]] = [
             ("node", _fix_node, [node_id for node_id, figures in nodes.items() if wrong(figures)]),
             ("claim", _fix_claim, [uuid for uuid, figures in expected_totals.claims(conn).items() if wrong(figures)]),
-            ("node", expected_gpus.repair, sorted({found.node_id for found in expected_gpus.differences(conn)})),
+            ("node", expected_holdings.repair_node, sorted({key.node_id for key in counters} - {NO_NODE})),
+            ("shared", expected_holdings.repair_shared, [key.name for key in counters if key.node_id == NO_NODE]),
             ("storage", storages.recount, [name for name, figures in storages.figures(conn).items() if wrong(figures)]),
         ]
     between()

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import storages
-from fleet.ledger.checks import expected_gpus, expected_totals
+from fleet.ledger.checks import expected_holdings, expected_totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, supplies
 from fleet.model.resources import DIMENSIONS
 
 WITHOUT_INSTANCE = Sql("""
@@ -38,9 +38,12 @@ CHARGED_ELSEWHERE = Sql("""
     WHERE i.state <> 'deleted' AND (i.node_id IS NULL OR i.node_id <> ch.node_id) ORDER BY i.uuid
 """)
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} ORDER BY n.id")
-POOLS_OVER = Sql("""
-    SELECT n.name, p.profile, p.used, p.total FROM node_gpu_pools p JOIN nodes n ON n.id = p.node_id
-    WHERE p.used > p.total ORDER BY p.node_id, p.profile
+SUPPLIES_OVER = Sql(f"""
+    SELECT n.name AS node, o.* FROM (
+        SELECT node_id, 'gpus' AS name, profile AS part, used, total FROM node_gpu_pools
+        UNION ALL SELECT r.node_id, r.name, r.part, COALESCE(s.used, r.used), r.total
+        FROM node_resources r {supplies.WITH_SHARED}) o
+    JOIN nodes n ON n.id = o.node_id WHERE o.used > o.total ORDER BY o.node_id, o.name, o.part
 """)
 
 
@@ -91,8 +94,8 @@ def _differences(conn: Connection) -> Iterator[Difference]:
     for name, figures in counters.items():
         for figure, values in expected_totals.wrong(figures).items():
             yield Difference(name, figure, *values)
-    for found in expected_gpus.differences(conn):
-        yield Difference(f"node {found.node_id}", found.figure, found.stored, found.expected.count)
+    for key, values in expected_holdings.differences(conn).items():
+        yield Difference(expected_holdings.row_name(key), expected_holdings.counter_name(key), *values)
     for figure, statement in (("instance", WITHOUT_INSTANCE), ("move", HALF_A_MOVE), ("node", WITHOUT_NODE)):
         for row in statement.run(conn):
             yield Difference(f"charge {row.instance_uuid}", figure, f"{row.role} on node {row.node_id}", row.problem)
@@ -109,5 +112,5 @@ def _over_limit(conn: Connection) -> Iterator[OverLimit]:
             limit = row[f"limit_{name}"]
             if limit is not None and used > limit:
                 yield OverLimit(row["name"], name, used, limit)
-    for pool in POOLS_OVER.run(conn):
-        yield OverLimit(pool.name, f"gpus {pool.profile}".strip(), pool.used, pool.total)
+    for supply in SUPPLIES_OVER.run(conn):
+        yield OverLimit(supply.node, f"{supply.name} {supply.part}".strip(), supply.used, supply.total)

@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
 from fleet.ledger.capacity import cluster, failure_reserve
-from fleet.ledger.claims import claim_charges, claim_views, rehome
+from fleet.ledger.claims import claim_charges, claim_views, quotas, rehome
 from fleet.ledger.claims.claim_charges import overage
 from fleet.ledger.claims.claim_views import NEVER_US, ClaimView, expiry_text, view_of
 from fleet.ledger.db.database import Database
@@ -22,6 +22,7 @@ from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
 from fleet.ledger.plan_rows import HOLD_NAMESPACE
 from fleet.ledger.records import cluster_config, events, idempotency
+from fleet.model import custom_resources
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
 
@@ -33,12 +34,14 @@ GRANT_ATTEMPTS_MAX = 4  # a grant starts again if the claim that blocked it has 
 PAID = Sql(f"SELECT COUNT(*) AS charges, {each('COALESCE(SUM(# + ahead_#), 0) AS #')} FROM charges WHERE payer = :uuid")
 # The shared lock keeps the namespace from being deleted before the commit.
 INSERT = Sql(f"""
-    INSERT INTO namespace_claims (uuid, namespace, {each("limit_#, used_#")}, expires_at, created_at, updated_at)
-    SELECT :uuid, name, {each(":limit_#, :used_#")}, COALESCE(:never_us, {{now}} + :seconds * 1000000), {{now}}, {{now}}
+    INSERT INTO namespace_claims (uuid, namespace, {each("limit_#, used_#")}, limit_resources, expires_at, created_at,
+        updated_at)
+    SELECT :uuid, name, {each(":limit_#, :used_#")}, :limit_resources,
+        COALESCE(:never_us, {{now}} + :seconds * 1000000), {{now}}, {{now}}
     FROM namespaces WHERE name = :namespace AND deleted_at IS NULL {{share}}
 """)
 CHANGE = Sql(f"""
-    UPDATE namespace_claims SET {each("limit_# = :#")}, updated_at = {{now}},
+    UPDATE namespace_claims SET {each("limit_# = :#")}, limit_resources = :limit_resources, updated_at = {{now}},
         expires_at = COALESCE(:never_us, {{now}} + :seconds * 1000000, expires_at)
     WHERE uuid = :uuid
 """)
@@ -116,9 +119,12 @@ def grant(
     uuid: str,
     by: str = "",
     keyed: idempotency.Keyed | None = None,
+    resources: Mapping[str, int] | None = None,
 ) -> Granted | ClaimRefused:
     """Reserve `limits` for a namespace under a new `uuid`. An idempotency key in use also gives `claim_exists`."""
     expiry = _expiry_values(lifetime)
+    column = quotas.column_of(resources or {})
+    about_quotas = {"limit_resources": resources} if resources else {}
 
     def work(conn: Connection) -> Granted:
         idempotency.keep(conn, keyed, {})  # the key comes first in the lock order; its answer follows below
@@ -126,14 +132,14 @@ def grant(
             rehome.SET_PAYER.run(conn, ids=ids, uuid=uuid)
         paid = PAID.one(conn, uuid=uuid)
         figures = columns_of(limit=limits, used=amounts_of(paid))
-        if INSERT.run(conn, figures, uuid=uuid, namespace=namespace, **expiry).rowcount == 0:
+        if INSERT.run(conn, figures, uuid=uuid, namespace=namespace, limit_resources=column, **expiry).rowcount == 0:
             raise _GrantRollback(lambda _db: ClaimRefused("not_found"))
-        claim = view_of(claim_charges.READ.one(conn, uuid=uuid))
+        claim = view_of(conn, claim_charges.READ.one(conn, uuid=uuid))
         if keyed is not None:
             idempotency.SET_ANSWER.run(conn, idempotency.row_of(keyed, claim.as_dict()))
-        request = {"claim": uuid, **columns_of(limit=limits), "expires_in_seconds": expiry["seconds"]}
+        request = {"claim": uuid, **columns_of(limit=limits), **about_quotas, "expires_in_seconds": expiry["seconds"]}
         events.record(conn, "namespace", namespace, "create namespace claim request from REST API", request, by=by)
-        payload = {**figures, "charges": paid["charges"], "expires_at": claim.expires_at}
+        payload = {**figures, **about_quotas, "charges": paid["charges"], "expires_at": claim.expires_at}
         events.record(conn, "claim", uuid, "db record created", payload, by=by)
         _Reservation(limits, overage(figures), claim.used, is_new=True).apply(conn)
         return claim
@@ -152,9 +158,18 @@ def grant(
 
 
 def change(
-    db: Database, uuid: str, limits: Mapping[str, int], lifetime: ClaimLifetime | None = None, *, by: str = ""
+    db: Database,
+    uuid: str,
+    limits: Mapping[str, int],
+    lifetime: ClaimLifetime | None = None,
+    *,
+    by: str = "",
+    resources: Mapping[str, int | None] | None = None,
 ) -> Granted | ClaimRefused:
-    """Set the given limits, and the expiry counted from now. One dimension may grow while another shrinks."""
+    """Set the given limits, and the expiry counted from now. One dimension may grow while another shrinks.
+
+    In `resources`, None removes a quota.
+    """
     expiry = _expiry_values(lifetime)
 
     def work(conn: Connection) -> Granted | ClaimRefused:
@@ -171,14 +186,22 @@ def change(
         changed = {name: limits[name] for name in CLUSTER_DIMENSIONS if limits.get(name, old[name]) != old[name]}
         lowered = {name: limit for name, limit in changed.items() if limit < old[name]}
         figures = cluster.Headroom(lowered, cluster.by_dimension(row, "used")).figures(Amounts())
+        old_quotas = quotas.limits_of(row)
+        new_quotas = custom_resources.merged(
+            old_quotas, resources or {}, "limit_resources", custom_resources.DECLARED_MAX
+        )
+        figures += _lowered_quotas(conn, row["namespace"], old_quotas, new_quotas)
         if any(figure.exceeded for figure in figures):
             return ClaimRefused("claim_below_usage", figures)
-        CHANGE.run(conn, old | changed, uuid=uuid, **expiry)
+        CHANGE.run(conn, old | changed, uuid=uuid, limit_resources=quotas.column_of(new_quotas), **expiry)
         after = claim_charges.READ.one(conn, uuid=uuid)
         payload: dict[str, Any] = {
             "old": {f"limit_{name}": old[name] for name in changed},
             "new": {f"limit_{name}": limit for name, limit in changed.items()},
         }
+        if new_quotas != old_quotas:
+            payload["old"]["limit_resources"] = old_quotas
+            payload["new"]["limit_resources"] = new_quotas
         if lifetime is not None:
             payload["old"]["expires_at"] = expiry_text(row["expires_at"])
             payload["new"]["expires_at"] = expiry_text(after["expires_at"])
@@ -188,7 +211,7 @@ def change(
         if changed:
             delta = amounts_of(after, "limit_") - amounts_of(old)
             _Reservation(delta, overage(after) - overage(row), Amounts(), is_new=False).apply(conn)
-        return view_of(after)
+        return view_of(conn, after)
 
     return _or_refusal(db, lambda: db.unit(work))
 
@@ -198,7 +221,7 @@ def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
 
     def work(conn: Connection) -> ClaimView | None:
         row = claim_charges.delete(conn, uuid, by=by, request_event="delete namespace claim request from REST API")
-        return None if row is None else view_of(row)
+        return None if row is None else view_of(conn, row)
 
     try:
         return db.unit_once(work, lambda conn, claim: not _exists(conn, claim))
@@ -208,6 +231,15 @@ def delete(db: Database, uuid: str, *, by: str = "") -> ClaimView | None:
         raise
     except (DBAPIError, InvariantViolation) as error:
         raise ClaimDeleteFailed(str(getattr(error, "orig", None) or error).splitlines()[0]) from error
+
+
+def _lowered_quotas(
+    conn: Connection, namespace: str, old: Mapping[str, int], new: Mapping[str, int]
+) -> tuple[DimensionFigure, ...]:
+    """Compare the use with each quota that is lower than before. A resource without one was unlimited."""
+    lowered = {name: limit for name, limit in new.items() if name not in old or limit < old[name]}
+    used = quotas.use(conn, namespace, lowered)
+    return tuple(DimensionFigure.of(name, limit=limit, used=used[name], requested=0) for name, limit in lowered.items())
 
 
 def _expiry_values(lifetime: ClaimLifetime | None) -> dict[str, int | None]:

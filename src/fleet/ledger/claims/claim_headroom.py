@@ -4,12 +4,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from fleet.ledger.capacity import cluster, failure_reserve
+from fleet.ledger.claims import quotas
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.resources import Amounts, DimensionFigure
 
 READ = Sql(f"""
-    SELECT k.*, {cluster.UNUSED}, n.uuid AS claim, {each("n.limit_#, n.used_#")} FROM cluster_capacity k
+    SELECT k.*, {cluster.UNUSED}, n.uuid AS claim, n.limit_resources, {each("n.limit_#, n.used_#")}
+    FROM cluster_capacity k
     LEFT JOIN namespace_claims n ON n.active_namespace = :namespace AND n.expires_at > {{now}} WHERE k.id = 1
 """)
 
@@ -20,6 +23,14 @@ class PayerHeadroom:
     side: cluster.Headroom  # of the payer; an advisory claim is unlimited
     unclaimed: cluster.Headroom
     idle: Mapping[str, int]  # what claims reserve and do not use
+    quota_limits: Mapping[str, int]  # empty for an advisory claim
+    quota_use: Mapping[str, int]
+
+    def figures(
+        self, amounts: Amounts, resources: Mapping[str, int], *, grows: bool = False
+    ) -> tuple[DimensionFigure, ...]:
+        """Compare an increase with the payer and its quotas."""
+        return self.side.figures(amounts, grows=grows) + quotas.figures(self.quota_limits, self.quota_use, resources)
 
 
 def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> PayerHeadroom:
@@ -33,4 +44,12 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> PayerHea
     payer = cluster.headroom(row) if row["claim"] else unclaimed
     if row["claim"] and config.claim_enforcement != "hard":
         payer = replace(payer, limit=dict.fromkeys(payer.limit))
-    return PayerHeadroom(row["claim"], payer, unclaimed, cluster.by_dimension(row, "claims_unused"))
+    quota_limits = quotas.limits_of(row) if config.claim_enforcement == "hard" else {}
+    return PayerHeadroom(
+        claim=row["claim"],
+        side=payer,
+        unclaimed=unclaimed,
+        idle=cluster.by_dimension(row, "claims_unused"),
+        quota_limits=quota_limits,
+        quota_use=quotas.use(db, namespace, quota_limits),
+    )

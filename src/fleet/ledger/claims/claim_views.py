@@ -1,12 +1,13 @@
 """Reads of claims. An expired claim reads as active until it is folded, because it holds its capacity until then."""
 
-from collections.abc import Collection
-from dataclasses import asdict, dataclass
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Self
 
+from fleet.ledger.claims import quotas
 from fleet.ledger.claims.claim_charges import DELETED
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Record, Sql, amounts_of, from_row
+from fleet.ledger.db.statements import Record, Source, Sql, amounts_of, from_row
 from fleet.ledger.records import events
 from fleet.model.resources import Amounts
 from fleet.model.timestamps import iso
@@ -40,14 +41,17 @@ class ClaimView:
     updated_at_us: int
     namespace_deleted_at_us: int | None = None
     expired: bool = False  # when it was read; this does not wait for the fold
+    limit_resources: Mapping[str, int] = field(default_factory=dict)
+    used_resources: Mapping[str, int] = field(default_factory=dict)  # of those that have a limit
 
     @property
     def expires_at(self) -> str | None:
         return expiry_text(self.expires_at_us)
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the stored answer to a create. compat(0.1.0): it replays this too, and accepts no further field."""
-        return {name: value for name, value in asdict(self).items() if name != "expired"}
+        """Return the stored answer to a create. compat(0.2.0): it replays this too, and accepts no further field."""
+        left_out = {"expired"} if self.limit_resources else {"expired", "limit_resources", "used_resources"}
+        return {name: value for name, value in asdict(self).items() if name not in left_out}
 
     @classmethod
     def from_dict(cls, form: Record) -> Self:
@@ -56,7 +60,7 @@ class ClaimView:
 
 def get(db: Database, namespace: str, uuid: str) -> ClaimView | None:
     row = GET.first(db, uuid=uuid)
-    return view_of(row) if row and row["namespace"] == namespace else None
+    return view_of(db, row) if row and row["namespace"] == namespace else None
 
 
 def was_of(db: Database, namespace: str, uuid: str) -> bool:
@@ -68,21 +72,29 @@ def was_of(db: Database, namespace: str, uuid: str) -> bool:
 def listing(db: Database, namespace: str | None, limit: int, after: tuple[int, str] | None = None) -> list[ClaimView]:
     """Return the claims of one namespace or of all, newest first."""
     at, uuid = after or (None, None)
-    return [view_of(row) for row in LIST.all(db, namespace=namespace, at=at, uuid=uuid, limit=limit)]
+    return [view_of(db, row) for row in LIST.all(db, namespace=namespace, at=at, uuid=uuid, limit=limit)]
 
 
-def active(db: Database, namespace: str) -> str | None:
+def active(db: Source, namespace: str) -> str | None:
     return next(iter(ACTIVE.scalars(db, namespace=namespace)), None)
 
 
 def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
     """Return the claims that would pay for the next instance of these namespaces."""
-    return {row["namespace"]: view_of(row) for row in COVERING.all(db, namespaces=namespaces)}
+    return {row["namespace"]: view_of(db, row) for row in COVERING.all(db, namespaces=namespaces)}
 
 
-def view_of(row: Record) -> ClaimView:
-    expired = bool(row["ended"] or row["folded"])
-    return from_row(ClaimView, row, limits=amounts_of(row, "limit_"), used=amounts_of(row, "used_"), expired=expired)
+def view_of(source: Source, row: Record) -> ClaimView:
+    limits = quotas.limits_of(row)
+    return from_row(
+        ClaimView,
+        row,
+        limits=amounts_of(row, "limit_"),
+        used=amounts_of(row, "used_"),
+        expired=bool(row["ended"] or row["folded"]),
+        limit_resources=limits,
+        used_resources=dict.fromkeys(limits, 0) if row["folded"] else quotas.use(source, row["namespace"], limits),
+    )
 
 
 def expiry_text(expires_at_us: int) -> str | None:

@@ -176,6 +176,21 @@ table(
 )
 
 table(
+    "node_resources",  # supplies (`model/supply.py`); a row with the node id 0 is a counter that nodes share
+    column("node_id", BigInteger, primary_key=True, autoincrement=False),
+    column("name", String(128), primary_key=True),
+    column("part", String(128), primary_key=True),
+    column("total", Amount, "0"),
+    column("used", Amount, "0"),
+    column("whole", Boolean, "0"),
+    column("cell", Integer, null=True),
+    column("shared", String(128), ""),  # the name of the counter that replaces `used`
+    column("declared_by", String(8), ""),
+    column("updated_at", Moment, index=True),
+    since=19,
+)
+
+table(
     "namespace_claims",
     column("uuid", Uuid, primary_key=True),
     column("namespace", Name, index=True),
@@ -186,6 +201,7 @@ table(
     column("expires_at", Moment),
     column("created_at", Moment),
     column("updated_at", Moment),
+    column("limit_resources", JSON, null=True, since=19),  # quotas by name; NULL: none
     unique_while("active_namespace", "namespace", "coverage_state = 'active'"),
     index("created_at", since=16),
     index("folded", since=16),
@@ -418,6 +434,7 @@ table(
     column("gpu_profile", String(16), "", since=3),
     column("sleepy", Boolean, "0", since=3),
     column("operation_uuid", Uuid, null=True, since=13),  # of an incoming charge: the move that holds it
+    column("holdings", JSON, null=True, since=19),  # of `node_resources`; NULL: none
     sa.UniqueConstraint("instance_uuid", "role"),
     index("node_id", "placed_at"),
     index("payer"),

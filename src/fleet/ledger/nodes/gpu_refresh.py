@@ -166,7 +166,7 @@ def _bind_counted(conn: Connection, node: Record) -> None:
         payload = {"node": node["name"], "instance": row.instance_uuid, "gpus": request.count, "gpu_uuids": uuids}
         if uuids and gpus.bind(conn, row.node_id, row.instance_uuid, uuids):
             CLEAR_COUNTED.run(conn, id=row.id)
-            gpus.RETURN_COUNTED.run(conn, node_id=row.node_id, profile=request.profile, count=request.count)
+            gpus.RETURN_COUNTED.run(conn, node_id=row.node_id, profile=request.profile, amount=request.count)
             message = "counted gpus of an instance are bound to cards"
             events.record(conn, "instance", row.instance_uuid, message, payload, "warning")
         else:

@@ -32,7 +32,7 @@ GUESTS = WideSelect(
     """FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
         LEFT JOIN charges m ON m.instance_uuid = c.instance_uuid AND m.role = 'incoming' AND m.id <> c.id
     WHERE c.id IN :charges""",
-    ("JSON_REMOVE(i.request, '$.user_data', '$.ssh_keys') AS request", "i.guest"),
+    ("JSON_REMOVE(i.request, '$.user_data', '$.ssh_keys') AS request", "i.guest", "c.holdings"),
 )
 
 Version = tuple[int, ...]
@@ -59,6 +59,7 @@ class GuestRow:
     gpu_profile: str
     request: Mapping[str, Any]
     guest: Mapping[str, Any]
+    holdings: str | None  # as stored
 
 
 def generations(db: Database) -> dict[int, int]:

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, supplies
 from fleet.model.resources import DIMENSIONS
 
 
@@ -82,6 +82,12 @@ GAUGED = Sql(f"""
         {_COUNTERS}, n.domain_differences
     FROM {node_rows.TABLES} {_PAGE}
 """)
+SUPPLY_SUMS = Sql(f"""
+    SELECT JSON_ARRAY(n.name, r.name, SUM(r.total), SUM(COALESCE(s.used, r.used)))
+    FROM nodes n JOIN node_resources r ON r.node_id = n.id {supplies.WITH_SHARED}
+    WHERE n.name > :after AND n.name <= :last AND n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0)
+    GROUP BY n.name, r.name
+""")
 
 
 def sampled(db: Database, limit: int, after: str, *, with_counters: bool = True) -> list[SampledNode]:
@@ -105,6 +111,14 @@ def gauged(db: Database, limit: int, after: str) -> list[GaugedNode]:
         status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)), int(bool(offline)))
         nodes.append(GaugedNode._make([*status, _counters(counters), *figures, unresolved if counters else None]))
     return nodes
+
+
+def supply_sums(db: Database, after: str, last: str) -> dict[str, dict[str, tuple[int, int]]]:
+    """Return the total and the use of a range of nodes, by resource and then by node."""
+    sums: dict[str, dict[str, tuple[int, int]]] = {}
+    for node, name, total, used in map(json.loads, SUPPLY_SUMS.scalars(db, after=after, last=last)):
+        sums.setdefault(name, {})[node] = (total, used)
+    return sums
 
 
 def _counters(array: str | None) -> Counters | None:

@@ -16,7 +16,7 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.capacity.gpus import NodeGpus, of_nodes
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, each, from_row
-from fleet.ledger.nodes import node_rows, samples
+from fleet.ledger.nodes import node_rows, samples, supplies
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.errors import InvalidRequest
@@ -24,6 +24,7 @@ from fleet.model.gpu_report import backend_problem
 from fleet.model.labels import LABELS_MAX
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import Amounts, Limits
+from fleet.model.supply import Supply
 from fleet.model.timestamps import iso
 
 DEFAULTS: Record = {
@@ -35,7 +36,7 @@ DEFAULTS: Record = {
     "max_instances": None,
     "gpu_kind": "",
 }
-DECLARED = (*DEFAULTS, "gpu_count", "mig_profiles")
+DECLARED = (*DEFAULTS, "gpu_count", "mig_profiles", "custom_resources")
 
 INSERT = Sql("""
     INSERT INTO nodes (name, labels, registered_at, updated_at) VALUES (:name, '{{}}', {now}, {now}) RETURNING id
@@ -48,6 +49,8 @@ REVIVE = Sql("""
         create_failures = 0, consecutive_failures = 0, ranks_last_until = NULL, registered_at = {now}
     WHERE id = :id AND state = 'deleted'
 """)
+# compat(0.2.0): it leaves these rows when it removes a node.
+DELETE_SUPPLIES = Sql("DELETE FROM node_resources WHERE node_id = :id")
 DELETE_LABELS = Sql("DELETE FROM node_labels WHERE node_id = :id")
 INSERT_LABEL = Sql("INSERT INTO node_labels (node_id, label, value) VALUES (:id, :label, :value)")
 PROFILES = Sql("SELECT profile FROM node_gpu_pools WHERE node_id = :id AND profile <> ''")
@@ -122,6 +125,7 @@ class NodeView:
     failed: Mapping[str, str]
     row: LedgerRow | None  # None before the first sample
     gpus: NodeGpus = field(default_factory=NodeGpus)
+    supplies: tuple[Supply, ...] = ()
     worker: Mapping[str, Any] | None = None  # the worker's report on its hypervisor
     ranks_last_until_us: int | None = None
 
@@ -150,6 +154,7 @@ def register(db: Database, node: NodeIn, keyed: Keyed | None = None, *, by: str 
             node_id = INSERT.scalar(conn, name=node.name)
         elif before is None:
             REVIVE.run(conn, id=node_id)
+            DELETE_SUPPLIES.run(conn, id=node_id)
         view = _declare(conn, node_id, node, before, by)
         idempotency.keep(conn, keyed, {"name": node.name})
         return view, before is None
@@ -247,6 +252,8 @@ def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | No
     if (profiles := declared.get("mig_profiles")) is not None:
         for profile in sorted({*PROFILES.scalars(conn, id=node_id), *profiles}):
             SET_POOL.run(conn, id=node_id, profile=profile, total=profiles.get(profile, 0))
+    if changes := declared.get("custom_resources"):
+        supplies.change_counts(conn, node_id, changes)
 
     (view,) = _views(conn, GET, name=node.name)
     has_gpus = any(pool.total for pool in view.gpus.pools.values()) or any(not gpu.missing for gpu in view.gpus.units)
@@ -263,12 +270,26 @@ def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | No
 
 def _declared(view: NodeView) -> Record:
     totals = {profile: pool.total for profile, pool in view.gpus.counts().items()}
-    return {**{name: getattr(view, name) for name in DEFAULTS}, "gpu_count": totals.pop(""), "mig_profiles": totals}
+    return {
+        **{name: getattr(view, name) for name in DEFAULTS},
+        "gpu_count": totals.pop(""),
+        "mig_profiles": totals,
+        "custom_resources": supplies.counts_of(view.supplies),
+    }
 
 
 def _views(source: Source, statement: Sql, **values: Any) -> list[NodeView]:
     rows = statement.all(source, **values)
-    gpus = of_nodes(source, [row["node_id"] for row in rows])
+    node_ids = [row["node_id"] for row in rows]
+    gpus = of_nodes(source, node_ids)
+    node_supplies = supplies.of_nodes(source, node_ids)
     return [
-        from_row(NodeView, row, row=node_rows.counters_of(LedgerRow, row), gpus=gpus[row["node_id"]]) for row in rows
+        from_row(
+            NodeView,
+            row,
+            row=node_rows.counters_of(LedgerRow, row),
+            gpus=gpus[row["node_id"]],
+            supplies=node_supplies.get(row["node_id"], ()),
+        )
+        for row in rows
     ]

@@ -16,9 +16,9 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
-from fleet.ledger.nodes import gpu_refresh, node_rows, returning
+from fleet.ledger.nodes import gpu_refresh, node_rows, returning, supplies
 from fleet.ledger.records import events
-from fleet.model import capacity
+from fleet.model import capacity, custom_resources
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.figures import measured_of, real_or_none, whole_or_none
@@ -26,6 +26,7 @@ from fleet.model.labels import is_label
 from fleet.model.node import LEGAL_STATES, NodeState
 from fleet.model.resources import DIMENSIONS
 from fleet.model.sample import GOOD_PROBES_TO_RECOVER, SampleIn, storage_problem
+from fleet.model.supply import Declarer, Supply
 from fleet.telemetry import get_logger
 
 REASON_CHARACTERS_MAX = 1000
@@ -39,10 +40,14 @@ _log = get_logger(__name__)
 _NODE = "id, name, state, scheduling, max_instances, good_probes, backend, registered_at"
 FIND_NODE = Sql("SELECT id, name, state FROM nodes WHERE name = :name")
 LOCK_NODE = Sql(f"SELECT {_NODE} FROM nodes WHERE name = :name {{for_update}}")
+_LAST_SAMPLE = [
+    f"(SELECT m.{name} FROM node_metrics m WHERE m.node_id = nodes.id) AS {name}" for name in ("metrics", "failed")
+]
+_HAS_DECLARED = f"""
+    EXISTS (SELECT 1 FROM node_resources r WHERE r.node_id = nodes.id AND r.declared_by = '{Declarer.NODE}')
+    AS has_declared"""
 LOCK_WITH_SAMPLE = WideSelect(  # the subqueries lock nothing
-    _NODE,
-    "FROM nodes WHERE name = :name {for_update}",
-    [f"(SELECT m.{name} FROM node_metrics m WHERE m.node_id = nodes.id) AS {name}" for name in ("metrics", "failed")],
+    _NODE, "FROM nodes WHERE name = :name {for_update}", [*_LAST_SAMPLE, _HAS_DECLARED]
 )
 SET_NODE = Sql("UPDATE nodes SET state = :state, good_probes = :good_probes, updated_at = {now} WHERE id = :node_id")
 SET_SCHEDULING = Sql("UPDATE nodes SET scheduling = :scheduling, updated_at = {now} WHERE id = :node_id")
@@ -81,7 +86,7 @@ HELD = Sql("""
     SELECT c.instance_uuid, i.namespace, i.name FROM charges c LEFT JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.id LIMIT :limit
 """)
-_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_gpu_pools")
+_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_gpu_pools", "node_resources")
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
 
 
@@ -118,6 +123,8 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
     if problems := gpu_refresh.refresh(conn, node, report):
         reasons = "; ".join(filter(None, [sample.failed.get("gpus"), *problems]))
         sample = replace(sample, failed={**sample.failed, "gpus": reasons[:REASON_CHARACTERS_MAX]})
+    if problem := _declare_counts(conn, node, sample.metrics.get(custom_resources.METRIC) or {}):
+        sample = replace(sample, failed={**sample.failed, custom_resources.METRIC: problem})
     _record_new_problems(conn, node, sample)
     state, good_probes = _next_state(node, sample, config)
     is_closed = node["state"] in {NodeState.CREATED, NodeState.ERROR}
@@ -185,6 +192,28 @@ def _record_state(target: Connection | Batch, node: Record, state: NodeState, le
     assert state in LEGAL_STATES[NodeState(node["state"])], f"a node never moves from {node['state']} to {state}"
     payload = {"from": node["state"], "to": str(state), **detail}
     events.record(target, "node", node["name"], "node state changed", payload, level)
+
+
+def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -> str | None:
+    """Take over the custom resources of the node's file, or return why the old ones stay.
+
+    They are compared with the supplies, not with the previous sample, which an earlier release may have stored.
+    """
+    if not counts and not node["has_declared"]:
+        return None
+    known = supplies.of_nodes(conn, [node["id"]]).get(node["id"], ())
+    old = supplies.counts_of(supply for supply in known if supply.declared_by == Declarer.NODE)
+    if counts == old:
+        return None
+    of_api = supplies.counts_of(supply for supply in known if supply.declared_by == Declarer.API)
+    names = {*of_api, *counts}
+    if len(names) > custom_resources.DECLARED_MAX:
+        most = custom_resources.DECLARED_MAX
+        return f"a node has at most {most} resources; with those that the API has set, there would be {len(names)}"
+    supplies.declare(conn, node["id"], [Supply(name, total) for name, total in counts.items()], Declarer.NODE)
+    payload = {"old": {"custom_resources": old}, "new": {"custom_resources": counts}}
+    events.record(conn, "node", node["name"], "node updated", payload)
+    return None
 
 
 def _record_new_problems(conn: Connection, node: Record, sample: SampleIn) -> None:

@@ -9,14 +9,17 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import lru_cache
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, from_row
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import node_rows, supplies
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord, Offer
+from fleet.model.supply import NO_NODE, Supply
+
+T = TypeVar("T")
 
 QUICK_OVERLAP_US = 50_000
 THOROUGH_OVERLAP_US = 10_000_000
@@ -43,6 +46,13 @@ GPUS_CHANGED = Sql("""
     SELECT t.now_us, g.node_id FROM (SELECT {now} AS now_us) t LEFT JOIN (
         SELECT node_id FROM node_gpus WHERE updated_at > :since
         UNION SELECT node_id FROM node_gpu_pools WHERE updated_at > :since) g ON g.node_id IS NOT NULL
+""")
+# All supplies of the nodes on which one has changed, and all shared counters. At least one row returns, for the time.
+SUPPLIES_CHANGED = Sql(f"""
+    SELECT JSON_ARRAY({supplies.COLUMNS}, t.now_us)
+    FROM (SELECT {{now}} AS now_us) t
+    JOIN (SELECT node_id FROM node_resources WHERE updated_at > :since UNION SELECT {NO_NODE}) c
+    LEFT JOIN node_resources r ON r.node_id = c.node_id {supplies.WITH_SHARED}
 """)
 _RECORDS = f"""
     SELECT n.id AS node_id, n.name, n.labels, n.region, n.arch, n.backend, n.sleepy_pool, n.max_instances, n.worker,
@@ -75,8 +85,8 @@ class Published(Records):
 
 
 @dataclass(frozen=True, slots=True)
-class GpuChanges:
-    inventories: Mapping[int, GpuInventory]
+class StockChanges(Generic[T]):
+    by_node_id: Mapping[int, T]
     now_us: int
 
 
@@ -86,10 +96,15 @@ def changed(db: Database, since: int) -> CounterChanges:
     return CounterChanges([row[:-1] for row in rows if row[0] is not None], int(rows[0][-1]))
 
 
-def gpus_changed(db: Database, since: int) -> GpuChanges:
+def gpus_changed(db: Database, since: int) -> StockChanges[GpuInventory]:
     rows = GPUS_CHANGED.all(db, since=since)
     nodes = gpus.of_nodes(db, [row["node_id"] for row in rows if row["node_id"] is not None])
-    return GpuChanges({node_id: node.inventory() for node_id, node in nodes.items()}, rows[0]["now_us"])
+    return StockChanges({node_id: node.inventory() for node_id, node in nodes.items()}, rows[0]["now_us"])
+
+
+def supplies_changed(db: Database, since: int) -> StockChanges[tuple[Supply, ...]]:
+    rows = json.loads(f"[{','.join(SUPPLIES_CHANGED.scalars(db, since=since))}]")
+    return StockChanges(supplies.by_node(row[:-1] for row in rows if row[0] is not None), int(rows[0][-1]))
 
 
 def everything(db: Database) -> Iterator[Records]:
@@ -128,13 +143,16 @@ def some(db: Database, node_ids: Sequence[int]) -> Sequence[NodeRecord]:
 def _records(db: Database, statement: Sql, **values: Any) -> list[NodeRecord]:
     with db.read() as conn:
         rows = statement.all(conn, **values)
-        node_gpus = gpus.of_nodes(conn, [row["node_id"] for row in rows])
+        node_ids = [row["node_id"] for row in rows]
+        node_gpus = gpus.of_nodes(conn, node_ids)
+        node_supplies = supplies.of_nodes(conn, node_ids)
     return [
         from_row(
             NodeRecord,
             row,
             capacity=node_rows.counters_of(CapacityRow, row),
             gpu=node_gpus[row["node_id"]].inventory(),
+            supplies=node_supplies.get(row["node_id"], ()),
             offer=_offer(row["worker"]) if row["worker"] else None,
         )
         for row in rows

@@ -68,6 +68,13 @@ RESTORE_USER_DATA = Sql("""
     WHERE uuid = :uuid AND node_id = :node_id AND user_data_sha256 = :sha256
 """)
 NEXT_REVISION = "{greatest}(revision + 1, {now})"
+# The new revision makes the worker write the request into the domain, from which a rebuild of the ledger takes it.
+SET_CUSTOM_RESOURCES = Sql(f"""
+    UPDATE instances SET revision = {NEXT_REVISION}, updated_at = {{now}},
+        request = CASE WHEN :amounts IS NULL THEN JSON_REMOVE(request, '$.custom_resources')
+            ELSE JSON_SET(request, '$.custom_resources', JSON_EXTRACT(:amounts, '$')) END
+    WHERE uuid = :uuid
+""")
 # MariaDB extracts a JSON null as a text. Within an array, it looks like a missing key in both databases.
 _PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
 # `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
@@ -163,6 +170,10 @@ class InstanceView:
     @property
     def tags(self) -> Mapping[str, str]:
         return self.request.get("tags") or {}
+
+    @property
+    def custom_resources(self) -> Mapping[str, int]:
+        return self.request.get("custom_resources") or {}
 
     @property
     def pin(self) -> str | None:
@@ -307,6 +318,10 @@ def restore_user_data(db: Database, uuid: str, node_id: int, user_data: str) -> 
     """Give a rebuilt instance its user data back. Any other text than the one with its digest is ignored."""
     sha256 = user_data_digest(user_data)
     db.unit(lambda conn: RESTORE_USER_DATA.run(conn, uuid=uuid, node_id=node_id, user_data=user_data, sha256=sha256))
+
+
+def set_custom_resources(target: Connection | Batch, uuid: str, amounts: Mapping[str, int]) -> None:
+    SET_CUSTOM_RESOURCES.into(target, uuid=uuid, amounts=to_json(amounts) if amounts else None)
 
 
 def change(target: Connection | Batch, wanted: InstanceChange) -> None:

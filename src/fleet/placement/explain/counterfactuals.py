@@ -14,11 +14,11 @@ import numpy as np
 
 from fleet.model.decision import Decision
 from fleet.model.request import Placement, PlacementRequest, Reason
+from fleet.model.resources import CLUSTER_DIMENSIONS, amount_text
 from fleet.placement.explain import what_if
 from fleet.placement.explain.explanation import (
     amounts_text,
     cheapest,
-    counted,
     names_of,
     nearest,
     never_sampled,
@@ -29,6 +29,9 @@ from fleet.placement.explain.relaxations import (
     Edit,
     Relaxation,
     Relaxations,
+    amount_change,
+    amount_fields,
+    amount_of,
     any_node,
     can_shrink,
     change_of,
@@ -86,8 +89,8 @@ def remedies(
     """Return the remedies, smallest first; none if the request fits. Pass `decision` if it is already made."""
     frame = snapshot.frame
     decision = decision or decide_on(request, frame, seed)
-    # Only a simulated node would take an unknown image, and it would boot nothing.
-    if not decision.refused or decision.code == "unknown_image":
+    # Only a simulated node would take an unknown image, and it would boot nothing. An unknown resource is a typo.
+    if not decision.refused or decision.code == "unknown_image" or decision.stage == "custom_resources":
         return ()
     found = []
     if len(frame):
@@ -224,7 +227,7 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     """Describe a new node for the request, if a decision confirms it. Node names in the request are ignored."""
     request = updated(request, {"placement.node": None, "destinations": None})
     lacking = failure_reserve.shortfalls(PlacementQuery.of(request, frame), frame)
-    sizes = {name: max(getattr(request, name), lacking.get(name, 0)) for name in ("cpus", "memory_mb", "disk_gb")}
+    sizes = {name: max(getattr(request, name), lacking.get(name, 0)) for name in CLUSTER_DIMENSIONS}
     node = what_if.new_node(updated(request, sizes), frame)
     if node is None or decide_on(request, what_if.only(node, frame, request), seed).refused:
         return None
@@ -239,12 +242,14 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
         "arch": node.arch,
         "networks": list(node.offer.networks) if node.offer else [],
         "sleepy_pool": node.sleepy_pool,
+        "custom_resources": request.custom_resources,
     }
     shape = sizes | {name: value for name, value in optional.items() if value}
-    text = ", ".join(counted(shape[name], name, request.gpu_profile) for name in AMOUNTS if shape.get(name))
+    text = ", ".join(amount_text(shape[name], name, request.gpu_profile) for name in AMOUNTS if shape.get(name))
     if request.gpus and (kind := f"{request.gpu_kind} {request.gpu_profile}".strip()):
         text += f" ({kind})"
-    needs = [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
+    needs = [amount_text(amount, name) for name, amount in request.custom_resources.items()]
+    needs += [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
     needs += [f"the network {name}" for name in optional["networks"]]
     needs += [f"label {key}={value}" for key, value in optional["labels"].items()]
     needs += [f"a {key} of its own" for key in unique]
@@ -280,26 +285,29 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
     edits = []
     exceeded = {figure["dimension"]: figure for figure in note["dimensions"] if figure["exceeded"]}
     lacking = {name: int(figure["shortfall"]) for name, figure in exceeded.items()}
-    wanted = {name: getattr(request, name) for name in lacking}
+    wanted = {name: amount_of(request, name) for name in lacking}
 
     less = {name: wanted[name] - lacking[name] for name in lacking}
     if request.reason is not Reason.CREATE:
         # The guard ignores a dimension that does not grow, even if the payer is over its limit.
         less = {name: max(less[name], wanted[name] - int(exceeded[name]["requested"])) for name in less}
     if can_shrink(request) and all(less[name] >= least_usable(request, snapshot.frame, name) for name in less):
-        smaller = decide(updated(request, less), snapshot, ranking.seed)
+        smaller = decide(updated(request, amount_fields(less)), snapshot, ranking.seed)
         if not smaller.refused:
-            text = " and ".join(f"{counted(less[name], name)} instead of {wanted[name]}" for name in less)
-            changes = [change_of(name, wanted[name], less[name]) for name in less]
+            text = " and ".join(f"{amount_text(less[name], name)} instead of {wanted[name]}" for name in less)
+            changes = [amount_change(name, wanted[name], less[name]) for name in less]
             found.append(Remedy.of([Edit(f"ask for {text}", changes)], smaller))
 
     unclaimed = note.get("unclaimed", ())
     free = {one["dimension"]: one["limit"] - one["used"] for one in unclaimed if one["limit"] is not None}
-    if payer == "claim" and unclaimed and all(lacking.get(name, 0) <= free[name] for name in free):
+    is_reserved = any(name in CLUSTER_DIMENSIONS for name in lacking)  # a quota on a resource reserves nothing
+    can_grow = not is_reserved or (unclaimed and all(lacking.get(name, 0) <= free[name] for name in free))
+    if payer == "claim" and can_grow:
         limits = [(name, int(one["limit"]), int(one["limit"]) + lacking[name]) for name, one in exceeded.items()]
-        text = " and ".join(f"from {old} to {counted(new, name)}" for name, old, new in limits)
-        changes = [{"action": "grow-claim", **change_of(f"limit_{name}", old, new)} for name, old, new in limits]
-        edits.append(Edit(f"grow the namespace's claim {text}: the cluster has that much unclaimed", changes))
+        text = " and ".join(f"from {old} to {amount_text(new, name)}" for name, old, new in limits)
+        why = ": the cluster has that much unclaimed" if is_reserved else ""
+        changes = [{"action": "grow-claim", **change_of(_limit_field(name), old, new)} for name, old, new in limits]
+        edits.append(Edit(f"grow the namespace's claim {text}{why}", changes))
     if payer == "cluster" and all(note.get("idle", {}).get(name, 0) >= lacking[name] for name in lacking):
         text = f"shrink or delete claims by {amounts_text(lacking)}: that much of what they reserve is not used"
         edits.append(Edit(text, [{"action": "shrink-claims", "frees": lacking}]))
@@ -310,7 +318,11 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
     found += [Remedy.of([edit], ranking, name_node=False) for edit in edits]
 
     # A new node adds to the cluster's capacity, wherever the instance then runs.
-    larger = updated(request, {name: max(wanted[name], lacking[name]) for name in lacking})
+    larger = updated(request, amount_fields({name: max(wanted[name], lacking[name]) for name in lacking}))
     if payer == "cluster" and (edit := register_node(larger, snapshot.frame, ranking.seed)):
         found.append(Remedy.of([edit], None))
     return found
+
+
+def _limit_field(dimension: str) -> str:
+    return f"limit_{dimension}" if dimension in CLUSTER_DIMENSIONS else f"limit_resources[{dimension}]"

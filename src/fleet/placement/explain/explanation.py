@@ -1,19 +1,19 @@
 """What nodes lack for a request, in figures and in words, and the one-line hint that is stored with a refusal."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from fleet.model.decision import Decision
+from fleet.model.resources import DIMENSIONS, amount_text
+from fleet.placement import stocks
 from fleet.placement.columns import COLUMN_MAX, CORDONED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
-
-DIMENSIONS: Final = ("cpus", "memory_mb", "disk_gb", "instances")
 
 
 class Drop(NamedTuple):
@@ -59,11 +59,7 @@ def abbreviate(items: Sequence[str], limit: int = 3, total: int | None = None) -
     return ", ".join(items[:limit]) + (f" and {more} more" if more > 0 else "")
 
 
-def counted(amount: int, what: str, gpu_profile: str = "") -> str:
-    """Return an amount of a dimension or of a noun: `512 MiB of memory`, `1 vCPU`, `2 nodes`."""
-    if unit := {"memory_mb": "MiB of memory", "disk_gb": "GiB of disk"}.get(what):
-        return f"{amount} {unit}"
-    noun = {"cpus": "vCPU", "instances": "slot", "gpus": "slice" if gpu_profile else "GPU"}.get(what, what)
+def counted(amount: int, noun: str) -> str:
     return f"{amount} {noun}{'' if amount == 1 else 's'}"
 
 
@@ -116,15 +112,14 @@ def shortfalls(query: PlacementQuery, frame: FleetColumns) -> Ints:
 
 
 def lacking_on(query: PlacementQuery, frame: FleetColumns, at: int) -> dict[str, int]:
-    """Return the known shortfalls of one node, including GPUs."""
+    """Return the known shortfalls of one node, including GPUs and custom resources."""
     lacking = dict(zip(DIMENSIONS, shortfalls(query, frame)[:, at].tolist(), strict=True))
-    if query.gpus.count and at not in query.growth:
-        lacking["gpus"] = query.gpus.count - int(frame.gpus.free(query.gpus)[at])
+    lacking |= {name: int(short[at]) for name, short in stocks.shortfalls(query, frame).items()}
     return {name: amount for name, amount in lacking.items() if 0 < amount <= COLUMN_MAX}
 
 
 def amounts_text(amounts: dict[str, int], gpu_profile: str = "") -> str:
-    return " and ".join(counted(amount, name, gpu_profile) for name, amount in amounts.items())
+    return " and ".join(amount_text(amount, name, gpu_profile) for name, amount in amounts.items())
 
 
 def too_small(query: PlacementQuery, frame: FleetColumns) -> Mask:
@@ -143,9 +138,7 @@ def never_fits(query: PlacementQuery, frame: FleetColumns) -> Mask:
         size = frame.sample.column(total)
         short = shortfall(query, name, headroom)
         hopeless |= (size != UNKNOWN) & (short > 0) & (frame.sample.column(available) + short > size)
-    if query.gpus.count:
-        hopeless |= frame.gpus.owned(query.gpus) < query.gpus.count
-    return hopeless
+    return hopeless | stocks.too_small(query, frame)
 
 
 def exceeds_every_limit(query: PlacementQuery, frame: FleetColumns, among: Mask) -> bool:
@@ -179,10 +172,7 @@ def nearest(decision: Decision, query: PlacementQuery, frame: FleetColumns) -> i
     near = union(frame, _first_drops(decision, "over_limit", "below_")) & (most > 0) & (most <= COLUMN_MAX)
     later_stages = filters_where(lambda stage: stage.sheds_load or stage.refusal.startswith("affinity_"))
     near &= ~union(frame, all_drops(query, frame, later_stages))
-    if query.gpus.count:
-        owns_gpus = frame.gpus.owned(query.gpus) >= query.gpus.count
-        owns_gpus[list(query.growth)] = True
-        near &= owns_gpus
+    near &= ~stocks.too_small(query, frame)
     return cheapest(frame, near, distance(query, lacking)) if near.any() else None
 
 

@@ -14,12 +14,16 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from fleet.model.custom_resources import is_custom, without_zeros
 from fleet.model.labels import LABELS_MAX, is_label, selector_text
 from fleet.model.request import Placement, PlacementRequest, Reason
+from fleet.model.resources import amount_text
 from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
+from fleet.model.supply import Need
+from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import explanation, what_if
-from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, counted, names_of, union
+from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, names_of, union
 from fleet.placement.explain.shape_count import STAGE_DIMENSIONS
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import MOVES, PlacementQuery
@@ -62,9 +66,26 @@ def updated(request: PlacementRequest, fields: Mapping[str, Any]) -> PlacementRe
     """Return the request with new field values. A name may be nested, as in `placement.node`."""
     for name, value in fields.items():
         outer, _, inner = name.partition(".")
-        new = getattr(request, outer).model_copy(update={inner: value}) if inner else value
+        new = value
+        if outer == "custom_resources":
+            new = without_zeros({**request.custom_resources, inner: value})
+        elif inner:
+            new = getattr(request, outer).model_copy(update={inner: value})
         request = request.model_copy(update={outer: new})
     return request
+
+
+def amount_of(request: PlacementRequest, dimension: str) -> int:
+    return request.custom_resources.get(dimension, 0) if is_custom(dimension) else int(getattr(request, dimension))
+
+
+def amount_fields(amounts: Mapping[str, int]) -> dict[str, int]:
+    """Turn amounts by dimension into fields for `updated`."""
+    return {f"custom_resources.{name}" if is_custom(name) else name: amount for name, amount in amounts.items()}
+
+
+def amount_change(dimension: str, before: int, after: int) -> dict[str, Any]:
+    return change_of(f"custom_resources[{dimension}]" if is_custom(dimension) else dimension, before, after)
 
 
 def can_shrink(request: PlacementRequest) -> bool:
@@ -136,6 +157,8 @@ class Relaxations:
             changes = [change_of("gpus", request.gpus, 0), *(change_of(key, getattr(request, key)) for key in cleared)]
             edit = Edit("ask for no GPUs", changes, {"gpus": 0, **cleared})
             yield self._of_request("no_gpus", {"gpu", "backend"}, edit)
+        for need in request.resource_needs:
+            yield from self._of_resource(need)
         yield from self._operator_actions()
         if self.reserves:
             yield from self._reserve_actions()
@@ -280,7 +303,7 @@ class Relaxations:
 
         def edit(at: int, _node: str) -> Edit:
             amount = min(wanted, int(most[at]))
-            text = f"ask for {counted(amount, name, self.request.gpu_profile)} instead of {wanted}"
+            text = f"ask for {amount_text(amount, name, self.request.gpu_profile)} instead of {wanted}"
             return Edit(text, [change_of(name, wanted, amount)], {name: amount})
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
@@ -288,8 +311,34 @@ class Relaxations:
         still_failing = self._unknown(stages) | (most < least_usable(self.request, self.frame, name))
         return Relaxation("amount", stages, still_failing, edit, given_up)
 
+    def _of_resource(self, need: Need) -> Iterator[Relaxation]:
+        """Ask for less of a custom resource, or declare more of it. Either helps only where no other one is short."""
+        name = need.name
+        most = stocks.most(self.query, self.frame, need)
+        lacking = need.amount - most
+        others = [other for other in self.request.resource_needs if other != need]
+        failing = stocks.short_of(self.query, self.frame, others) | (lacking <= 0)
+
+        def less(at: int, _node: str) -> Edit:
+            amount = int(most[at])
+            text = f"ask for {amount} {name} instead of {need.amount}" if amount else f"ask for no {name}"
+            return Edit(text, [amount_change(name, need.amount, amount)], amount_fields({name: amount}))
+
+        def more(at: int, node: str) -> Edit:
+            (figure,) = stocks.figures(self.query, self.frame, [need], at)
+            before = int(figure.limit or 0)
+            after = before + int(figure.shortfall)
+            change = {"action": "update", "node": self.names[at], **amount_change(name, before, after)}
+            fleet = partial(what_if.with_total, at=at, name=name, total=after)
+            return Edit(f"raise {name} of {node} from {before} to {after}, if it has that much", [change], fleet=fleet)
+
+        if can_shrink(self.request):
+            yield Relaxation("amount", {"resources"}, failing, less, lacking / need.amount)
+        undeclared = ~self.frame.supplies.declaring(name)
+        yield Relaxation("count", {"resources"}, failing | undeclared, more, lacking / need.amount)
+
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
-        text = f"ask for {counted(min_disk_gb, 'disk_gb', '')}, the least that holds the image"
+        text = f"ask for {amount_text(min_disk_gb, 'disk_gb')}, the least that holds the image"
         edit = Edit(text, [change_of("disk_gb", self.request.disk_gb, min_disk_gb)], {"disk_gb": min_disk_gb})
         return self._of_request("image_disk", {"image", "sufficient_free_disk"}, edit)
 
@@ -412,12 +461,12 @@ class Relaxations:
             "queue_state": f"at most {WAITING_MAX} waiting jobs",
             "sufficient_idle_disk": f"disks that are busy for at most {BUSY_MS_PER_SECOND_MAX} ms of a second",
         }
-        stages = {*STAGE_DIMENSIONS, *load}
+        stages = {*STAGE_DIMENSIONS, "resources", *load}
         hopeless = self._unknown(stages) | explanation.never_fits(query, frame)
 
         def edit(at: int, node: str) -> Edit:
             frees = explanation.lacking_on(query, frame, at)
-            parts = [f"{counted(amount, name, query.gpus.profile)} more" for name, amount in frees.items()]
+            parts = [f"{amount_text(amount, name, query.gpus.profile)} more" for name, amount in frees.items()]
             parts += [load[drop.stage] for drop in self.drops if drop.stage in load and drop.nodes[at]]
             change = {"action": "wait", "node": self.names[at], "frees": frees}
             fleet = partial(what_if.emptied_for, at=at, query=query)

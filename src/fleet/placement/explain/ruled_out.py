@@ -32,6 +32,7 @@ _BY_STAGE: Final = {
     "placement_rules": "by its placement rules",
     "queue_state": "with a long queue",
     "region": "outside the region",
+    "resources": "short of a custom resource",
     "sleepy_pool": "by the sleepy pool",
     "sufficient_free_disk": "short of disk",
     "sufficient_idle_cpu": "short of vCPUs",

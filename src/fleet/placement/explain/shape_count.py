@@ -10,6 +10,7 @@ import numpy as np
 
 from fleet.model.capacity import to_milli
 from fleet.model.request import PlacementRequest
+from fleet.placement import stocks
 from fleet.placement.columns import UNLIMITED, Ints
 from fleet.placement.explain.explanation import all_drops
 from fleet.placement.fleet_columns import FleetColumns
@@ -57,19 +58,23 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
             thousands, rest = np.divmod(margin - amount, 1000)
             spare = thousands * to_milli(ratio) + rest * to_milli(ratio) // 1000 - frame.counter(f"pending_{name}")
             fits[name] = np.minimum(fits[name], np.where((margin >= amount) & (spare >= 0), spare // amount + 1, 0))
-    if query.gpus.count:
-        fits["gpus"] = frame.gpus.free(query.gpus) // query.gpus.count
+    for need in request.needs:
+        fits[need.resource] = stocks.free(frame, need).sum(axis=0) // need.amount
 
     matrix = np.array(list(fits.values()))
     counts = matrix.min(axis=0)
     bound = matrix.argmin(axis=0)
-    bounds: list[tuple[str, str | None]] = [(name, None) for name in DIMENSIONS]
+    bounds: list[tuple[str, str | None]] = [(name, None) for name in fits]
     left = np.ones(len(frame), dtype=np.bool_)
     for drop in all_drops(query, frame):
-        counts[drop.nodes] = 0
-        bound[left & drop.nodes] = len(bounds)
-        bounds.append((STAGE_DIMENSIONS.get(drop.stage, drop.stage), drop.reason))
-        left &= ~drop.nodes
+        parts = {STAGE_DIMENSIONS.get(drop.stage, drop.stage): drop.nodes}
+        if drop.stage == "resources":
+            parts = {need.name: drop.nodes & (fits[need.resource] == 0) for need in request.resource_needs} | parts
+        for name, nodes in parts.items():
+            counts[nodes] = 0
+            bound[left & nodes] = len(bounds)
+            bounds.append((name, drop.reason))
+            left &= ~nodes
 
     storages = frame.nodes.coded("storage")
     disk = fits["disk_gb"]

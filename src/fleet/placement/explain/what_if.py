@@ -1,20 +1,23 @@
 """Hypothetical fleets on which remedies are verified. Each function returns a changed copy."""
 
 import copy
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from fleet.model.capacity import demand_at_admission, to_milli
 from fleet.model.features import Feature
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, with_all_free, with_bound
+from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
 from fleet.model.labels import can_be_declared
 from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import Amounts, Limits
+from fleet.model.resources import DIMENSIONS, Amounts, Limits
 from fleet.model.rules import Operator, Resource, leaves, within_keys
+from fleet.model.supply import Holding, Need, Supply, only_shared
+from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, LocalCharge
-from fleet.placement.explain.explanation import DIMENSIONS, shortfall
+from fleet.placement.explain.explanation import shortfall
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
@@ -49,9 +52,19 @@ def with_label(frame: FleetColumns, at: int, key: str, value: str) -> FleetColum
 
 
 def with_arrival(
-    frame: FleetColumns, source: int | None, at: int, size: Amounts, gpus: GpuRequest, *, sleepy: bool
+    frame: FleetColumns,
+    source: int | None,
+    at: int,
+    size: Amounts,
+    needs: Sequence[Need],
+    *,
+    sleepy: bool,
+    held: Sequence[Holding] = (),
 ) -> FleetColumns:
-    """Charge a node for an instance that moves there from `source`, or is new, as admission would."""
+    """Charge a node for an instance that moves there from `source`, or is new, as admission would.
+
+    `held` is what the instance has so far, on `source` if there is one.
+    """
     demand = to_milli(demand_at_admission(size.cpus, frame.config.scheduler_demand_per_vcpu))
     node_index = frame.nodes
     sleepy_mb = size.memory_mb if sleepy else 0
@@ -63,12 +76,11 @@ def with_arrival(
         for name in ("used_disk_gb", "pending_disk_gb"):
             ledger[LEDGER_AT[name], node_index.coded("storage").equal(storage)] += size.disk_gb
         frame = replace(frame, ledger=ledger)
-    if gpus.count:
-        frame = frame.with_gpus(frame.gpus.replace({at: with_bound(frame.gpus.inventory(at), gpus, "planned")}))
+    frame, _ = stocks.taking(frame, at, needs, "planned", held if source is None else only_shared(held))
     return frame
 
 
-def with_departure(frame: FleetColumns, at: int, size: Amounts) -> FleetColumns:
+def with_departure(frame: FleetColumns, at: int, size: Amounts, held: Sequence[Holding] = ()) -> FleetColumns:
     """Release the charge of an instance that has left. What it frees of measured memory and disk is not known."""
     figures = {f"used_{name}": frame.counter(f"used_{name}")[at] - amount for name, amount in size.as_dict().items()}
     if frame.nodes.attributes[at].storage:
@@ -76,11 +88,11 @@ def with_departure(frame: FleetColumns, at: int, size: Amounts) -> FleetColumns:
     for name, amount in (("cpu_total_instance_vcpus", size.cpus), ("memory_total_instance_actual", size.memory_mb)):
         running = frame.sample.column(name)[at]
         figures[name] = max(min(running, 0), running - amount)  # an unknown figure stays unknown
-    return with_figures(frame, at, **figures)
+    return stocks.leaving(with_figures(frame, at, **figures), at, held)
 
 
 def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetColumns:
-    """Remove just enough load from a node for the request, and free its GPUs."""
+    """Remove just enough load from a node for the request, and free its GPUs and supplies."""
     figures = {
         f"used_{name}": used[at] - shortfall(query, name, limit - used)[at]
         for name, limit, used in zip(DIMENSIONS, frame.limits, frame.used, strict=True)
@@ -97,10 +109,15 @@ def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetCol
     memory = sample("memory_available") + shortfall(query, "memory_mb", frame.measured_memory)
     disk = sample("disk_free_gb") + shortfall(query, "disk_gb", frame.measured_disk)
     changed = with_figures(frame, at, **figures, memory_available=memory[at], disk_free_gb=disk[at])
-    if not query.gpus.count:
-        return changed
-    free = with_all_free(frame.gpus.inventory(at))
-    return changed.with_gpus(frame.gpus.replace({at: free}))
+    return stocks.with_stock(changed, at, stocks.of_node(frame, at).emptied()) if query.request.needs else changed
+
+
+def with_total(frame: FleetColumns, at: int, name: str, total: int) -> FleetColumns:
+    """Declare a count on a node."""
+    supplies = {(supply.name, supply.part): supply for supply in frame.supplies.of_node(at)}
+    before = supplies.get((name, ""))
+    supplies[name, ""] = Supply(name, total, used=before.used if before else 0)
+    return frame.with_supplies(frame.supplies.replace({at: tuple(supplies.values())}))
 
 
 def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | None:
@@ -137,6 +154,7 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
         },
         capacity=CapacityRow(Limits(size.cpus, size.memory_mb, size.disk_gb, 1), Amounts()),
         gpu=GpuInventory(count=0 if profiles else gpus.count, profiles=profiles, kind=gpus.kind),
+        supplies=tuple(Supply(need.name, total=need.amount) for need in request.resource_needs),
         # If other nodes run real guests, so does the new one.
         offer=Offer(networks=tuple(request.networks), features=tuple(Feature)) if frame.nodes.offers else None,
     )

@@ -25,6 +25,7 @@ from fleet.model.node import NodeAbilities
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.rules import Node, Operator, Resource, Rule, leaves
+from fleet.model.supply import Holding
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.groups import find_groups
@@ -58,6 +59,7 @@ class Guest:
     tags: Mapping[str, str]
     amounts: Amounts  # with the overhead
     needs: Needs
+    holdings: tuple[Holding, ...] = ()  # without GPUs; empty for one that is not admitted yet
     protected: bool = False
     moving_to: str | None = None
     unrecoverable: str | None = None  # why fleet cannot restart it anywhere
@@ -96,6 +98,7 @@ class Unit:
         self.home = guests[0].home
         self.namespace = guests[0].namespace
         self.amounts = sum((guest.amounts for guest in guests[1:]), guests[0].amounts)
+        self.has_needs = any(guest.needs.request.needs for guest in guests)  # of GPUs or other supplies
         self.shape = (tuple(guest.needs.shape for guest in guests), origin.key)
         self.rules = tuple(rule for guest in guests if guest.needs.rules for rule in self._rules_among_mates(guest))
         self.links = _links(self.rules)

@@ -14,6 +14,7 @@ import numpy as np
 from fleet.model.capacity import pending_use, to_milli
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.rules import Node
+from fleet.placement import stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -121,8 +122,8 @@ class Destinations:
 
     def independent(self, unit: Unit, nodes: Mask) -> Mask:
         """Keep the nodes that stay open to the unit when another guest goes to some other node, apart from links."""
-        if sum(guest.needs.request.gpus > 0 for guest in unit.guests) > 1:
-            return np.zeros_like(nodes)  # `fitting` has not added up their GPUs
+        if sum(1 for guest in unit.guests if guest.needs.request.needs) > 1:
+            return np.zeros_like(nodes)  # `fitting` has not added up their GPUs and custom resources
         return nodes & ~self.on_shared_storage if unit.takes_disk else nodes
 
     def pool_size(self, unit: Unit) -> int:
@@ -153,8 +154,7 @@ class Destinations:
         for limits, (name, amount) in zip(frame.limits, guest.amounts.as_dict().items(), strict=True):
             if name != "disk_gb" or unit.takes_disk:
                 nodes &= limits >= amount
-        if request.gpus:
-            nodes &= frame.gpus.owned(request.gpu_request) >= request.gpus
+        nodes &= stocks.large_enough(frame, request.needs)
         nodes[frame.nodes.index[guest.home]] = False
         return bool(nodes.any())
 

@@ -17,6 +17,7 @@ from fleet.model.decision import Decision
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, within_keys
+from fleet.placement import stocks
 from fleet.placement.choice import choose
 from fleet.placement.columns import Mask
 from fleet.placement.explain.what_if import with_arrival
@@ -134,12 +135,11 @@ class _Search:
         for dimension in ("cpus", "memory_mb", "instances"):
             nodes &= frame.headroom(dimension) >= getattr(total, dimension)
         nodes &= frame.measured_memory >= pending_use(total.memory_mb, to_milli(frame.config.ram_overcommit_ratio))
-        gpu_requests = [member.request.gpu_request for member in self._order if member.request.gpus]
-        for wanted in gpu_requests:
+        needs = [need for member in self._order for need in member.request.needs]
+        for wanted in needs:
             # Members that name a kind also use up the GPUs of those that take any.
-            rivals = (other for other in gpu_requests if wanted.kind in {"", other.kind})
-            count = sum(other.count for other in rivals if other.profile == wanted.profile)
-            nodes &= frame.gpus.free(wanted) >= count
+            rivals = (other for other in needs if other.name == wanted.name and wanted.kind in {"", other.kind})
+            nodes &= stocks.fitting(frame, [wanted._replace(amount=sum(other.amount for other in rivals))])
         has_local_disks = frame.nodes.coded("storage").equal("")
         nodes &= ~has_local_disks | (frame.headroom("disk_gb") >= total.disk_gb)
         return nodes
@@ -170,7 +170,9 @@ class _Search:
         for key in self._labels:
             near |= frame.nodes.labelled(key).groups_of(taken)
         for at in sorted(ranked, key=lambda at: (not beside[at], not near[at], not roomy[at])):
-            after = with_arrival(frame, source, at, record.amounts, request.gpu_request, sleepy=record.sleepy)
+            after = with_arrival(
+                frame, source, at, record.amounts, request.needs, sleepy=record.sleepy, held=record.holdings
+            )
             yield after, {**places, member.uuid: frame.nodes.names[at]}
 
     def _decide(self, frame: FleetColumns, member: Member, request: PlacementRequest, places: Places) -> Decision:

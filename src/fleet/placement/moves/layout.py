@@ -11,6 +11,8 @@ from fleet.model.capacity import measured_share, pending_use, to_milli
 from fleet.model.neighbour_rules import NeighbourRules, Tag
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import Operator, Resource, leaves
+from fleet.model.supply import Holding, only_shared
+from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -66,6 +68,8 @@ class Layout:
         self.sizes = np.array(sizes, dtype=np.int64).reshape(-1, 4)  # vCPUs, memory, disk and 1
         self._ledger = frame.ledger.copy()
         self._sample = frame.sample.matrix.copy()
+        self._stocked = frame  # only its supplies follow the moves
+        self._holdings: dict[int, tuple[Holding, ...]] = {}  # of the instances that have moved, on their new nodes
         self._frame: FleetColumns | None = frame
         self._shapes: dict[int, str] = {}
         self._queries: dict[Hashable, PlacementQuery] = {}
@@ -87,7 +91,7 @@ class Layout:
         """The fleet after the moves so far."""
         if self._frame is None:
             sample = SampleColumns(self._sample.copy(), self.start.config)
-            self._frame = replace(self.start, ledger=self._ledger.copy(), sample=sample)
+            self._frame = replace(self._stocked, ledger=self._ledger.copy(), sample=sample)
         return self._frame
 
     def shape(self, instance: int) -> Hashable:
@@ -237,6 +241,11 @@ class Layout:
     def move(self, instance: int, to: int) -> None:
         """Move an instance away from its original node. A plan moves each instance at most once."""
         self._transfer(instance, to, 1)
+        resident = self.residents[instance]
+        held = resident.record.holdings
+        arrived, taken = stocks.taking(self._stocked, to, resident.request.resource_needs, "", only_shared(held))
+        self._stocked = stocks.leaving(arrived, self.origin[instance], held)
+        self._holdings[instance] = taken
         self.home[instance] = to
         self.movable[instance] = False
         self._records[instance] = replace(self._records[instance], node=self.nodes.names[to])
@@ -244,6 +253,10 @@ class Layout:
 
     def undo(self, instance: int) -> None:
         self._transfer(instance, int(self.home[instance]), -1)
+        self._stocked = stocks.changed(self._stocked, int(self.home[instance]), given_back=self._holdings.pop(instance))
+        self._stocked = stocks.changed(
+            self._stocked, self.origin[instance], taken=self.residents[instance].record.holdings
+        )
         self.home[instance] = self.origin[instance]
         self.movable[instance] = True
         self._records[instance] = self.residents[instance].record

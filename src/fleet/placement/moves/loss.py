@@ -12,6 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from fleet.model.decision import Decision
+from fleet.model.supply import totals_of
 from fleet.placement.choice import best_node
 from fleet.placement.columns import LEDGER_AT, STATES
 from fleet.placement.explain import what_if
@@ -103,11 +104,12 @@ class Loss:
                 self._packing.release(self._units[uuid], planned)
 
     def _is_entangled(self, unit: Unit) -> bool:
-        """Whether its node matters to a restart to come for more than room: for a link, or for the choice of GPUs."""
+        """Whether its node matters to a later restart for more than room: for a link, or a resource that both need."""
         (guest,) = unit.guests
-        if guest.needs.request.gpus:
+        if unit.has_needs:
             others = (self._units[uuid].guests[0] for uuid in self._plan if uuid != guest.uuid)
-            if any(other.needs.request.gpus for other in others):
+            resources = totals_of(guest.needs.request.needs)
+            if any(need.resource in resources for other in others for need in other.needs.request.needs):
                 return True
         return any(
             guest.matches(link, other.namespace)
@@ -180,7 +182,7 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
         loss.settle(uuid, moved[uuid])
         request = guest.needs.request
         frame = what_if.with_arrival(
-            frame, index[guest.home], index[moved[uuid]], guest.amounts, request.gpu_request, sleepy=request.is_sleepy
+            frame, index[guest.home], index[moved[uuid]], guest.amounts, request.needs, sleepy=request.is_sleepy
         )
     for original in originals:
         neighbourhood.put(original)

@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from fleet.model.request import PlacementRequest
+from fleet.model.supply import totals_of
+from fleet.placement import stocks
 from fleet.placement.columns import Indexes, Ints
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.layout import WITHOUT_RULES, Layout, PlannedMove
@@ -22,7 +24,13 @@ from fleet.placement.stages import neighbour_rules
 
 MOVES_MAX: Final = 32
 STEPS_MAX: Final = 2000  # a step is a tried move or a run of the stages
-FREED_BY_MOVES: Final = {"sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots"}
+FREED_BY_MOVES: Final = {
+    "sufficient_idle_cpu",
+    "sufficient_idle_memory",
+    "sufficient_free_disk",
+    "instance_slots",
+    "resources",
+}
 
 
 class RoomPlan(NamedTuple):
@@ -37,6 +45,8 @@ def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     free = np.clip(frame.limits - frame.used, 0, size[:, None]).sum(axis=1)
     stages = [stage for stage in all_stages() if stage.name not in FREED_BY_MOVES]
     left = walk_stages(stages, query, frame, explain=False).left
+    for need in request.resource_needs:  # moves free nothing in the fleet as a whole
+        left &= stocks.large_enough(frame, [need]) & (stocks.free(frame, need).sum() >= need.amount)
     return np.flatnonzero(left & (size <= frame.limits.T).all(axis=1) & (size <= free).all())
 
 
@@ -62,6 +72,7 @@ class _Search:
         self._layout = layout
         self._request = request
         self.steps = STEPS_MAX
+        self._needs = request.resource_needs
         self._size = request.amounts(layout.start.config.instance_overhead_mb)
         self._neighbours = layout.neighbours(request)
         if neighbour_rules.applies(request, layout.start.config):
@@ -163,7 +174,7 @@ class _Search:
                     yield instance, to
 
     def _shortfall(self, at: int) -> Ints:
-        """Return what the node lacks: the four amounts of the ledger, then measured memory and disk."""
+        """Return what the node lacks: the four amounts of the ledger, measured memory and disk, then each need."""
         frame = self._layout.frame
         size = self._size
         is_local = not frame.nodes.attributes[at].storage  # moves from other nodes can also free a shared disk
@@ -174,6 +185,7 @@ class _Search:
             size.instances - frame.headroom_instances[at],
             size.memory_mb - frame.measured_memory[at],
             size.disk_gb - frame.measured_disk[at] if is_local else 0,
+            *(stocks.of_node(frame, at).figure(need).shortfall for need in self._needs),
         )
         return np.maximum(np.array(short, dtype=np.int64), 0)
 
@@ -182,10 +194,18 @@ class _Search:
         layout = self._layout
         instances = np.array(self._movable_on[at], dtype=np.intp)
         if at not in self._frees:
-            rows = [(*layout.sizes[instance], *layout.footprint(instance)) for instance in self._movable_on[at]]
-            self._frees[at] = np.array(rows, dtype=np.int64).reshape(-1, 6)
+            rows = [
+                (*layout.sizes[instance], *layout.footprint(instance), *self._needed_of(instance).values())
+                for instance in self._movable_on[at]
+            ]
+            self._frees[at] = np.array(rows, dtype=np.int64).reshape(-1, 6 + len(self._needs))
         movable = layout.movable[instances]
         return instances[movable], self._frees[at][movable]
+
+    def _needed_of(self, instance: int) -> dict[str, int]:
+        """Return how much the instance holds of each resource that the request needs."""
+        held = totals_of(self._layout.residents[instance].record.holdings)
+        return {need.resource: held[need.resource] for need in self._needs}
 
     def _helpful(self, target: int) -> list[int]:
         """Order the target's instances by how much of the shortfall they cover, then by the memory to copy."""
@@ -203,4 +223,5 @@ class _Search:
             return f"lets the request fit on {layout.nodes.names[target]}"
         purpose = "the request" if source == target else "a later move"
         size = f"{cpus} {'vCPU' if cpus == 1 else 'vCPUs'} and {memory_mb} MiB"
+        size += "".join(f" and {amount} {name}" for name, amount in self._needed_of(instance).items() if amount)
         return f"frees {size} on {layout.nodes.names[source]} for {purpose}"

@@ -13,7 +13,8 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.gpu_inventory import GpuInventory, free_units, with_bound
+from fleet.model.stock import Stock
+from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.census import Unit
@@ -82,14 +83,13 @@ def is_room_certain(destinations: Destinations, units: Sequence[Unit], *, in_any
             for guest in guests
             if guest not in unit.guests and guest.matches(link, unit.namespace)
         )
-        has_gpus = any(guest.needs.request.gpus for guest in unit.guests)
         room = int(np.count_nonzero(nodes)) - shut
         # Left-out units can come before one that has many nodes, of which few are independent.
         may_follow_others = np.count_nonzero(allowed) > len(guests)
         before = len(units) - 1 if in_any_order else position
         if may_follow_others and len(units) < len(guests) and not in_any_order:
             before = len(guests) - 1
-        elif room <= before and not shut and not has_gpus:
+        elif room <= before and not shut and not unit.has_needs:
             spare = destinations.free[:, nodes] - destinations.amounts(unit)[0][:, None]
             spare = spare[:, (spare >= 0).all(axis=0)]
             taken = largest > 0
@@ -179,12 +179,12 @@ class Packing:
         self._starting = np.zeros_like(self._free)  # what a guest needs beyond what it takes, until it has started
         self._limits: Ints = frame.limits[0:2].clip(1, FREE_MAX)
         self._untouched = np.ones(len(frame), dtype=np.bool_)  # there, the stages have the last word
-        self._gpus: dict[int, GpuInventory] = {}
+        self._stocks: dict[int, Stock] = {}  # of the nodes on which some were taken
         self.restarts: dict[str, int] = {}
 
     def copy(self) -> Packing:
         other = copy.copy(self)
-        for name in ("_free", "_starting", "_untouched", "_gpus", "restarts"):
+        for name in ("_free", "_starting", "_untouched", "_stocks", "restarts"):
             setattr(other, name, getattr(self, name).copy())
         return other
 
@@ -201,7 +201,7 @@ class Packing:
         needed, taken = self._destinations.amounts(unit)
         has_room = self._untouched | (self._free >= needed[:, None]).all(axis=0)
         fits = self._destinations.allowed(unit, self.restarts) & self._alive & has_room
-        if hint is not None and fits[hint] and self._with_gpus(unit, hint) is not None:
+        if hint is not None and fits[hint] and self._has_stock(unit, hint):
             yield hint
         nodes = np.flatnonzero(fits)
         free = self._free[0:2, nodes]
@@ -211,7 +211,7 @@ class Packing:
             # Processes number the nodes differently, so names break ties.
             tied = np.flatnonzero(scores == scores.min())
             best = tied[self._destinations.frame.nodes.name_rank[nodes[tied]].argmin()]
-            if self._with_gpus(unit, int(nodes[best])) is not None:
+            if self._has_stock(unit, int(nodes[best])):
                 yield int(nodes[best])
             scores[best] = np.inf
 
@@ -227,13 +227,13 @@ class Packing:
             self._untouched &= ~sharing
             sharing[at] = False
             self._free[DISK_ROWS, sharing] -= taken[DISK_ROWS, None]
-        if (inventory := self._with_gpus(unit, at)) is not None:
-            self._gpus[at] = inventory
+        if unit.has_needs and (stock := self._stock_after(unit, at)) is not None:
+            self._stocks[at] = stock
         for guest in unit.guests:
             self.restarts[guest.uuid] = at
 
     def release(self, unit: Unit, at: int) -> None:
-        """Take a `put` back. Its GPUs stay taken, and its disk on the other nodes of a storage."""
+        """Take a `put` back. Its GPUs and supplies stay taken, and its disk on the other nodes of a storage."""
         self._free[:, at] += self._destinations.amounts(unit)[1]
 
     def spare_for(self, unit: Unit) -> Mask:
@@ -241,15 +241,18 @@ class Packing:
         taken = self._destinations.amounts(unit)[1]
         rows = taken > 0
         spare: Mask = np.logical_and.reduce(self._free[rows] - taken[rows, None] >= self._starting[rows])
+        spare[[at for at in self._stocks if not self._has_stock(unit, at)]] = False
         return spare | self._untouched
 
-    def _with_gpus(self, unit: Unit, at: int) -> GpuInventory | None:
-        """Return the node's GPUs after the unit has taken its own, or None if too few are free."""
-        inventory = self._gpus.get(at) or self._destinations.frame.gpus.inventory(at)
+    def _has_stock(self, unit: Unit, at: int) -> bool:
+        return not unit.has_needs or self._stock_after(unit, at) is not None
+
+    def _stock_after(self, unit: Unit, at: int) -> Stock | None:
+        """Return the node's stock after the unit has taken what it needs, or None if too little is free."""
+        stock = self._stocks.get(at) or stocks.of_node(self._destinations.frame, at)
         for guest in unit.guests:
-            request = guest.needs.request
-            if request.gpus:
-                if free_units(inventory, request.gpu_request) < request.gpus:
-                    return None
-                inventory = with_bound(inventory, request.gpu_request, guest.uuid)
-        return inventory
+            holdings = stock.fit(guest.needs.request.needs)
+            if holdings is None:
+                return None
+            stock = stock.taking(holdings, guest.uuid)
+        return stock

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from fleet.model.gpu_inventory import NO_GPUS_REQUESTED
 from fleet.placement.explain import what_if
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.census import Census, Guest, Unit
@@ -128,14 +127,16 @@ def _with_arrivals(frame: FleetColumns, arrivals: Iterable[Arrival]) -> FleetCol
         request = guest.needs.request
         at = frame.nodes.index[guest.home]
         if before is None:
-            frame = what_if.with_arrival(frame, None, at, guest.amounts, request.gpu_request, sleepy=request.is_sleepy)
+            frame = what_if.with_arrival(frame, None, at, guest.amounts, request.needs, sleepy=request.is_sleepy)
         elif before.home == guest.home:
             increase = (guest.amounts - before.amounts).floored()
-            frame = what_if.with_arrival(frame, None, at, increase, NO_GPUS_REQUESTED, sleepy=request.is_sleepy)
+            frame = what_if.with_arrival(
+                frame, None, at, increase, request.resource_needs, sleepy=request.is_sleepy, held=before.holdings
+            )
         else:
             source = frame.nodes.index[before.home]
             frame = what_if.with_arrival(
-                frame, source, at, guest.amounts, request.gpu_request, sleepy=request.is_sleepy
+                frame, source, at, guest.amounts, request.needs, sleepy=request.is_sleepy, held=before.holdings
             )
-            frame = what_if.with_departure(frame, source, before.amounts)
+            frame = what_if.with_departure(frame, source, before.amounts, before.holdings)
     return frame

@@ -6,6 +6,7 @@ letter case (`a100` matches `NVIDIA A100-SXM4-40GB`). On a legacy node, which on
 
 from fleet.model.gpu import ambiguous_kind
 from fleet.model.gpu_inventory import form_of, free_units
+from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
@@ -18,10 +19,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     if not query.request.gpus:
         return None
     none = ~frame.gpus.serving()
-    short = frame.gpus.free(query.gpus) < query.request.gpus
-    for at in query.growth:  # the instance already has its GPUs there
-        none[at] = short[at] = False
-    return (NO_GPUS, none), (TOO_FEW_GPUS, short)
+    none[list(query.growth)] = False  # the instance already has its GPUs there
+    return (NO_GPUS, none), (TOO_FEW_GPUS, stocks.short_of(query, frame, [query.gpus.as_need()]))
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:

@@ -22,8 +22,9 @@ from fleet.model.gpu_inventory import GpuDevice, GpuInventory, MigInstance
 from fleet.model.gpu_report import duplicate_uuids
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
-from fleet.model.request import AMOUNT_MAX, Affinity, GpuKind, GpuProfile, Rules
-from fleet.model.resources import Amounts
+from fleet.model.request import Affinity, GpuKind, GpuProfile, Rules
+from fleet.model.resources import AMOUNT_MAX, Amounts
+from fleet.model.supply import Declarer, Holding, Supply
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
 from fleet.placement.fleet_columns import FleetColumns
@@ -32,6 +33,7 @@ from fleet.placement.mix import SHAPES_MAX, WEIGHT_MAX, Mix, Shape
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AGE_SECONDS_MAX: Final = 10**9
+CELLS_MAX: Final = 1024  # as in Linux
 PROBLEMS_SHOWN_MAX: Final = 5
 ATTRIBUTES: Final = ("labels", "region", "arch", "backend", "sleepy_pool", "storage")
 METRICS: Final = ("cpu_load_1", "cpu_schedulable", *(name for name in SAMPLE if name not in columns.DERIVED))
@@ -140,6 +142,24 @@ class _InventoryJson(_Json, extra="ignore"):
         )
 
 
+class _SupplyJson(_Json):
+    name: str = Field(min_length=1)
+    total: Size
+    used: Size = 0
+    part: str = ""
+    whole: bool = False
+    cell: int | None = Field(None, ge=0, lt=CELLS_MAX)
+    shared: str = ""
+    declared_by: Declarer = Field(Declarer.NODE, strict=False)
+
+
+class _HoldingJson(_Json):
+    name: str = Field(min_length=1)
+    amount: Size
+    part: str = ""
+    shared: str = ""
+
+
 class _NodeJson(_InventoryJson, extra="forbid"):
     name: str = Field(min_length=1)
     node_id: Count = 0
@@ -156,6 +176,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     backend: str = ""
     sleepy_pool: bool = False
     storage: str = ""
+    resources: list[_SupplyJson] = Field(default_factory=list)
     worker: bool = False  # the following fields count only if this is true
     networks: list[str] = Field(default_factory=list)
     machines: list[str] = Field(default_factory=list)
@@ -179,6 +200,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
             metrics=vars(self.metrics),
             sample_at_us=None if self.sample_age_seconds is None else now_us - int(self.sample_age_seconds * 1_000_000),
             gpu=self.inventory(),
+            supplies=tuple(Supply(**vars(supply)) for supply in self.resources),
             offer=offer if self.worker else None,
         )
 
@@ -203,10 +225,12 @@ class _InstanceJson(_Json):
     charge_age_seconds: Age | None = None
     placement_rules: Rules = ()
     affinity: Affinity = None
+    holdings: list[_HoldingJson] = Field(default_factory=list)
 
     def record(self) -> InstanceRecord:
         fields = vars(self) | {"node": self.node or None, "incoming_node": self.incoming_node or None}
         fields["rules"] = NeighbourRules.of_parts(fields.pop("placement_rules"), fields.pop("affinity"))
+        fields["holdings"] = tuple(Holding(**vars(holding)) for holding in self.holdings)
         amounts = Amounts(**{name: fields.pop(name) for name in SIZES}, instances=1)
         resized = {name: size for name in SIZES if (size := fields.pop(f"incoming_{name}")) is not None}
         incoming = replace(amounts, **resized)
@@ -241,6 +265,8 @@ class _SnapshotJson(_Json):
         for at, node in enumerate(self.nodes):
             units = [(kind, n, one) for kind in ("gpus", "mig_instances") for n, one in enumerate(getattr(node, kind))]
             scopes.append({f"nodes[{at}].{kind}[{n}].uuid": one.uuid for kind, n, one in units if one.uuid})
+            supplies = enumerate(node.resources)
+            scopes.append({f"nodes[{at}].resources[{n}]": f"{one.name} {one.part}" for n, one in supplies})
         return [(path, f"duplicates {first}") for scope in scopes for path, first in duplicate_uuids(scope).items()]
 
 
@@ -365,6 +391,8 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
         "max_instances": shown["max_instances"],
         **inventory_form(frame.gpus.inventory(at)),
     }
+    if supplies := frame.supplies.of_node(at):
+        form["resources"] = [supply._asdict() for supply in supplies]
     if attributes.offer is not None:
         form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
     if frame.nodes.node_ids[at]:
@@ -397,6 +425,8 @@ def instance_form(instance: InstanceRecord) -> dict[str, Any]:
         form |= {f"incoming_{name}": getattr(instance.incoming, name) for name in SIZES}
     if instance.charge_age_seconds is not None:
         form["charge_age_seconds"] = float(instance.charge_age_seconds)
+    if instance.holdings:
+        form["holdings"] = [holding._asdict() for holding in instance.holdings]
     if instance.rules is not None:
         form |= instance.rules.form()
     return form | nonempty(instance, ("grown_memory_mb", "grown_disk_gb"))

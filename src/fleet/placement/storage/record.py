@@ -19,9 +19,11 @@ import numpy as np
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.decision import Decision
-from fleet.model.gpu_inventory import NO_GPUS, GpuInventory
+from fleet.model.gpu_inventory import NO_GPUS
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import Offer
+from fleet.model.stock import Stock
+from fleet.model.supply import Supply
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.gpus import GpuTable
@@ -30,6 +32,7 @@ from fleet.placement.mix import Mix, Shape
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage import document
 from fleet.placement.storage.document import inventory_of, read_instance
+from fleet.placement.supplies import SupplyTable
 
 BASE: Final = b"fleet-base-1\n"
 CHANGES: Final = b"fleet-changes-1\n"
@@ -149,6 +152,7 @@ def encode_base(snapshot: Snapshot) -> bytes:
         "node_ids": writer.column(np.array(node_index.node_ids, dtype=np.int64)),
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],
+        **_supplies_form(frame.supplies, frame.supplies.by_node),
     }
     return writer.finish(BASE, header)
 
@@ -166,7 +170,19 @@ def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
         header["sample"] = _differences(writer, rows, frame.sample.matrix, before.sample.matrix if before else None)
     if len(rows := snapshot.gpus_changed_since(since_version)):
         header["gpus"] = [[at, document.inventory_form(frame.gpus.inventory(at))] for at in rows.tolist()]
+    header |= _supplies_form(frame.supplies, snapshot.supplies_changed_since(since_version).tolist())
     return writer.finish(CHANGES, header)
+
+
+def _supplies_form(table: SupplyTable, nodes: Iterable[int]) -> dict[str, Any]:
+    """Return the entries of a header for these nodes; none in a fleet without supplies."""
+    form = {"supplies": [[at, table.by_node[at]] for at in nodes if at in table.by_node], "shared": table.shared}
+    return {key: value for key, value in form.items() if value}
+
+
+def _with_stored_supplies(table: SupplyTable, header: Mapping[str, Any]) -> SupplyTable:
+    by_node = {at: tuple(Supply(*fields) for fields in own) for at, own in header.get("supplies", [])}
+    return table.replace(by_node).with_shared(header.get("shared", {}))
 
 
 def time_of_changes(changes: bytes) -> int:
@@ -179,13 +195,18 @@ def append_taken(changes: bytes, taken: LocalCharge) -> bytes:
     return changes + " ".join(map(str, taken)).encode() + b"\n"
 
 
-def with_inventory(changes: bytes, at: int, inventory: GpuInventory) -> bytes:
-    """Replace the GPUs of one node. They go into the header, where every release reads them."""
+def with_stock(changes: bytes, at: int, stock: Stock) -> bytes:
+    """Replace the GPUs and supplies of one node. They go into the header, where every release reads the GPUs."""
     source = RecordReader(CHANGES, changes)
     writer = RecordWriter()
     writer.blobs.append(source.rest())
-    others = [entry for entry in source.header.get("gpus", []) if entry[0] != at]
-    header = {**source.header, "gpus": [*others, [at, document.inventory_form(inventory)]]}
+    header = source.header
+    forms = {"gpus": document.inventory_form(stock.gpus), "supplies": stock.supplies}
+    for key, form in forms.items():
+        if form:
+            header[key] = [*(entry for entry in header.get(key, []) if entry[0] != at), [at, form]]
+    if shared := {supply.shared: supply.used for supply in stock.supplies if supply.shared}:
+        header["shared"] = header.get("shared", {}) | shared
     return writer.finish(CHANGES, header) + source.trailer
 
 
@@ -212,6 +233,7 @@ class DecodedBase:
         sample = base.sample.matrix.copy()
         now_us = base.now_us
         gpus = base.gpus
+        supplies = base.supplies
         for blob in changes:
             source = RecordReader(CHANGES, blob)
             header = source.header
@@ -224,9 +246,9 @@ class DecodedBase:
             for line in source.trailer.splitlines():
                 LocalCharge(*map(int, line.split())).add_to(ledger)
             gpus = gpus.replace({at: inventory_of(form) for at, form in header.get("gpus", [])})
-        return Snapshot(
-            replace(base, ledger=ledger, sample=SampleColumns(sample, base.config), now_us=now_us, gpus=gpus)
-        )
+            supplies = _with_stored_supplies(supplies, header)
+        measured = SampleColumns(sample, base.config)
+        return Snapshot(replace(base, ledger=ledger, sample=measured, now_us=now_us, gpus=gpus, supplies=supplies))
 
 
 def decode_base(base: bytes) -> DecodedBase:
@@ -258,7 +280,8 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = replace(attributes[at], storage_problem=problem)
     node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
-    return DecodedBase(FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus)))
+    frame = FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus))
+    return DecodedBase(frame.with_supplies(_with_stored_supplies(SupplyTable(len(frame)), header)))
 
 
 def decode(base: bytes, *changes: bytes) -> Snapshot:

@@ -5,7 +5,7 @@ can be read and deleted, but not created or changed.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 from uuid import UUID
 
@@ -13,10 +13,13 @@ from fleet.ledger.claims import claim_grants, claim_views, namespace_use
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import supplies
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instance_search import Position
-from fleet.model import errors
+from fleet.model import custom_resources, errors
+from fleet.model.gpu_inventory import GPUS
+from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
@@ -37,6 +40,8 @@ class Quota:
     limits: Amounts | None = None
     enforcement: str | None = None
     expires_at: str | None = None
+    limit_resources: Mapping[str, int] = field(default_factory=dict)
+    used_resources: Mapping[str, int] = field(default_factory=dict)
 
 
 def quotas_of(db: Database, caller: Caller, names: Collection[str], *, exact: bool = True) -> dict[str, Quota]:
@@ -45,7 +50,14 @@ def quotas_of(db: Database, caller: Caller, names: Collection[str], *, exact: bo
         raise errors.NoSuch("namespace")
     enforcement = cluster_config.load(db).claim_enforcement
     quotas = {
-        name: Quota(used=claim.used, limits=claim.limits, enforcement=enforcement, expires_at=claim.expires_at)
+        name: Quota(
+            used=claim.used,
+            limits=claim.limits,
+            enforcement=enforcement,
+            expires_at=claim.expires_at,
+            limit_resources=claim.limit_resources,
+            used_resources=claim.used_resources,
+        )
         for name, claim in claim_views.covering(db, names).items()
     }
     unclaimed = [name for name in names if name not in quotas]
@@ -68,11 +80,16 @@ def create(
     *,
     uuid: str,
     retry_key: RetryKey | None,
+    resources: Mapping[str, int | None] | None = None,
 ) -> ClaimView:
     _authorize(db, caller, namespace, deleted=False)
 
     def make(keyed: Keyed | None) -> ClaimView:
-        result = claim_grants.grant(db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed)
+        quotas = custom_resources.merged({}, resources or {}, "limit_resources", custom_resources.DECLARED_MAX)
+        _require_declared(db, quotas)
+        result = claim_grants.grant(
+            db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed, resources=quotas
+        )
         if isinstance(result, ClaimRefused):
             raise _error(result, "this claim")
         return result
@@ -106,13 +123,23 @@ def uuid_for_events(db: Database, caller: Caller, namespace: str, ref: str) -> s
 
 
 def update(
-    db: Database, caller: Caller, namespace: str, ref: str, limits: Mapping[str, int], lifetime: ClaimLifetime | None
+    db: Database,
+    caller: Caller,
+    namespace: str,
+    ref: str,
+    limits: Mapping[str, int],
+    lifetime: ClaimLifetime | None,
+    *,
+    resources: Mapping[str, int | None] | None = None,
 ) -> ClaimView:
     """Set the given limits and the remaining lifetime: all of them or none."""
     require_admin(caller)
-    if not limits and lifetime is None:
+    if not limits and lifetime is None and resources is None:
         raise errors.InvalidRequest(NOTHING_TO_UPDATE, errors=[{"field": "body", "message": NOTHING_TO_UPDATE}])
-    result = claim_grants.change(db, get(db, caller, namespace, ref).uuid, limits, lifetime, by=caller.by)
+    claim = get(db, caller, namespace, ref)
+    limited = {name for name, limit in (resources or {}).items() if limit is not None}
+    _require_declared(db, limited - claim.limit_resources.keys())
+    result = claim_grants.change(db, claim.uuid, limits, lifetime, by=caller.by, resources=resources)
     if isinstance(result, ClaimRefused):
         raise _error(result, "the growth of this claim")
     return result
@@ -131,6 +158,13 @@ def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: 
     require_admin(caller)
     if namespace is not None and not (is_name(namespace) and namespaces.get(db, namespace, deleted=deleted)):
         raise errors.NoSuch("namespace_or_claim")  # the same answer as for a missing claim
+
+
+def _require_declared(db: Database, names: Collection[str]) -> None:
+    """A quota on a misspelled name would limit nothing."""
+    known = {GPUS, *supplies.declared_names(db)} if names else set()
+    if unknown := sorted(set(names) - known):
+        raise invalid("limit_resources", custom_resources.undeclared(unknown[0], known))
 
 
 def _uuid(ref: str) -> str:

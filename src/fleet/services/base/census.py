@@ -7,11 +7,13 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from fleet.ledger.capacity import survival_proof
+from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, guest_rows
 from fleet.ledger.nodes.guest_rows import GuestRow, Version
 from fleet.ledger.records import images
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.custom_resources import amounts_of
 from fleet.model.errors import InvalidRequest
 from fleet.model.lifecycle import Origin
 from fleet.model.request import PlacementRequest, Reason, guest_needs, image_needs, parse_placement_request
@@ -92,8 +94,10 @@ class CensusReader:
         if row.image_id not in self._image_needs:
             image = image_needs(images.by_id(self._db, row.image_id or ""))
             self._image_needs[row.image_id] = image and image.model_dump()
+        holdings = holdings_of(row.holdings)
         body = {
             **row.request,
+            "custom_resources": amounts_of(holdings),
             "gpus": row.gpus,
             "gpu_kind": row.gpu_kind,
             "gpu_profile": row.gpu_profile,
@@ -119,6 +123,7 @@ class CensusReader:
             tags=row.request.get("tags") or {},
             amounts=amounts,
             needs=needs,
+            holdings=holdings,
             moving_to=self.census.node_index.name_of(row.incoming_id),
             protected=row.protected,
             unrecoverable=unrecoverable,

@@ -2,7 +2,7 @@
 
 import itertools
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import reduce
 from typing import Generic, NamedTuple, TypeVar
@@ -14,14 +14,16 @@ from fleet.ledger.records import decisions
 from fleet.model.capacity import to_milli
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
-from fleet.model.gpu_inventory import GpuInventory, with_bound
+from fleet.model.gpu_inventory import GpuInventory, is_gpu
 from fleet.model.node import NodeRecord
+from fleet.model.supply import Need, Supply
+from fleet.placement import stocks
 from fleet.placement.columns import CounterRow, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import uses_mix
-from fleet.placement.storage.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_inventory
+from fleet.placement.storage.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.mix_cache import MixCache
 from fleet.telemetry import get_logger
@@ -76,13 +78,11 @@ class View:
         changes = reduce(append_taken, taken, self.changes)
         return View(Snapshot(self.snapshot.frame.after(*taken)), self.base_id, changes)
 
-    def after_gpus(self, growth: Growth) -> "View":
-        """Return the view without the GPUs that a planned charge will take."""
-        frame = self.snapshot.frame
+    def after_needs(self, growth: Growth) -> "View":
+        """Return the view without the GPUs and supplies that a planned charge will take."""
         at = self.snapshot.index_of_id(growth.node_id)
-        inventory = with_bound(frame.gpus.inventory(at), growth.gpus, growth.instance_uuid)
-        frame = frame.with_gpus(frame.gpus.replace({at: inventory}))
-        return View(Snapshot(frame), self.base_id, with_inventory(self.changes, at, inventory))
+        frame, _ = stocks.taking(self.snapshot.frame, at, growth.needs, growth.instance_uuid)
+        return View(Snapshot(frame), self.base_id, with_stock(self.changes, at, stocks.of_node(frame, at)))
 
     def among(self, neighbours: InstanceIndex) -> "View":
         frame = self.snapshot.frame.with_instances(neighbours)
@@ -111,6 +111,15 @@ class _LatestReads(Generic[T]):
         return {node_id: self._by_node_id[node_id][1] for node_id in node_ids if self.has_later(read, node_id)}
 
 
+class _OnDemand(Generic[T]):
+    """A part of the nodes' stocks. Its changes are read only for the decisions that need it."""
+
+    def __init__(self, update: Callable[[Mapping[int, T]], None]) -> None:
+        self.update = update
+        self.cursor = Cursor()
+        self.reads = _LatestReads[T]()
+
+
 class SnapshotCache:
     """Threads read the ledger without a lock, so a slow read can end after one that began later.
 
@@ -132,21 +141,22 @@ class SnapshotCache:
         self._view: View | None = None
         self._view_key = ("", 0, 0)
         self._cursor = Cursor()
-        self._gpu_cursor = Cursor()
         self._samples_us = 0
         self._sample_times: Mapping[int, int] = {}
         self._loaded_at = self._thorough_at = self._samples_at = self._quick_at = float("-inf")
         self._read_numbers = itertools.count(1)
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
-        self._gpu_reads = _LatestReads[GpuInventory]()
+        self._gpus = _OnDemand[GpuInventory](self._snapshot.update_gpus)
+        self._supplies = _OnDemand[tuple[Supply, ...]](self._snapshot.update_supplies)
         self._mix = MixCache(db, elapsed)
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
 
-    def view(self, *, fresh_since: float | None = None, gpus: bool = False) -> View:
+    def view(self, *, fresh_since: float | None = None, needs: Collection[Need] = ()) -> View:
         """Return the view for one decision. `fresh_since` demands a thorough read begun after that monotonic time."""
-        self._update(fresh_since, gpus=gpus)
+        of_gpus = [is_gpu(need.name) for need in needs]
+        self._update(fresh_since, gpus=any(of_gpus), supplies=not all(of_gpus))
         # While one thread stores a base, the others keep using the old one if they can.
         if view := self._current_view(is_storing=False):
             return view
@@ -161,7 +171,7 @@ class SnapshotCache:
 
     def peek(self) -> Snapshot:
         """Return a fresh snapshot without storing a base. It has the mix if the cluster's strategy uses it."""
-        self._update(self._elapsed(), gpus=True)
+        self._update(self._elapsed(), gpus=True, supplies=True)
         with self._lock:
             self._snapshot.configure(self._configuration())
             frame = self._snapshot.frame
@@ -209,7 +219,7 @@ class SnapshotCache:
             except Exception:
                 log.exception("snapshot.refresh_failed")
 
-    def _update(self, fresh_since: float | None, *, gpus: bool) -> None:
+    def _update(self, fresh_since: float | None, *, gpus: bool, supplies: bool) -> None:
         # A request reloads only at first use, or if the background thread has fallen far behind.
         self._reload_if_older(RELOAD_SECONDS + 3 * float(self._configuration().scheduler_cache_timeout))
         interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
@@ -217,7 +227,9 @@ class SnapshotCache:
         if thorough or self._elapsed() - self._quick_at >= interval:
             self._read_counters(thorough=thorough)
         if gpus:
-            self._read_gpus(thorough=fresh_since is not None)
+            self._read_part(self._gpus, rows.gpus_changed, thorough=fresh_since is not None)
+        if supplies:
+            self._read_part(self._supplies, rows.supplies_changed, thorough=fresh_since is not None)
 
     def _reload_if_older(self, seconds: float) -> bool:
         """Read all nodes in pages. Callers wait here for the first load, so none sees a partial fleet."""
@@ -240,7 +252,8 @@ class SnapshotCache:
                         self._record_reads[node_id] = read
                 self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
                 self._cursor.advance(self._samples_us, thorough=True)
-                self._gpu_cursor.advance(self._samples_us, thorough=True)
+                self._gpus.cursor.advance(self._samples_us, thorough=True)
+                self._supplies.cursor.advance(self._samples_us, thorough=True)
                 self._thorough_at = max(self._thorough_at, now)
             self._loaded_at = self._samples_at = now
         return True
@@ -273,18 +286,20 @@ class SnapshotCache:
                 self._cursor.advance(changed.now_us, thorough=True)
                 self._thorough_at = max(self._thorough_at, now)
 
-    def _read_gpus(self, *, thorough: bool) -> None:
+    def _read_part(
+        self, part: _OnDemand[T], read_changes: Callable[[Database, int], rows.StockChanges[T]], *, thorough: bool
+    ) -> None:
         read = next(self._read_numbers)
-        changed = rows.gpus_changed(self._db, self._gpu_cursor.since(thorough=thorough))
+        changed = read_changes(self._db, part.cursor.since(thorough=thorough))
         with self._lock:
-            inventories = {
-                node_id: inventory
-                for node_id, inventory in changed.inventories.items()
-                if not self._has_later_record(read, node_id) and not self._gpu_reads.has_later(read, node_id)
+            latest = {
+                node_id: value
+                for node_id, value in changed.by_node_id.items()
+                if not self._has_later_record(read, node_id) and not part.reads.has_later(read, node_id)
             }
-            self._snapshot.update_gpus(inventories)
-            self._gpu_reads.note(read, inventories)
-            self._gpu_cursor.advance(changed.now_us, thorough=thorough)
+            part.update(latest)
+            part.reads.note(read, latest)
+            part.cursor.advance(changed.now_us, thorough=thorough)
 
     def _take_records(self, read: int, records: Sequence[NodeRecord]) -> None:
         with self._lock:
@@ -293,9 +308,10 @@ class SnapshotCache:
                 return
             self._snapshot.update_records(list(latest.values()))
             self._record_reads.update(dict.fromkeys(latest, read))
-            # A record includes counters and GPUs, which later reads may have found changed.
+            # A record includes counters, GPUs and supplies, which later reads may have found changed.
             self._snapshot.update_counters(self._counter_reads.later(read, latest).values())
-            self._snapshot.update_gpus(self._gpu_reads.later(read, latest))
+            self._gpus.update(self._gpus.reads.later(read, latest))
+            self._supplies.update(self._supplies.reads.later(read, latest))
 
     def _has_later_record(self, read: int, node_id: int) -> bool:
         return self._record_reads.get(node_id, 0) > read
@@ -308,7 +324,9 @@ class SnapshotCache:
             snapshot.configure(self._configuration())
             if snapshot.layout_version > base.version:
                 return None
-            changed = len(snapshot.rows_changed_since(base.version)) + len(snapshot.gpus_changed_since(base.version))
+            changed = len(snapshot.rows_changed_since(base.version))
+            changed += len(snapshot.gpus_changed_since(base.version))
+            changed += len(snapshot.supplies_changed_since(base.version))
             if changed > CHECKPOINT_ROWS and (is_storing or not self._storing.locked()):
                 return None
             key = (base.id, snapshot.version, snapshot.now_us)

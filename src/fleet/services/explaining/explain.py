@@ -11,19 +11,24 @@ from fleet.ledger.capacity.vicinity import Change
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches
+from fleet.model import custom_resources
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.errors import Conflict
 from fleet.model.guest_warnings import guest_warnings
+from fleet.model.input_errors import invalid
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.model.supply import totals_of
+from fleet.placement.cause import undeclared_resource
 from fleet.placement.choice import as_tried, best_node
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.receivers import Way, disk_survives, receivers, way_after_loss
 from fleet.placement.pipeline import decide
+from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations import addresses
@@ -68,6 +73,7 @@ def explain_again(
     reason: Reason,
     *,
     target: Mapping[str, int] | None = None,
+    resources: Mapping[str, int | None] | None = None,
     node: str | None = None,
     destinations: Sequence[str] | None = None,
 ) -> Explanation:
@@ -75,7 +81,8 @@ def explain_again(
     if reason is Reason.RESIZE:
         view = reschedule.subject(ctx, instance_uuid).instance
         size = {"cpus": view.cpus, "memory_mb": view.memory_mb, "disk_gb": view.disk_gb, **(target or {})}
-        subject, charge, request = resize_request(ctx, instance_uuid, Amounts(**size))
+        amounts = custom_resources.resized(view.custom_resources, resources or {})
+        subject, charge, request = resize_request(ctx, instance_uuid, Amounts(**size), amounts)
         added = (charge - subject.charge.amounts).floored()
     else:
         subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
@@ -115,15 +122,16 @@ def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: A
     if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
         snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
     decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
+    added_resources = PlacementQuery.of(request, snapshot.frame).added_resources
     survives = None
-    if snapshot.config.survive == "node" and not decision.refused and added != Amounts():
+    if snapshot.config.survive == "node" and not decision.refused and (added != Amounts() or added_resources):
         decision, survives = _without_stranding(ctx, request, snapshot, decision)
     decision = as_tried(decision, ctx.failing.last())
 
     grows = request.reason is not Reason.CREATE
     payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())
     stage = Stage.CLAIM if payer.claim else Stage.CLUSTER
-    figures = payer.side.figures(added, grows=grows)
+    figures = payer.figures(added, added_resources, grows=grows)
     denial = no_capacity(stage, figures)
     refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
     is_unpaid = refuses is not None
@@ -228,6 +236,8 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
     frame = ctx.snapshots.peek().frame
     request = PlacementRequest.of(shape, namespace)
+    if problem := undeclared_resource(PlacementQuery.of(request, frame), frame):
+        raise invalid("resource", problem)
     payer = claim_headroom.headroom_of(ctx.database, namespace, config)
     size = request.amounts(config.instance_overhead_mb).as_dict()
     # If the payer is over a limit, the guard refuses even a create that needs nothing of that dimension.
@@ -236,6 +246,9 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
         for name, left in payer.side.left.items()
         if left is not None and (size[name] or left < 0)
     }
+    for name, amount in totals_of(request.needs).items():
+        if name in payer.quota_limits:
+            fits[name] = max(0, payer.quota_limits[name] - payer.quota_use[name]) // amount
     binds, count = min(fits.items(), key=lambda item: item[1]) if fits else (None, None)
     charged_to = {"payer": "claim" if payer.claim else "cluster", "fits": count, "binds": binds}
     return Capacity(frame, count_shape(request, frame), charged_to)

@@ -13,7 +13,9 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records.idempotency import Keyed
+from fleet.model import custom_resources as resources
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.custom_resources import DeclaredChanges
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
 from fleet.model.errors import InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.figures import FIGURE_MAX
@@ -53,6 +55,9 @@ class NodeFields(GpuFields, json_schema_extra=without_defaults):
     backend: str = ""
     sleepy_pool: bool = False
     max_instances: int | None = Field(default=None, ge=0, le=INSTANCES_MAX)
+    custom_resources: DeclaredChanges = Field(
+        default_factory=dict, description="Counts by name; null removes one, and those that are not named stay"
+    )
 
     @field_validator("labels", "label_changes", check_fields=False)
     @classmethod
@@ -120,6 +125,8 @@ def _metric_problem(name: str, value: Any) -> str | None:
         return None if isinstance(value, bool) else "must be true or false"
     if name == "storage":
         return None if isinstance(value, str) and is_label(value) else f"must be {LABEL_SYNTAX}"
+    if name == resources.METRIC:
+        return _counts_problem(value)
     if name == WITHOUT_PAGE_REPORTING:
         valid = (
             isinstance(value, list)
@@ -136,6 +143,14 @@ def _metric_problem(name: str, value: Any) -> str | None:
         return "must be a number"
     valid = isinstance(value, bool) or (isinstance(value, str) and len(value) <= TEXT_MAX)
     return None if valid else f"must be a number, true, false or a string of at most {TEXT_MAX} characters"
+
+
+def _counts_problem(counts: Any) -> str | None:
+    try:
+        resources.check_amounts(counts, "", resources.DECLARED_MAX, resources.declared_name_problem)
+    except InvalidRequest as error:
+        return error.detail
+    return None
 
 
 def register(db: Database, body: NodeBody, retry_key: RetryKey | None, caller: Caller) -> tuple[NodeView, bool]:

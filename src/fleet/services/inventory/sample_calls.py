@@ -10,7 +10,7 @@ from fleet.ledger.records import cluster_config, operations, usage
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
-from fleet.model.request import AMOUNT_MAX
+from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sample import SampleIn
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.telemetry import get_logger

@@ -71,7 +71,7 @@ def _series(db: Database) -> Iterator[Series]:
     for claim in fleet.claims:
         if claim.seconds_left is not None:
             yield CAPACITY + "claim_expires_seconds", [claim.namespace], claim.seconds_left
-        for dimension in CLUSTER_DIMENSIONS:
+        for dimension in claim.limits:
             yield CAPACITY + "claim_limit", [claim.namespace, dimension], claim.limits[dimension]
             yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]
     for state, count in fleet.instances.items():

@@ -43,6 +43,10 @@ def exposition(db: Database) -> list[bytes]:
         names = [node.name for node in nodes]
         for column in _columns(nodes, not_fenced):
             parts[column.name].append(_lines(column, names))
+        for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
+            totals, used = zip(*by_node.values(), strict=True)
+            for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
+                parts[name].append(_lines(Column(name, {"dimension": resource}, values), list(by_node)))
         after = names[-1]
     return [part for of_gauge in parts.values() for part in of_gauge]
 

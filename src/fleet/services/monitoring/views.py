@@ -13,7 +13,7 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger.capacity import cluster
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_figures
+from fleet.ledger.nodes import node_figures, supplies
 from fleet.ledger.nodes.node_figures import SampledNode
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
@@ -21,6 +21,7 @@ from fleet.model.errors import DatabaseUnavailable, InvariantViolation
 from fleet.model.figures import measured_of, real_or_none, schedulable_of, whole_or_none
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.sample import storage_problem
+from fleet.model.supply import Supply, sums_of
 from fleet.model.timestamps import iso
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.services.monitoring import verification
@@ -32,6 +33,7 @@ NEED_COUNTERS: Final = (
     *("cpu_committed", "cpu_committed_row_present", "cpu_limit", "cpu_available", "expected_demand"),
     *("ram_committed", "sleepy_memory_mb", "wake_risk_mb", "ram_limit", "ram_available"),
     *("disk_committed", "disk_limit", "disk_available", "instances_committed", "instances_limit"),
+    "custom_resources",
 )
 TOTALS: Final = ("cpu_available", "ram_available", "disk_available")
 SUMMED: Final = (*TOTALS, "cpu_committed_row_present", "cpu_limit", "storage")
@@ -49,6 +51,7 @@ class ResourceReport:
         self._hypervisors = 0
         self._eligible: list[dict[str, Any]] = []  # with the figures of `SUMMED`
         self._row_names: dict[str, str] = {}
+        self._supplies: Mapping[int, Sequence[Supply]] = {}  # of the current page
 
     def node_pages(self) -> Iterator[dict[str, dict[str, Any]]]:
         """Yield the figures of the hypervisors by name. No page is empty."""
@@ -57,7 +60,9 @@ class ResourceReport:
             after = nodes[-1].name
             self._row_names |= {f"node {node.node_id}": f"node {node.name}" for node in nodes}
             page = {
-                node.name: node_resources(node, self._config, degraded=self._is_degraded)
+                node.name: node_resources(
+                    node, self._config, self._supplies.get(node.node_id, ()), degraded=self._is_degraded
+                )
                 for node in nodes
                 if node.metrics.get("is_hypervisor") is True
             }
@@ -89,11 +94,16 @@ class ResourceReport:
 
     def _nodes_after(self, name: str) -> list[SampledNode]:
         if not self._is_degraded:
-            nodes = _or_none(lambda: node_figures.sampled(self._db, NODES_PER_READ, name), "nodes")
+            nodes = _or_none(lambda: self._counted_after(name), "nodes")
             if nodes is not None:
                 return nodes
             self._is_degraded = True
         return node_figures.sampled(self._db, NODES_PER_READ, name, with_counters=False)
+
+    def _counted_after(self, name: str) -> list[SampledNode]:
+        nodes = node_figures.sampled(self._db, NODES_PER_READ, name)
+        self._supplies = supplies.of_nodes(self._db, [node.node_id for node in nodes])
+        return nodes
 
 
 def _or_none(read: Callable[[], T], what: str) -> T | None:
@@ -145,7 +155,9 @@ def _totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
     return {**total, "cpu_available": None if unlimited else total["cpu_available"]}
 
 
-def node_resources(node: SampledNode, config: ClusterConfig, *, degraded: bool = False) -> dict[str, Any]:
+def node_resources(
+    node: SampledNode, config: ClusterConfig, own: Sequence[Supply] = (), *, degraded: bool = False
+) -> dict[str, Any]:
     """A negative `*_available` is the amount by which the node exceeds its limit."""
     metrics = node.metrics
     row = node.counters
@@ -168,6 +180,10 @@ def node_resources(node: SampledNode, config: ClusterConfig, *, degraded: bool =
         "instances_committed": 0 if row is None else row.used_instances,
         "instances_limit": None if row is None else row.limit_instances,
         "queue_waiting": whole_or_none(metrics.get("queue_waiting")),
+        "custom_resources": {
+            name: {"limit": total, "committed": used, "available": total - used}
+            for name, (total, used) in sums_of(own).items()
+        },
     }
     return figures | dict.fromkeys(NEED_COUNTERS) if degraded else figures
 

@@ -44,7 +44,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     try:
         creations = _creations(ctx, creates)
         neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
-        view = ctx.snapshots.view(gpus=any(create.request.gpus for create in creates))
+        view = ctx.snapshots.view(needs=[need for create in creates for need in create.request.needs])
         candidates = {}
         for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
             with _LeftAlone():
@@ -87,8 +87,8 @@ def _decide_in_turn(
             charge = decided.charge(decided.first_try.index)
             neighbours.add(new.uuid, request, charge.node_id)
             view = view.after(charge)
-            if charge.gpus.count:
-                view = view.after_gpus(charge)
+            if charge.needs:
+                view = view.after_needs(charge)
     return decisions
 
 

@@ -49,7 +49,7 @@ class Forecast:
         destination = self._frame.nodes.names[best_node(decision, ctx.failing.last())]
         arrived = replace(snapshot.frame.instances[current.instance.uuid], node=destination)
         self._breaks[arrived.uuid] = Neighbourhood.enforced_in(snapshot.frame).newly_broken(arrived)
-        self._arrive(current, destination)
+        self._arrive(current, request, destination)
         return destination
 
     def move_group(
@@ -62,8 +62,8 @@ class Forecast:
         result = plan_group(frame, members, others, self._ctx.seed(), self._ctx.failing.last())
         if not isinstance(result, Stuck):
             self._note_breaks(members, result)
-            for current, _ in leaving:
-                self._arrive(current, result[current.instance.uuid])
+            for current, request in leaving:
+                self._arrive(current, request, result[current.instance.uuid])
         return result
 
     def warnings(self, uuid: str) -> tuple[str, ...]:
@@ -87,9 +87,11 @@ class Forecast:
             breaks = neighbourhood.newly_broken(replace(member.record, node=places[member.uuid]))
             self._breaks[member.uuid] = [broken for broken in breaks if broken.instance not in places]
 
-    def _arrive(self, current: ChargedInstance, destination: str) -> None:
+    def _arrive(self, current: ChargedInstance, request: PlacementRequest, destination: str) -> None:
         held = current.charge
         source = self._frame.nodes.by_id[held.node_id]
         at = self._frame.nodes.index[destination]
-        self._frame = with_arrival(self._frame, source, at, held.amounts, held.gpus, sleepy=held.sleepy)
+        self._frame = with_arrival(
+            self._frame, source, at, held.amounts, request.needs, sleepy=held.sleepy, held=held.holdings
+        )
         self._moved[current.instance.uuid] = destination

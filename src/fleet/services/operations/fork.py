@@ -51,6 +51,7 @@ _INHERITED: Final = (
     "restart",
     "max_cpus",
     "max_memory_mb",
+    "custom_resources",
 )
 
 COPIES_MAX: Final = 2  # concurrent forks on one node; its worker needs slots for other operations too

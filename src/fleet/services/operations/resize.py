@@ -11,12 +11,15 @@ from typing import Any, Final
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import guest_sizes
 from fleet.ledger.nodes import abilities, node_registry
-from fleet.ledger.plan import Outdated, Plan, ReserveCharge, Written
+from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge, Written
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model import custom_resources
+from fleet.model.admission import Admitted
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
+from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.node import NodeAbilities
@@ -27,6 +30,7 @@ from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size, smal
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.operations import guests, migrate, power
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -72,9 +76,18 @@ class Resizing:
 
 
 def resize_instance(
-    ctx: Context, uuid: str, wanted: Mapping[str, int], *, deadline_seconds: int | None = None, by: str = ""
+    ctx: Context,
+    uuid: str,
+    wanted: Mapping[str, int],
+    *,
+    resources: Mapping[str, int | None] | None = None,
+    deadline_seconds: int | None = None,
+    by: str = "",
 ) -> Resizing | Refusal:
-    """Change the amounts in `wanted`. A repeated request returns the resize in progress."""
+    """Change the amounts in `wanted`, and the custom `resources` that are named.
+
+    A repeated request returns the resize in progress.
+    """
     nodes = {node.node_id: node for node in abilities.listing(ctx.database)}
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(ctx.database, uuid)
@@ -83,19 +96,21 @@ def resize_instance(
             ctx=ctx,
             instance=instance,
             target=instance.sizes.target._replace(**wanted),
+            resources=custom_resources.resized(instance.custom_resources, resources or {}),
             nodes=nodes,
             deadline_seconds=deadline_seconds,
             by=by,
         )
         request.check()
-        if queue and queue[0].resizes and Size(**queue[0].params["size"]) == request.target:
+        if queue and queue[0].resizes and request.is_repeating(queue[0]):
             reservation = migration.reservation(ctx.database, uuid)
             if reservation and reservation.holder == queue[0].uuid:
                 return request.answer(queue[0].uuid, reservation.destination)
             return request.answer(queue[0].uuid, queue[0].node_id)
         require_place_in_queue(OperationKind.RESIZE, queue)
         held = larger(instance.size, instance.sizes.current)
-        if request.target == instance.sizes.target == held:  # a pending decrease is tried again
+        is_reached = request.target == instance.sizes.target == held  # a pending decrease is tried again
+        if is_reached and not request.changes_resources:
             return Resizing(
                 uuid=uuid, state=instance.state, operation_id=None, node=instance.node, sizes=instance.sizes
             )
@@ -121,9 +136,22 @@ class _Request:
     ctx: Context
     instance: InstanceView
     target: Size
+    resources: Mapping[str, int]  # all its custom resources afterwards
     nodes: Mapping[int, NodeAbilities]
     deadline_seconds: int | None
     by: str
+
+    @property
+    def changes_resources(self) -> bool:
+        return self.resources != self.instance.custom_resources
+
+    @property
+    def adds_resources(self) -> bool:
+        return any(amount > self.instance.custom_resources.get(name, 0) for name, amount in self.resources.items())
+
+    def is_repeating(self, resize: OperationView) -> bool:
+        resources = resize.params.get("custom_resources", self.instance.custom_resources)
+        return Size(**resize.params["size"]) == self.target and resources == self.resources
 
     def check(self) -> None:
         instance = self.instance
@@ -145,6 +173,8 @@ class _Request:
             raise Conflict("fleet does not manage the definition of an adopted guest, so it cannot resize it")
         if not node.resizes:  # compat(0.1.0): workers of builds before it
             raise Conflict(f"the worker of node {instance.node} is too old to resize guests; upgrade it")
+        if self.adds_resources:
+            require_feature(self.ctx.database, instance.node, Feature.CUSTOM_RESOURCES)
 
     def submit(self) -> Resizing | Refusal | None:
         """None: the instance has changed since it was read."""
@@ -155,14 +185,16 @@ class _Request:
         operation_id = None if instance.external else ctx.new_uuid()
         reserved = larger(instance.size, self.target)
         warnings: tuple[str, ...] = ()
-        if reserved != instance.size:
+        if reserved != instance.size or self.adds_resources:
             chosen = self._grow(self.target if instance.external else reserved, operation_id)
             if not isinstance(chosen, Chosen):
                 return chosen
             node_id = chosen.node_id
             warnings = chosen.warnings
             is_written = chosen.decision_id is not None
-        elif instance.external:  # a decrease needs no placement, so it works on any node
+        elif self.changes_resources:  # a decrease needs no placement, so it works on any node
+            is_written = self._release_resources(operation_id)
+        elif instance.external:
             sizes = GuestSizes(self.target, self.target)
             is_written = guest_sizes.record(ctx.database, instance, sizes, self._event(None, node_id))
         else:
@@ -176,8 +208,13 @@ class _Request:
 
     def _grow(self, size: Size, operation_id: str | None) -> Chosen | Refusal | None:
         """Charge the size on the instance's node if it fits there, and otherwise begin a move."""
-        current, amounts, request = reschedule.resize_request(self.ctx, self.instance.uuid, Amounts(*size))
-        if amounts == current.charge.amounts:  # another request has just done it
+        current, amounts, request = reschedule.resize_request(
+            self.ctx, self.instance.uuid, Amounts(*size), self.resources
+        )
+        if current.instance.custom_resources != self.instance.custom_resources:
+            return None
+        is_held = self.resources == custom_resources.amounts_of(current.charge.holdings)
+        if amounts == current.charge.amounts and is_held:  # another request has just done it
             return None
         destinations = self._destinations()
         if destinations is not None:
@@ -189,6 +226,25 @@ class _Request:
 
         chosen = reschedule.place_again(self.ctx, current, request, amounts, make_plan)
         return None if isinstance(chosen, Outdated) else chosen
+
+    def _release_resources(self, operation_id: str | None) -> bool:
+        """The guest has no part in custom resources, so they go at once. Its size follows as in any decrease."""
+        instance = self.instance
+        held = reschedule.subject(self.ctx, instance.uuid).charge
+        size = Amounts(*(self.target if instance.external else instance.size))
+        charge = ResizeCharge(
+            instance_uuid=instance.uuid,
+            namespace=instance.namespace,
+            node_id=held.node_id,
+            amounts=held.amounts - Amounts(*instance.size) + size,
+            resources=custom_resources.needs_of(self.resources),
+            sets_resources=True,
+        )
+        # The charge has no guards, so it must not outlive the figures that make it a decrease.
+        change = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, size=size)
+        plan = self._plan(Plan(charge=charge, changes=() if operation_id else (change,)), operation_id, held.node_id)
+        (outcome,) = apply(self.ctx.database, [plan])
+        return isinstance(outcome, Admitted)
 
     def answer(self, operation_id: str | None, node_id: int) -> Resizing:
         instance = self.instance
@@ -235,7 +291,9 @@ class _Request:
         plan = replace(charging, events=events, fault="api_before_resize_commit")
         if operation_id is None:
             return plan
-        params = {"size": self.target._asdict(), "before": instance.sizes.as_json()}
+        params: dict[str, Any] = {"size": self.target._asdict(), "before": instance.sizes.as_json()}
+        if self.changes_resources:
+            params["custom_resources"] = self.resources
         if isinstance(plan.charge, ReserveCharge):
             move = replace(
                 migrate.new_migration(operation_id, instance, node_id),
@@ -262,6 +320,8 @@ class _Request:
         answer = self.answer(operation_id, node_id)
         sizes = GuestSizes(self.instance.sizes.current, self.target).as_json()
         payload = {"operation": operation_id, "applies": answer.applies, "migrates": answer.migrates, **sizes}
+        if self.changes_resources:
+            payload["custom_resources"] = self.resources
         return Event("instance", self.instance.uuid, "instance resize requested", payload, by=self.by)
 
 

@@ -21,6 +21,7 @@ from fleet.model.admission import Stage
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.model.supply import totals_of
 from fleet.model.task import Task, TaskKind
 from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
@@ -238,7 +239,7 @@ class WaitQueue:
                     self._asked.add(kind)
                 return Refusal.of(decision)
         if payer := self._payers.get(request.namespace):
-            figures = payer.side.figures(request.amounts(ctx.configuration().instance_overhead_mb))
+            figures = payer.figures(request.amounts(ctx.configuration().instance_overhead_mb), totals_of(request.needs))
             if any(figure.exceeded for figure in figures):
                 denial = no_capacity(Stage.CLAIM if payer.claim else Stage.CLUSTER, figures)
                 return Refusal(denial.code, denial.detail, extra=denial.extra)

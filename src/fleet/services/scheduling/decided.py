@@ -137,6 +137,7 @@ class Decided:
             amounts=applicant.charged or self.trace.query.amounts,
             demand=capacity.demand_at_admission(request.cpus, config.scheduler_demand_per_vcpu),
             gpus=request.gpu_request,
+            resources=request.resource_needs,
             sleepy=request.is_sleepy,
             arrival=self._arrival() if request.tags and at != self.trace.query.resize_home else None,
         )

@@ -115,7 +115,7 @@ def _read_and_decide(
 ) -> Decided:
     began = ctx.elapsed()
     try:
-        view = ctx.snapshots.view(fresh_since=fresh_since, gpus=applicant.request.gpus > 0)
+        view = ctx.snapshots.view(fresh_since=fresh_since, needs=applicant.request.needs)
         view = ctx.neighbours.around(view, applicant.request, fresh_since=fresh_since)
         return decide(ctx, applicant, view, avoided=avoided, began=began)
     except DatabaseUnavailable as error:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from fleet.model.admission import Stage
+from fleet.model.resources import noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import refusal_counts
 from fleet.placement.explain.ruled_out import ruled_out
@@ -32,11 +33,11 @@ _OPEN_CODES: Final = {
 }
 _OPEN_STAGES: Final = {
     ("invalid_request", "networks"),
+    ("invalid_request", "custom_resources"),
     ("out_of_capacity", "image"),
     ("out_of_capacity", "failure_reserve"),
 }
 _OPEN_GUARDS: Final = {Stage.CLUSTER, Stage.RESERVE}
-_RESOURCES: Final = {"cpus": "vCPUs", "memory_mb": "memory", "disk_gb": "disk", "instances": "slots", "gpus": "GPUs"}
 
 
 def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
@@ -47,7 +48,7 @@ def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
     if (code, facts.get("stage")) in _OPEN_STAGES or facts.get("failing_stage") in _OPEN_GUARDS:
         return f"{code}; {summary}"
     if facts.get("refused"):
-        lacking = " or ".join(_RESOURCES[name] for name in facts.get("dimensions", ()) if name in _RESOURCES)
+        lacking = " or ".join(noun_of(name) for name in facts.get("dimensions", ()) if name != "demand")
         nodes = "the node has" if facts["refused"] == 1 else f"the {facts['refused']} nodes that were tried have"
         return f"{code}; {nodes} no room" + (f": not enough {lacking}" if lacking else "")
     counts = facts.get("counts") or {}
@@ -118,6 +119,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
     **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
     "cpu_features": plain,
+    "custom_resources": whole,
     **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep"), plain),
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
     **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
@@ -217,7 +219,7 @@ _NODE_LISTS: Final = (
     *("candidates", "load_shed_candidates", "dropped", "would_drop"),
     *("affinity_detail", "load_detail", "order_detail"),
 )
-_CHANGED: Final = fields("state", "attempts", "error", "expires_at", *_LIMITS)
+_CHANGED: Final = fields("state", "attempts", "error", "expires_at", *_LIMITS, limit_resources=whole)
 _PAYLOAD: Final = fields(
     # the instance's own nodes
     *("node", "previous_node", "from_node"),
@@ -240,6 +242,8 @@ _PAYLOAD: Final = fields(
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
     *("expires_at", "expires_in_seconds", "key", "lifetime_seconds", "read_only", "grace_seconds"),
     *("budget", "failures", "window_seconds"),
+    limit_resources=whole,
+    custom_resources=whole,
     claim_dimensions=_PAYER_FIGURES,
     current=fields(*_SIZES),
     target=fields(*_SIZES),

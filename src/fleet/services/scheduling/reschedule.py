@@ -4,7 +4,7 @@ A resize or move only changes the ledger. The caller carries a move out, then se
 its labels and rules, and the memory overhead that it was created with.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,10 +17,10 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import cpu_features
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
+from fleet.model.custom_resources import amounts_of
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import (
-    AMOUNT_MAX,
     CPUS_MAX,
     PlacementRequest,
     Reason,
@@ -28,7 +28,8 @@ from fleet.model.request import (
     image_needs,
     parse_placement_request,
 )
-from fleet.model.resources import Amounts
+from fleet.model.resources import AMOUNT_MAX, Amounts
+from fleet.model.supply import totals_of
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
@@ -76,8 +77,13 @@ def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
     return ChargedInstance(instance=instance, charge=charge, node=instance.node or "", overhead_mb=overhead_mb)
 
 
-def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
-    """Return the instance, the amounts of its new charge, and the placement request."""
+def resize_request(
+    ctx: Context, uuid: str, target: Amounts, resources: Mapping[str, int] | None = None
+) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
+    """Return the instance, the amounts of its new charge, and the placement request.
+
+    `resources` are all its custom resources afterwards; None keeps them.
+    """
     problems = [
         {"field": name, "message": f"must be {least} to {most}, got {getattr(target, name)}"}
         for name, (least, most) in SIZE_BOUNDS.items()
@@ -90,6 +96,8 @@ def resize_request(ctx: Context, uuid: str, target: Amounts) -> tuple[ChargedIns
     amounts = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
     body = request_body(ctx, current, Reason.RESIZE, amounts)
     body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
+    if resources is not None:
+        body["custom_resources"] = dict(resources)
     if pin := current.instance.broken_pin:
         body["destinations"] = [current.node, pin]
     return current, amounts, parse_placement_request(body)
@@ -165,6 +173,7 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, amounts
         "gpus": current.charge.gpus.count,
         "gpu_kind": current.charge.gpus.kind,
         "gpu_profile": current.charge.gpus.profile,
+        "custom_resources": amounts_of(current.charge.holdings),
         "placement": placement,
     }
 
@@ -177,7 +186,11 @@ def resize_plan(ctx: Context, current: ChargedInstance, on: Candidate) -> Plan:
     amounts = on.charge.amounts
     size = replace(amounts, memory_mb=amounts.memory_mb - current.overhead_mb)
     return Plan(
-        charge=ResizeCharge.of(on.charge, demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu),
+        charge=ResizeCharge.of(
+            on.charge,
+            demand_per_vcpu=ctx.configuration().scheduler_demand_per_vcpu,
+            sets_resources=totals_of(on.charge.resources) != totals_of(current.charge.holdings),
+        ),
         guards=replace(on.guards, rules=None),  # rules apply to a new node, not to the one that the instance is on
         changes=(InstanceChange(uuid=uuid, states=PLACEABLE, size=size),),
         decision=on.decision,

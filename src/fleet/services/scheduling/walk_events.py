@@ -6,7 +6,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
-from fleet.model.resources import DimensionFigure
+from fleet.model.resources import DimensionFigure, amount_text
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.explain.explanation import counted
@@ -130,7 +130,7 @@ def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> Guar
 
 def _no_room(node: str, refused: Refused) -> str:
     full = [
-        f"{figure.used} of {counted(int(figure.limit), figure.dimension)} in use, {figure.requested} more needed"
+        f"{figure.used} of {amount_text(int(figure.limit), figure.dimension)} in use, {figure.requested} more needed"
         for figure in refused.figures
         if figure.exceeded and figure.limit is not None and figure.dimension != "demand"
     ]

@@ -182,7 +182,7 @@ def _waiting(group: Group, leaver: Leaver, leavers: Sequence[Leaver], stuck: Stu
 def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Sequence[Move]) -> bool:
     """Each member gets a stored decision for its one destination, which sees the others on their way to theirs."""
     places = {move.instance_uuid: move.destination or "" for move in moves}
-    view = ctx.snapshots.view(gpus=True)
+    view = ctx.snapshots.view(needs=[need for leaver in leavers.values() for need in leaver.requests[0].needs])
     plans = []
     started = []
     wake_ups = []

@@ -10,12 +10,14 @@ from decimal import Decimal
 
 import numpy as np
 
-from fleet.model import capacity
+from fleet.model import capacity, supply
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
-from fleet.model.gpu_inventory import GpuInventory, GpuRequest, free_units, with_all_free, with_bound
+from fleet.model.gpu_inventory import with_all_free
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, CapacityRow, NodeRecord, NodeState, Scheduling
 from fleet.model.resources import Amounts
+from fleet.model.supply import Need
+from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Ints, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.simulation.backtest.measurements import SAMPLE_PERIOD_US, Measurements, sample_period_us
@@ -29,7 +31,7 @@ class Holding:
     key: str
     at: int
     amounts: Amounts
-    gpus: GpuRequest
+    needs: tuple[Need, ...]
     sleepy: bool
     placed_at_us: int
 
@@ -47,7 +49,7 @@ class ModelFleet:
         self._published = self._frame.sample.matrix
         self._sample = self._frame.sample  # as the API has cached it
         self._cached_us = now_us
-        self._gpus = self._frame.gpus
+        self._supplied: dict[str, tuple[supply.Holding, ...]] = {}  # by key; `_frame` has what is left
         self._measurements = measurements
         self._demanding: dict[str, Holding] = {}  # those whose expected demand has not decayed yet
         self._stopped: dict[str, Holding] = {}  # still charged, but no longer in a new sample
@@ -74,10 +76,10 @@ class ModelFleet:
         ledger = self._ledger.copy()
         for name in ("used_disk_gb", "pending_disk_gb"):
             ledger[LEDGER_AT[name]] = self._of_whole_disk(name)
-        return replace(self._frame, ledger=ledger, sample=self._sample, gpus=self._gpus, now_us=now_us)
+        return replace(self._frame, ledger=ledger, sample=self._sample, now_us=now_us)
 
-    def has_gpus(self, at: int, gpus: GpuRequest) -> bool:
-        return free_units(self._gpus.inventory(at), gpus) >= gpus.count
+    def has_stock(self, at: int, needs: Sequence[Need]) -> bool:
+        return stocks.of_node(self._frame, at).fit(needs) is not None
 
     def add(self, holding: Holding, *, is_new: bool) -> None:
         """A new guest is expected to add load."""
@@ -85,9 +87,7 @@ class ModelFleet:
         self._charge(holding, holding.amounts, capacity.to_milli(demand) if is_new else 0)
         if is_new:
             self._demanding[holding.key] = holding
-        if holding.gpus.count:
-            bound = with_bound(self._gpus.inventory(holding.at), holding.gpus, holding.key)
-            self._gpus = self._gpus.replace({holding.at: bound})
+        self._frame, self._supplied[holding.key] = stocks.taking(self._frame, holding.at, holding.needs, holding.key)
 
     def stop(self, holding: Holding) -> None:
         """Its delete has begun. `remove` ends it."""
@@ -101,8 +101,7 @@ class ModelFleet:
             self._counter("pending_memory_mb")[at] += holding.amounts.memory_mb  # it was no longer pending
             self._counter("pending_disk_gb")[at] += holding.amounts.disk_gb
         self._demanding.pop(holding.key, None)
-        if holding.gpus.count:
-            self._gpus = self._gpus.replace({at: _released(self._gpus.inventory(at), holding)})
+        self._frame = stocks.changed(self._frame, at, given_back=self._supplied.pop(holding.key))
 
     def advance(self, now_us: int) -> None:
         """Catch up with the samples, the API's read of them, and the reconcile pass."""
@@ -184,19 +183,5 @@ def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
         capacity=CapacityRow(limits, Amounts()),
         metrics={**node.metrics, "queue_waiting": 0, "disk_busy_ms_per_second": 0},
         gpu=with_all_free(node.gpu),
+        supplies=tuple(own._replace(used=0) for own in node.supplies),
     )
-
-
-def _released(inventory: GpuInventory, holding: Holding) -> GpuInventory:
-    """The inverse of `with_bound`."""
-    cards = tuple(replace(card, bound_to=None) if card.bound_to == holding.key else card for card in inventory.devices)
-    slices = tuple(
-        replace(unit, bound_to=None) if unit.bound_to == holding.key else unit for unit in inventory.instances
-    )
-    if (cards, slices) != (inventory.devices, inventory.instances):
-        return replace(inventory, devices=cards, instances=slices)
-    profile = holding.gpus.profile
-    if not profile:
-        return replace(inventory, used=inventory.used - holding.gpus.count)
-    used = inventory.profiles_used[profile] - holding.gpus.count
-    return replace(inventory, profiles_used={**inventory.profiles_used, profile: used})

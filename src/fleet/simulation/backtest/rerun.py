@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 
 from fleet.model.request import Placement, PlacementRequest
+from fleet.model.supply import totals_of
 from fleet.placement.choice import best_node
 from fleet.placement.columns import UNLIMITED
 from fleet.placement.pipeline import decide_on
@@ -76,7 +77,7 @@ class Rerunner:
         """A resident stays on its node, even above a lower limit. If the node is gone, it is placed again."""
         request = resident.request
         at = self._fleet.index.get(resident.node)
-        if at is not None and self._fleet.has_gpus(at, request.gpu_request):
+        if at is not None and self._fleet.has_stock(at, request.needs):
             self._hold(request, key, at, resident)
             return True
         unpinned = request.model_copy(update={"placement": Placement(labels=request.placement.labels)})
@@ -109,7 +110,7 @@ class Rerunner:
             key=key,
             at=at,
             amounts=request.amounts(self._fleet.config.instance_overhead_mb),
-            gpus=request.gpu_request,
+            needs=request.needs,
             sleepy=request.is_sleepy,
             placed_at_us=self._now_us,
         )
@@ -123,7 +124,7 @@ class Rerunner:
     def _count(self, holding: Holding, sign: int) -> None:
         self._use["cpus"] += sign * holding.amounts.cpus
         self._use["memory_mb"] += sign * holding.amounts.memory_mb
-        self._use["gpus"] += sign * holding.gpus.count
+        self._use["gpus"] += sign * totals_of(holding.needs)["gpus"]
         self._use["nodes"] = self._fleet.nodes_in_use()
         self._peak = {name: max(peak, self._use[name]) for name, peak in self._peak.items()}
 

@@ -18,7 +18,8 @@ sf_lacks_database: "{{ not sf_node_tokens | bool or ('control' in group_names an
 sf_lacks_redis: "{{ not sf_node_tokens | bool or (sf_daemons | length > 0 and not groups.get('redis')) }}"
 
 # The spelling check accepts these besides the keys and the roles' defaults. tasks/check.yml sets the last three.
-sf_without_default: [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_addresses, sf_control_host, sf_run_time]
+sf_without_default:
+  [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_check_rollback, sf_addresses, sf_control_host, sf_run_time]
 
 # A network or database node runs other services too, so it reserves more.
 sf_is_infra: "{{ inventory_hostname in groups.get('network_nodes', []) + groups.get('database_nodes', []) }}"
@@ -38,6 +39,7 @@ sf_keys:
   - {key: NODE_DISK_RESERVATION_GB, kind: number, minimum: 0, maximum: 1000000}
   - {key: NODE_MAX_INSTANCES, kind: slots}
   - {key: NODE_LABELS, kind: text, mapping: true}
+  - {key: NODE_CUSTOM_RESOURCES, kind: text, mapping: true}
   - {key: NODE_REGION, kind: text}
   - {key: NODE_ARCH, kind: text}
   - {key: NODE_BACKEND, kind: text}

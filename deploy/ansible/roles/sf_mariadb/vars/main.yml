@@ -63,6 +63,7 @@ sf_mariadb_table_grants:
   node_labels: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT]}
   node_load: {api: [SELECT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   node_metrics: {api: *all, reconciler: [SELECT, DELETE]}
+  node_resources: {api: *all, reconciler: *all}
   node_spawns: {api: *all, reconciler: *all}
   nodes: {api: *no_delete, reconciler: [SELECT, UPDATE]}
   operations: {api: *no_delete, reconciler: *all}

@@ -1,0 +1,103 @@
+"""The guard and the release of everything that nodes have beside the four columns (docs/adr/0039).
+
+A change is the difference between what an instance uses before and after it. Every writer of a node's counters holds
+that node's capacity row. Shared counters are locked by name, after the storages and before the charges.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.capacity import gpus
+from fleet.ledger.db.statements import Batch, Sql
+from fleet.ledger.nodes import supplies
+from fleet.model.admission import Charge
+from fleet.model.gpu_inventory import NO_GPUS, is_gpu, profile_of
+from fleet.model.stock import Stock
+from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, counter_of, use_of, with_shared_use
+
+_KEY = "node_id = :node_id AND name = :name AND part = :part"
+# `total` comes with the request, because each node compares a shared counter with its own.
+TAKE = Sql(
+    f"UPDATE node_resources SET used = used + :amount, updated_at = {{now}} WHERE {_KEY} AND used + :amount <= :total"
+)
+TAKE_ANYWAY = Sql("""
+    INSERT INTO node_resources (node_id, name, part, used, updated_at) VALUES (:node_id, :name, :part, :amount, {now})
+    {or_update} used = used + :amount, updated_at = {now}
+""")
+GIVE_BACK = Sql(f"UPDATE node_resources SET used = {{greatest}}(0, used - :amount), updated_at = {{now}} WHERE {_KEY}")
+LOCK_SHARED = Sql(f"SELECT name, used FROM node_resources WHERE node_id = {NO_NODE} AND name = :name {{for_update}}")
+
+Use = Counter[CounterKey]
+
+
+class LockedStocks:
+    """The stocks of some locked nodes. They are read once, however many instances take from them."""
+
+    def __init__(self, conn: Connection, needs: Iterable[tuple[int, Need]], held: Iterable[Holding] = ()) -> None:
+        """`needs` has the node id of each. `held` is what the instances have so far."""
+        self._conn = conn
+        wanted = {(node_id, need.name) for node_id, need in needs}
+        cards = gpus.of_nodes(conn, {node_id for node_id, name in wanted if is_gpu(name)})
+        others = supplies.of_nodes(conn, {node_id for node_id, name in wanted if not is_gpu(name)})
+        self._stocks = {
+            node_id: Stock(others.get(node_id, ()), cards[node_id].inventory() if node_id in cards else NO_GPUS)
+            for node_id, _ in wanted
+        }
+        drawn_on = (one for node_id, own in others.items() for one in own if (node_id, one.name) in wanted)
+        self._shared = Counter(lock_shared(conn, {one.shared for one in drawn_on} | {one.shared for one in held}))
+
+    def of_node(self, node_id: int) -> Stock:
+        stock = self._stocks.get(node_id, Stock())
+        return replace(stock, supplies=with_shared_use(stock.supplies, self._shared)) if self._shared else stock
+
+    def take(self, node_id: int, holder: str, holdings: Sequence[Holding], before: Use, *, guarded: bool) -> bool:
+        """Add to the counters what the holdings exceed `before` by. False: a guard refused, and nothing has changed."""
+        stock = self.of_node(node_id)
+        totals = {counter_of(node_id, supply): supply.total for supply in stock.supplies}
+        added = use_of([(node_id, holdings)]) - before
+        batch = Batch(self._conn)
+        for key, amount in added.items():
+            own_statement = TAKE if guarded else TAKE_ANYWAY
+            statement = gpus.take_statement(key) if is_gpu(key.name) else own_statement
+            statement.into(batch, _values(key, amount, holder), total=totals.get(key, 0))
+        taken = [key for key, result in zip(added, batch.send(), strict=True) if result.matched]
+        if len(taken) < len(added):
+            give_back(self._conn, holder, Counter({key: added[key] for key in taken}))
+            return False
+        self._stocks[node_id] = stock.taking(holdings, holder)
+        self._shared.update({key.name: amount for key, amount in added.items() if key.node_id == NO_NODE})
+        return True
+
+
+def lock_shared(conn: Connection, names: Collection[str]) -> dict[str, int]:
+    """Lock shared counters, and return their use. The empty name of a node's own supply is skipped."""
+    rows = (LOCK_SHARED.first(conn, name=name) for name in sorted(names) if name)
+    return {row["name"]: row["used"] for row in rows if row}
+
+
+def use_by(conn: Connection, charges: Iterable[Charge]) -> Use:
+    """Return what the charges of one instance use, with their GPUs."""
+    return use_of((charge.node_id, (*charge.holdings, *gpus.holdings_of(conn, charge))) for charge in charges)
+
+
+def release(conn: Connection, leaving: Sequence[Charge], staying: Sequence[Charge] = ()) -> None:
+    """Give back what some charges of an instance hold, except what its other charge holds of a shared supply too."""
+    if leaving:
+        kept = use_of((charge.node_id, charge.holdings) for charge in staying)
+        give_back(conn, leaving[0].instance_uuid, use_by(conn, leaving) - kept)
+
+
+def give_back(conn: Connection, holder: str, use: Use) -> None:
+    batch = Batch(conn)
+    for key, amount in use.items():
+        statement = gpus.give_back_statement(key) if is_gpu(key.name) else GIVE_BACK
+        statement.into(batch, _values(key, amount, holder))
+    batch.send()
+
+
+def _values(key: CounterKey, amount: int, holder: str) -> Mapping[str, Any]:
+    return {**key._asdict(), "profile": profile_of(key.name), "amount": amount, "holder": holder}

@@ -1,0 +1,56 @@
+"""What is in use that an earlier release lacks. A release is known by the ledger format that it writes."""
+
+from typing import Final, NamedTuple
+
+from fleet.ledger.db import migrate
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+
+SHOWN_MAX: Final = 100  # for each feature
+
+
+class _Feature(NamedTuple):
+    since: str  # the first format whose release has it
+    name: str
+    users: Sql  # selects a namespace and a name
+    remedy: str
+
+
+class Blocker(NamedTuple):
+    feature: str
+    namespace: str
+    name: str
+    remedy: str
+
+
+FEATURES: Final = (
+    _Feature(
+        since="r0019",
+        name="custom resources",
+        users=Sql("""
+            SELECT namespace, name FROM instances i WHERE state <> 'deleted' AND (
+                JSON_EXTRACT(request, '$.custom_resources') IS NOT NULL
+                OR EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid AND c.holdings IS NOT NULL))
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="delete the instance, or resize it with --resource NAME=0",
+    ),
+    _Feature(
+        since="r0019",
+        name="quotas on resources",
+        users=Sql("""
+            SELECT namespace, uuid AS name FROM namespace_claims
+            WHERE limit_resources IS NOT NULL AND folded = 0 AND expires_at > {now} ORDER BY namespace LIMIT :limit
+        """),
+        remedy="update the claim with --resource NAME=",
+    ),
+)
+
+
+def blockers(db: Database, ledger_format: str) -> list[Blocker]:
+    return [
+        Blocker(feature=feature.name, namespace=row["namespace"], name=row["name"], remedy=feature.remedy)
+        for feature in FEATURES
+        if ledger_format < feature.since <= (migrate.current(db) or "")
+        for row in feature.users.all(db, limit=SHOWN_MAX)
+    ]

@@ -1,0 +1,91 @@
+"""Reads and declares the supplies of nodes. `capacity/holdings.py` changes their use.
+
+A supply that is no longer declared gets the total 0. Its row goes with the first declaration after its last holder.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.statements import Batch, Source, Sql, each
+from fleet.model import custom_resources
+from fleet.model.errors import Conflict
+from fleet.model.supply import NO_NODE, Declarer, Supply
+
+# In the order of `Supply`. One JSON array costs the driver less than nine columns (see `WideSelect`).
+COLUMNS = "r.node_id, r.name, r.total, COALESCE(s.used, r.used), r.part, r.whole, r.cell, r.shared, r.declared_by"
+WITH_SHARED = f"LEFT JOIN node_resources s ON s.node_id = {NO_NODE} AND s.name = r.shared AND s.part = ''"
+OF_NODES = Sql(f"SELECT JSON_ARRAY({COLUMNS}) FROM node_resources r {WITH_SHARED} WHERE r.node_id IN :nodes")
+NAMES = Sql("""
+    SELECT DISTINCT r.name FROM node_resources r JOIN nodes n ON n.id = r.node_id
+    WHERE r.declared_by <> '' AND n.state <> 'deleted'
+""")
+_DECLARED = ("total", "whole", "cell", "shared", "declared_by")
+DECLARE = Sql(f"""
+    INSERT INTO node_resources (node_id, name, part, {each("#", _DECLARED)}, updated_at)
+    VALUES (:node_id, :name, :part, {each(":#", _DECLARED)}, {{now}})
+    {{or_update}} {each("# = :#", _DECLARED)}, updated_at = {{now}}
+""")
+DELETE_UNUSED = Sql("DELETE FROM node_resources WHERE node_id = :node_id AND declared_by = '' AND used = 0")
+# Snapshots read a node again when its own row has changed, and the census when its generation has.
+TOUCH_NODE = Sql("UPDATE nodes SET updated_at = {now} WHERE id = :node_id")
+RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id = :node_id")
+
+
+def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, tuple[Supply, ...]]:
+    """Return the supplies by node id, without the nodes that have none."""
+    return by_node(map(json.loads, OF_NODES.scalars(source, nodes=node_ids))) if node_ids else {}
+
+
+def by_node(rows: Iterable[Sequence[Any]]) -> dict[int, tuple[Supply, ...]]:
+    """Decode rows of `COLUMNS`. The supplies of a node are sorted, so every reader chooses the same units."""
+    found = defaultdict(list)
+    for node_id, *fields in rows:
+        supply = Supply(*fields)
+        found[node_id].append(supply._replace(whole=bool(supply.whole)))
+    return {node_id: tuple(sorted(own, key=lambda one: (one.name, one.part))) for node_id, own in found.items()}
+
+
+def declared_names(source: Source) -> list[str]:
+    return NAMES.scalars(source)
+
+
+def counts_of(supplies: Iterable[Supply]) -> dict[str, int]:
+    """Return the declared totals of the custom resources."""
+    return {one.name: one.total for one in supplies if one.declared_by and custom_resources.is_custom(one.name)}
+
+
+def declare(conn: Connection, node_id: int, supplies: Sequence[Supply], by: Declarer) -> None:
+    """Replace what one declarer has declared for a locked node. It takes over the supplies that it names."""
+    known = {(one.name, one.part): one for one in of_nodes(conn, [node_id]).get(node_id, ())}
+    wanted = {
+        key: one._replace(total=0, declared_by=Declarer.NOBODY) for key, one in known.items() if one.declared_by == by
+    }
+    wanted |= {(one.name, one.part): one._replace(declared_by=by) for one in supplies}
+    changed = [
+        one for key, one in wanted.items() if key not in known or known[key] != one._replace(used=known[key].used)
+    ]
+    if not changed:
+        return
+    batch = Batch(conn)
+    for name in sorted({supply.shared for supply in changed if supply.shared}):
+        DECLARE.into(batch, Supply(name, total=0, declared_by=Declarer.NOBODY)._asdict(), node_id=NO_NODE)
+    for supply in changed:
+        DECLARE.into(batch, supply._asdict(), node_id=node_id)
+    for statement in (DELETE_UNUSED, TOUCH_NODE, RAISE_GENERATION):
+        statement.into(batch, node_id=node_id)
+    batch.send()
+
+
+def change_counts(conn: Connection, node_id: int, changes: Mapping[str, int | None]) -> None:
+    """Set or remove custom resources of a locked node. Raises Conflict for one that is in the node's file."""
+    known = of_nodes(conn, [node_id]).get(node_id, ())
+    in_file = {supply.name for supply in known if supply.declared_by == Declarer.NODE}
+    if names := sorted(in_file & changes.keys()):
+        problem = f"the node's file declares {', '.join(names)}; change NODE_CUSTOM_RESOURCES there"
+        raise Conflict(problem, resources=names)
+    counts = custom_resources.merged(counts_of(known), changes, "custom_resources", custom_resources.DECLARED_MAX)
+    declare(conn, node_id, [Supply(name, total) for name, total in counts.items() if name not in in_file], Declarer.API)

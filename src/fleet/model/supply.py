@@ -1,0 +1,178 @@
+"""What nodes have in limited amount beside the four columns, and the function that fits requests (docs/adr/0039)."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+NO_NODE: Final = 0  # the node id of a shared counter
+
+
+class Declarer(StrEnum):
+    NODE = "node"  # in its samples
+    API = "api"
+    NOBODY = ""  # not any more, so its total is 0
+
+
+class Need(NamedTuple):
+    """An amount of one resource. The needs of a request have different names."""
+
+    name: str  # a variant follows a colon, as in `gpus:1g.10gb`
+    amount: int
+    local: bool = False  # it must come from the instance's NUMA cell, or from supplies without a cell
+    kind: str = ""  # only for GPUs
+    parts: tuple[str, ...] = ()  # those that a domain has already; no other named part will do
+
+    @property
+    def resource(self) -> str:
+        return resource_of(self.name)
+
+
+class Supply(NamedTuple):
+    """A part of a node's resource. Stored decisions hold the fields by position, so add new ones at the end."""
+
+    name: str
+    total: int
+    used: int = 0  # above the total, if that was lowered or an admission was forced
+    part: str = ""  # tells the supplies of one resource apart
+    whole: bool = False  # a unit: one charge takes all of it
+    cell: int | None = None
+    shared: str = ""  # the name of a counter of several nodes; the resource then has one part, and no cell
+    declared_by: str = Declarer.NODE
+
+    @property
+    def free(self) -> int:
+        return 0 if self.whole and self.used else max(0, self.total - self.used)
+
+    @property
+    def is_present(self) -> bool:
+        """Whether it is declared, or still held."""
+        return bool(self.declared_by or self.used)
+
+    def holding(self, amount: int) -> "Holding":
+        return Holding(name=self.name, amount=amount, part=self.part, shared=self.shared)
+
+
+class Holding(NamedTuple):
+    """What a charge holds of one supply. Charges store the fields by position."""
+
+    name: str
+    amount: int
+    part: str = ""
+    shared: str = ""
+
+
+class CounterKey(NamedTuple):
+    node_id: int
+    name: str
+    part: str = ""
+
+
+def resource_of(name: str) -> str:
+    """Return the name without its variant, as quotas and refusals use it."""
+    return name.partition(":")[0]
+
+
+def counter_of(node_id: int, item: Supply | Holding) -> CounterKey:
+    return CounterKey(NO_NODE, item.shared) if item.shared else CounterKey(node_id, item.name, item.part)
+
+
+def use_of(charges: Iterable[tuple[int, Iterable[Holding]]]) -> Counter[CounterKey]:
+    """Return what one instance uses, from the node id and the holdings of each of its charges.
+
+    Both charges of a move may hold the same shared supply. The larger one counts.
+    """
+    use: Counter[CounterKey] = Counter()
+    for node_id, holdings in charges:
+        of_charge: Counter[CounterKey] = Counter()
+        for holding in holdings:
+            of_charge[counter_of(node_id, holding)] += holding.amount
+        use |= of_charge
+    return use
+
+
+def totals_of(items: Iterable[Need | Holding]) -> Counter[str]:
+    """Sum the amounts by resource."""
+    totals: Counter[str] = Counter()
+    for item in items:
+        totals[resource_of(item.name)] += item.amount
+    return totals
+
+
+def sums_of(supplies: Iterable[Supply]) -> dict[str, tuple[int, int]]:
+    """Return the total and the use of each resource of one node."""
+    sums: dict[str, tuple[int, int]] = {}
+    for supply in supplies:
+        if supply.is_present:
+            total, used = sums.get(supply.name, (0, 0))
+            sums[supply.name] = (total + supply.total, used + supply.used)
+    return sums
+
+
+def only_shared(holdings: Iterable[Holding]) -> tuple[Holding, ...]:
+    """Return the holdings that also count on other nodes."""
+    return tuple(holding for holding in holdings if holding.shared)
+
+
+def with_shared_use(supplies: Iterable[Supply], used: Mapping[str, int]) -> tuple[Supply, ...]:
+    """Show the values of the shared counters in a node's supplies."""
+    return tuple(supply._replace(used=used[supply.shared]) if supply.shared in used else supply for supply in supplies)
+
+
+def held_of(supply: Supply, holdings: Iterable[Holding]) -> int:
+    """Return how much of a supply some holdings of the same node have."""
+    counter = counter_of(NO_NODE, supply)
+    return sum(holding.amount for holding in holdings if counter_of(NO_NODE, holding) == counter)
+
+
+def available(supply: Supply, held: Sequence[Holding]) -> int:
+    """Return what an instance can have of a supply. It can keep what it holds, even above a lowered total."""
+    return supply.free + held_of(supply, held)
+
+
+def fit(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding] = ()) -> tuple[Holding, ...] | None:
+    """Choose what meets all needs on one node, or return None. `held` is what the instance has of these supplies."""
+    for cell in _cells(supplies, needs, held):
+        chosen: list[Holding] = []
+        for need in needs:
+            taken = _take(supplies, need, cell, held)
+            if taken is None:
+                break
+            chosen += taken
+        else:
+            return tuple(chosen)
+    return None
+
+
+def _cells(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding]) -> Sequence[int | None]:
+    """Order the cells: the instance's own first, then by what is free of the first local need, the least first."""
+    local = [need.name for need in needs if need.local]
+    in_cells = [supply for supply in supplies if supply.name in local and supply.cell is not None] if local else []
+
+    def rank(cell: int | None) -> tuple[bool, int, int]:
+        own = [supply for supply in in_cells if supply.cell == cell]
+        is_foreign = not any(held_of(supply, held) for supply in own)
+        return is_foreign, sum(supply.free for supply in own if supply.name == local[0]), cell or 0
+
+    return sorted({supply.cell for supply in in_cells}, key=rank) or [None]
+
+
+def _take(supplies: Sequence[Supply], need: Need, cell: int | None, held: Sequence[Holding]) -> list[Holding] | None:
+    usable = [
+        supply
+        for supply in supplies
+        if supply.name == need.name
+        and (not need.local or supply.cell in {cell, None})
+        and (not need.parts or supply.part in {"", *need.parts})
+    ]
+    # Supplies without a cell come last, because the guests of every cell can use them.
+    usable.sort(key=lambda supply: (not held_of(supply, held), supply.cell is None))
+    taken = []
+    missing = need.amount
+    for supply in usable:
+        most = available(supply, held)
+        if missing > 0 and most > 0:
+            amount = most if supply.whole else min(most, missing)
+            taken.append(supply.holding(amount))
+            missing -= amount
+    return None if missing > 0 else taken

@@ -1,0 +1,135 @@
+"""Where needs fit in a view of the fleet, and the view after an instance has taken them (docs/adr/0039)."""
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from fleet.model.gpu_inventory import GpuRequest, is_gpu
+from fleet.model.resources import DimensionFigure
+from fleet.model.stock import Stock
+from fleet.model.supply import Holding, Need, only_shared
+from fleet.placement.columns import Ints, Mask
+from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.query import PlacementQuery
+
+
+def of_node(frame: FleetColumns, at: int) -> Stock:
+    return Stock(frame.supplies.of_node(at), frame.gpus.inventory(at))
+
+
+def with_stock(frame: FleetColumns, at: int, stock: Stock) -> FleetColumns:
+    if stock.gpus is not frame.gpus.inventory(at):
+        frame = frame.with_gpus(frame.gpus.replace({at: stock.gpus}))
+    if stock.supplies != frame.supplies.of_node(at):
+        shared = {supply.shared: supply.used for supply in stock.supplies if supply.shared}
+        frame = frame.with_supplies(frame.supplies.replace({at: stock.supplies}).with_shared(shared))
+    return frame
+
+
+def changed(
+    frame: FleetColumns, at: int, *, given_back: Sequence[Holding] = (), taken: Sequence[Holding] = (), holder: str = ""
+) -> FleetColumns:
+    if not given_back and not taken:
+        return frame
+    return with_stock(frame, at, of_node(frame, at).giving_back(given_back).taking(taken, holder))
+
+
+def taking(
+    frame: FleetColumns, at: int, needs: Sequence[Need], holder: str, held: Sequence[Holding] = ()
+) -> tuple[FleetColumns, tuple[Holding, ...]]:
+    """Exchange what is `held` on a node for the needs, if they fit. Return the new view and the holdings."""
+    holdings = of_node(frame, at).fit(needs, held) if needs else ()
+    if holdings is None:
+        return frame, ()
+    return changed(frame, at, given_back=held, taken=holdings, holder=holder), holdings
+
+
+def leaving(frame: FleetColumns, at: int, held: Sequence[Holding]) -> FleetColumns:
+    """Give back what an instance held on the node that it has left. `taking` has dealt with the shared supplies."""
+    return changed(frame, at, given_back=[holding for holding in held if not holding.shared])
+
+
+def free(frame: FleetColumns, need: Need, held: Sequence[Holding] = ()) -> Ints:
+    """Return the free amounts by cell and node. The first row has the supplies without a cell."""
+    return frame.gpus.free(GpuRequest.of(need))[None] if is_gpu(need.name) else frame.supplies.free(need.name, held)
+
+
+def total(frame: FleetColumns, need: Need) -> Ints:
+    return frame.gpus.owned(GpuRequest.of(need))[None] if is_gpu(need.name) else frame.supplies.total(need.name)
+
+
+def fitting(frame: FleetColumns, needs: Sequence[Need], held: Sequence[Holding] = ()) -> Mask:
+    """Return the nodes on which `supply.fit` succeeds. Of `held`, only the shared supplies count."""
+    return _covering(len(frame), needs, [free(frame, need, held) for need in needs])
+
+
+def large_enough(frame: FleetColumns, needs: Sequence[Need]) -> Mask:
+    """Return the nodes that would fit if they were empty."""
+    return _covering(len(frame), needs, [total(frame, need) for need in needs])
+
+
+def _covering(size: int, needs: Sequence[Need], amounts: Sequence[Ints]) -> Mask:
+    covered = np.ones(size, dtype=np.bool_)
+    local = []
+    for need, by_cell in zip(needs, amounts, strict=True):
+        if need.local and len(by_cell) > 1:
+            local.append((need, by_cell))
+        else:
+            covered &= (by_cell[0] if len(by_cell) == 1 else by_cell.sum(axis=0)) >= need.amount
+    if local:
+        cells = np.ones((max(len(by_cell) for _, by_cell in local) - 1, size), dtype=np.bool_)
+        for need, by_cell in local:
+            known = len(by_cell) - 1
+            cells[:known] &= by_cell[1:] + by_cell[0] >= need.amount
+            cells[known:] &= by_cell[0] >= need.amount
+        covered &= cells.any(axis=0)
+    return covered
+
+
+def short_of(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Mask:
+    """The stage: return the nodes on which these needs of the request do not fit."""
+    short = ~fitting(frame, needs, query.holdings)
+    for at in query.growth:
+        short[at] = of_node(frame, at).fit(_still_needed(query, needs, at), query.holdings) is None
+    return short
+
+
+def figures(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need], at: int) -> list[DimensionFigure]:
+    """Compare each need with one node, as the guard does in a refusal."""
+    stock = of_node(frame, at)
+    held = query.holdings if at in query.growth else only_shared(query.holdings)
+    return [stock.figure(need, held) for need in _still_needed(query, needs, at)]
+
+
+def most(query: PlacementQuery, frame: FleetColumns, need: Need) -> Ints:
+    """Return the largest amount of a need that each node could give, with what the instance holds there."""
+    by_cell = free(frame, need, query.holdings)
+    amounts: Ints = by_cell[0] + by_cell[1:].max(axis=0, initial=0) if need.local else by_cell.sum(axis=0)
+    if query.resize_home >= 0:
+        own = (holding for holding in query.holdings if holding.name == need.name and not holding.shared)
+        amounts[query.resize_home] += sum(holding.amount for holding in own)
+    return amounts
+
+
+def shortfalls(query: PlacementQuery, frame: FleetColumns) -> dict[str, Ints]:
+    """Return by how much each node is short of each resource of the request."""
+    lacking = {}
+    for need in query.request.needs:
+        short = np.maximum(need.amount - most(query, frame, need), 0)
+        short[[at for at in query.growth if not _still_needed(query, [need], at)]] = 0
+        lacking[need.resource] = short
+    return lacking
+
+
+def too_small(query: PlacementQuery, frame: FleetColumns) -> Mask:
+    """Return the nodes on which the needs of the request would not fit even if no other instance were there."""
+    needs = query.request.needs
+    small = ~large_enough(frame, needs)
+    return small & short_of(query, frame, needs) if query.growth else small
+
+
+def _still_needed(query: PlacementQuery, needs: Sequence[Need], at: int) -> Sequence[Need]:
+    """An instance has all that it needs where it is charged. A resize can change that, except for GPUs."""
+    if at not in query.growth:
+        return needs
+    return [need for need in needs if at == query.resize_home and not is_gpu(need.name)]

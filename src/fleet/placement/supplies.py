@@ -1,0 +1,120 @@
+"""The supplies of all nodes. The columns of a resource are built when a request first names it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from fleet.model.supply import Holding, Supply, with_shared_use
+from fleet.placement.columns import Ints, Mask
+
+RESOURCES_CACHED_MAX: Final = 256  # requests choose the names, so the cache of their columns needs a bound
+
+
+class _Columns(NamedTuple):
+    """One resource. In `total` and `free`, row 0 has the supplies without a cell, and row c + 1 those of cell c."""
+
+    total: Ints
+    free: Ints  # of a shared supply: its total
+    counter: Ints  # of a shared supply: its position in `SupplyTable.shared`, from 1
+    declared: Mask
+
+
+@dataclass(frozen=True, eq=False)
+class SupplyTable:
+    size: int = 0
+    by_node: Mapping[int, tuple[Supply, ...]] = field(default_factory=dict)
+    # The use of each shared counter. It outranks the copies in `by_node`, so a change touches no node.
+    # Names are only appended, so their positions stay valid.
+    shared: Mapping[str, int] = field(default_factory=dict)
+    _cached: dict[str, _Columns] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, nodes: Sequence[tuple[Supply, ...]]) -> SupplyTable:
+        return cls(len(nodes)).replace({at: supplies for at, supplies in enumerate(nodes) if supplies})
+
+    def of_node(self, at: int) -> tuple[Supply, ...]:
+        supplies = self.by_node.get(at, ())
+        return with_shared_use(supplies, self.shared) if self.shared else supplies
+
+    def replace(self, fresh: Mapping[int, tuple[Supply, ...]]) -> SupplyTable:
+        """Replace the supplies of some nodes. Shared counters that are known keep their values."""
+        if not fresh:
+            return self
+        shared = dict(self.shared)
+        for supplies in fresh.values():
+            for supply in supplies:
+                if supply.shared:
+                    shared.setdefault(supply.shared, supply.used)
+        table = SupplyTable(self.size, {**self.by_node, **fresh}, shared)
+        for name, columns in self._cached.copy().items():  # other threads may add entries
+            changed = {
+                at: supplies
+                for at, supplies in fresh.items()
+                if any(supply.name == name for supply in (*supplies, *self.by_node.get(at, ())))
+            }
+            table._cached[name] = table._written(name, columns, changed) if changed else columns
+        return table
+
+    def with_shared(self, used: Mapping[str, int]) -> SupplyTable:
+        return replace(self, shared={**self.shared, **used}, _cached=self._cached.copy()) if used else self
+
+    def free(self, name: str, held: Sequence[Holding] = ()) -> Ints:
+        """Return the free amounts by cell and node. What is `held` of a shared supply is free for its holder."""
+        columns = self._columns(name)
+        if not self.shared:
+            return columns.free
+        used = np.array([0, *self.shared.values()])
+        own = np.array([0, *(sum(one.amount for one in held if one.shared == shared) for shared in self.shared)])
+        free = columns.free.copy()
+        free[0] = np.maximum(free[0] - used[columns.counter], 0) + own[columns.counter]
+        return free
+
+    def total(self, name: str) -> Ints:
+        return self._columns(name).total
+
+    def declaring(self, name: str) -> Mask:
+        return self._columns(name).declared
+
+    def names(self) -> set[str]:
+        """Return what some node declares. This reads every supply."""
+        return {supply.name for supplies in self.by_node.values() for supply in supplies if supply.declared_by}
+
+    def _columns(self, name: str) -> _Columns:
+        columns = self._cached.get(name)
+        if columns is None:
+            nothing = np.zeros((1, self.size), dtype=np.int64)
+            empty = _Columns(total=nothing, free=nothing, counter=nothing[0], declared=nothing[0] > 0)
+            columns = self._written(name, empty, self.by_node)
+            if len(self._cached) >= RESOURCES_CACHED_MAX:
+                self._cached.clear()
+            self._cached[name] = columns
+        return columns
+
+    def _written(self, name: str, before: _Columns, nodes: Mapping[int, Sequence[Supply]]) -> _Columns:
+        """Return a copy of the columns with the figures of these nodes."""
+        found = [(at, supply) for at, supplies in nodes.items() for supply in supplies if supply.name == name]
+        rows = [0 if supply.cell is None else supply.cell + 1 for _, supply in found]
+        shape = (max(len(before.total), max(rows, default=0) + 1), self.size)
+        total = np.zeros(shape, dtype=np.int64)
+        free = np.zeros(shape, dtype=np.int64)
+        total[: len(before.total)] = before.total
+        free[: len(before.free)] = before.free
+        after = _Columns(total=total, free=free, counter=before.counter.copy(), declared=before.declared.copy())
+        replaced = np.fromiter(nodes, dtype=np.intp)
+        for column in after:
+            column[..., replaced] = 0
+        positions = {shared: position for position, shared in enumerate(self.shared, start=1)}
+        for row, (at, supply) in zip(rows, found, strict=True):
+            total[row, at] += supply.total
+            free[row, at] += supply.total if supply.shared else supply.free
+            if supply.shared:
+                after.counter[at] = positions[supply.shared]
+            if supply.declared_by:
+                after.declared[at] = True
+        for column in after:
+            column.flags.writeable = False
+        return after

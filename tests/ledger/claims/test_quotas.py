@@ -1,0 +1,110 @@
+"""A claim's limits on GPUs and custom resources."""
+
+import json
+
+import pytest
+
+from fleet.ledger.checks.rollback import blockers
+from fleet.ledger.claims import claim_grants, claim_views
+from fleet.model.request import InstanceRequest
+from fleet.services.explaining.explain import capacity, explain
+from fleet.services.operations.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.resize import resize_instance
+from tests.support import claim_setup, fleet_setup, gpu_setup, placement_setup, supply_setup
+from tests.support.fleet_setup import NAMESPACE
+from tests.support.placement_setup import create, created, refused
+from tests.support.reschedule_setup import choose_destination, chosen, running
+
+ONE = {"custom_resources": {"licence": 1}}
+REQUEST = InstanceRequest(cpus=1, memory_mb=64, **ONE)
+OVER = "placement admitted over namespace capacity claim"
+
+
+def limited(db, enforcement="hard", **quotas):
+    ctx = placement_setup.context(db, claim_enforcement=enforcement)
+    for name in ("n1", "n2"):
+        supply_setup.node(ctx, name, licence=10, gbit=10)
+    claim = claim_setup.granted(db, NAMESPACE, 100, 10_000, 0).uuid
+    claim_grants.change(db, claim, {}, resources=quotas)
+    return ctx, claim
+
+
+def test_hard_quota_refuses_and_other_names_are_unlimited(db):
+    ctx, claim = limited(db, licence=2)
+    first = created(ctx, ONE)
+    assert capacity(ctx, NAMESPACE, REQUEST).summary()["binds"] == "claim licence"
+
+    refusal = refused(create(ctx, custom_resources={"licence": 2}))
+
+    assert (refusal.code, refusal.detail) == (
+        "claim_exceeded",
+        "the namespace's claim has no room: licence (limit 2, used 1, requested 2)",
+    )
+    assert [remedy.advice for remedy in refusal.remedies()] == [
+        "Ask for 1 licence instead of 2.",
+        "Grow the namespace's claim from 2 to 3 licence.",
+        "Wait until instances of the namespace that hold 1 licence have gone.",
+    ]
+    created(ctx, custom_resources={"licence": 1, "gbit": 9})
+    assert explain(ctx, NAMESPACE, REQUEST).charged_to["refuses"]["code"] == "claim_exceeded"
+    assert claim_views.get(db, NAMESPACE, claim).used_resources == {"licence": 2}
+    fleet_setup.delete(db, first.uuid)
+    created(ctx, ONE)
+    fleet_setup.assert_exact(db)
+
+
+def test_quota_reserves_nothing(db):
+    ctx, _ = limited(db, licence=1000)
+    (other,) = claim_setup.new_namespaces(db, 1)
+
+    for _ in range(2):
+        created(ctx, {"custom_resources": {"licence": 10}}, other)
+
+
+def test_advisory_quota_warns_about_those_of_a_batch_that_exceed_it(db):
+    ctx, _ = limited(db, "advisory", licence=2)
+
+    made = create_batch(ctx, [WaitingCreate(NAMESPACE, REQUEST)] * 3)
+
+    (event,) = (row for row in fleet_setup.events_of(db, OVER) if row["object_type"] == "instance")
+    assert event["object_id"] == made[2].uuid
+    assert json.loads(event["payload"])["claim_dimensions"][0]["shortfall"] == 1
+
+
+def test_move_counts_once_and_a_resize_only_its_increase(db):
+    ctx, claim = limited(db, licence=3)
+    moving = running(ctx, ONE).uuid
+    resized = created(ctx, ONE, external=True).uuid
+    chosen(choose_destination(ctx, moving))
+
+    assert resize_instance(ctx, resized, {}, resources={"licence": 2}).uuid == resized
+    assert refused(resize_instance(ctx, resized, {}, resources={"licence": 3})).code == "claim_exceeded"
+    fleet_setup.abort(db, moving, "test")
+    chosen(choose_destination(ctx, moving))
+    assert claim_views.get(db, NAMESPACE, claim).used_resources == {"licence": 3}
+
+
+@pytest.mark.parametrize("kinds", [("cards", "counted slices"), ("counted cards", "slices")])
+def test_gpus_counts_cards_and_slices(db, kinds):
+    ctx, _ = limited(db, gpus=2)
+    cards, slices = (gpu_setup.node_with(db, f"g{at}", kind, count=4) for at, kind in enumerate(kinds))
+    created(ctx, cards)
+    created(ctx, slices)
+
+    for body in (cards, slices):
+        refusal = refused(create(ctx, body))
+        assert refusal.code == "claim_exceeded"
+        assert "Grow the namespace's claim from 2 to 3 GPUs." in [remedy.advice for remedy in refusal.remedies()]
+    fleet_setup.assert_exact(db)
+
+
+def test_update_changes_only_what_it_names(db):
+    ctx, claim = limited(db, licence=2, gbit=5)
+    created(ctx, custom_resources={"licence": 2})
+
+    assert claim_grants.change(db, claim, {"cpus": 50}).limit_resources == {"gbit": 5, "licence": 2}
+    assert claim_grants.change(db, claim, {}, resources={"licence": 1}).code == "claim_below_usage"
+    assert claim_grants.change(db, claim, {}, resources={"licence": None}).limit_resources == {"gbit": 5}
+    assert claim in [blocker.name for blocker in blockers(db, "r0017")]
+    assert "limit_resources" not in claim_grants.change(db, claim, {}, resources={"gbit": None}).as_dict()
+    assert claim not in [blocker.name for blocker in blockers(db, "r0017")]
