@@ -297,6 +297,35 @@ def test_namespace_and_its_claim(controller):
     assert played["failed: too large"]["problem"]["code"] == "claim_capacity"
 
 
+def test_custom_resources_and_their_quota(controller, admin):
+    admin.namespaces.create("licensed")
+    node = partial(task, "node", name="a")
+    claim = partial(task, "claim", namespace="licensed")
+    instance = partial(task, "instance", name="db", namespace="licensed", **SMALL)
+    limits = {"limit_cpus": 2, "limit_memory_mb": 1024, "limit_disk_gb": 10, "expires_in_seconds": 0}
+    played = controller.play(
+        {
+            "changed: declare": node(custom_resources={"licence": "3", "gbit": 5}),
+            "ok: declare again": node(custom_resources={"licence": 3, "gbit": 5}),
+            "failed: fraction": node(custom_resources={"licence": 1.5}),
+            "changed: claim": claim(**limits, limit_resources={"licence": 2, "gpus": 0}),
+            "changed: one quota": claim(limit_resources={"licence": 2}),
+            "changed: create": instance(custom_resources={"licence": 1, "gbit": 1}),
+            "ok: left out": instance(),
+            "failed: check too many": instance(check=True, custom_resources={"licence": 4}),
+            "changed: resize": instance(custom_resources={"licence": 2}),
+            "ok: resize again": instance(custom_resources={"licence": 2, "gbit": 0}),
+            "changed: delete": instance(state="absent"),
+            "changed: undeclare": node(custom_resources={}),
+        }
+    )
+
+    assert_outcomes(played)
+    assert played["changed: one quota"]["claim"]["limit_resources"] == {"licence": 2}
+    assert played["changed: resize"]["instance"]["custom_resources"] == {"licence": 2}
+    assert played["changed: undeclare"]["node"]["custom_resources"] == {}
+
+
 @pytest.fixture
 def files_url(controller):
     """The URL of the playbook's folder `files`."""

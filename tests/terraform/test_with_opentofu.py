@@ -412,3 +412,34 @@ def test_problems_are_shown_in_fleets_words_and_without_the_key(cluster: Cluster
     everything = refused.output + denied.output + unreachable.output + log.read_text()
     assert "ConfigureProvider" in log.read_text()
     assert key[:-6] not in everything
+
+
+def test_custom_resources_and_quotas_change_in_place(tofu: Workspace, client: Client) -> None:
+    client.nodes.update("n1", custom_resources={"licence": 3, "gbit": 5})
+    client.namespaces.create("licensed")
+    tofu.write("""
+        resource "fleet_claim" "team" {
+          namespace       = "licensed"
+          limit_cpus      = 1
+          limit_memory_mb = 1024
+          limit_disk_gb   = 0
+          limit_resources = { gpus = 1, licence = null }
+        }
+        resource "fleet_instance" "db" {
+          name             = "licensed-db"
+          cpus             = 1
+          memory_mb        = 64
+          custom_resources = { licence = 1, gbit = 2 }
+        }
+    """)
+    tofu.apply()
+    tofu.assert_no_change()
+
+    tofu.edit("gpus = 1, licence = null", "licence = 2")
+    tofu.edit("licence = 1, gbit = 2", "licence = 3")
+
+    assert set(tofu.apply().values()) == {"update"}
+    tofu.assert_no_change()
+    assert client.instances.get("licensed-db").custom_resources == {"licence": 3}
+    assert client.claims.active("licensed").limit_resources == {"licence": 2}
+    tofu.succeed("destroy", "-auto-approve")

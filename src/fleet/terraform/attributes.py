@@ -24,6 +24,7 @@ NUMBER: Final = Number()
 BOOLEAN: Final = Bool()
 TEXTS: Final = List(TEXT)
 TEXT_MAP: Final = Map(TEXT)
+NUMBER_MAP: Final = Map(NUMBER)
 
 
 class Change(Enum):

@@ -6,11 +6,12 @@ from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, U
 from tf.types import Unknown
 
 from fleet.client import Claim, Conflict, NotFound
-from fleet.terraform.attributes import BOOLEAN, NUMBER, TEXT, Argument, Change, State, output
+from fleet.terraform.attributes import BOOLEAN, NUMBER, NUMBER_MAP, TEXT, Argument, Change, State, output, without_nulls
 from fleet.terraform.problems import Problem, exists_already, reporting, warn
 from fleet.terraform.resource import FleetResource, Plan, applied
 
 LIMITS: Final = ("limit_cpus", "limit_memory_mb", "limit_disk_gb")
+QUOTAS: Final = "limit_resources"
 LIFETIME: Final = "expires_in_seconds"
 
 
@@ -21,6 +22,7 @@ class ClaimResource(FleetResource):
         Argument("limit_cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
         Argument("limit_memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
         Argument("limit_disk_gb", NUMBER, Change.IN_PLACE, "Disk in GiB"),
+        Argument(QUOTAS, NUMBER_MAP, Change.IN_PLACE, "Quotas on `gpus` and custom resources", {}, without_nulls),
         Argument(LIFETIME, NUMBER, Change.IN_PLACE, "Counted from the apply that sets it; default: never", 0),
     )
     OUTPUTS = (
@@ -44,7 +46,10 @@ class ClaimResource(FleetResource):
         limits = {name: planned[name] for name in LIMITS}
         try:
             claim = self.connection.client.claims.create(
-                namespace, expires_in_seconds=planned[LIFETIME] or None, **limits
+                namespace,
+                expires_in_seconds=planned[LIFETIME] or None,
+                limit_resources=without_nulls(planned[QUOTAS]),
+                **limits,
             )
         except Conflict as refusal:
             if refusal.code != "claim_exists":
@@ -61,11 +66,15 @@ class ClaimResource(FleetResource):
         actual = _state_of(claim)
         if actual[LIFETIME] and current[LIFETIME]:  # fleet stores only the end, and an extension is no drift
             actual[LIFETIME] = current[LIFETIME]
+        if actual[QUOTAS] == without_nulls(current[QUOTAS]):
+            actual[QUOTAS] = current[QUOTAS]
         return actual
 
     @reporting
     def update(self, ctx: UpdateContext, current: State, planned: State) -> State:
         changes = {name: planned[name] for name in LIMITS if planned[name] != current[name]}
+        if without_nulls(planned[QUOTAS]) != without_nulls(current[QUOTAS]):
+            changes[QUOTAS] = dict.fromkeys(current[QUOTAS]) | planned[QUOTAS]
         if planned[LIFETIME] != current[LIFETIME]:
             changes[LIFETIME] = planned[LIFETIME] or None
         if not changes:  # a value has only become sensitive
@@ -104,6 +113,7 @@ def _state_of(claim: Claim) -> State:
         "id": claim.uuid,
         "namespace": claim.namespace,
         **{name: getattr(claim, name) for name in LIMITS},
+        QUOTAS: claim.limit_resources,
         LIFETIME: lifetime,
         "expires_at": claim.raw["expires_at"],
         "expired": claim.expired,

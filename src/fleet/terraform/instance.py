@@ -21,6 +21,7 @@ from tf.utils import Diagnostics
 
 from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTaken, NotFound, WaitFailed, waiting
 from fleet.client.credentials import SYSTEM
+from fleet.model.custom_resources import without_zeros
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
@@ -163,7 +164,8 @@ class InstanceResource(FleetResource):
         amounts = {name: planned[name] for name in Size._fields if planned[name] != current[name]}
         smaller = {name: amount for name, amount in amounts.items() if amount < (current[name] or 0)}
         larger = {name: amount for name, amount in amounts.items() if name not in smaller}
-        instance = self._resize(diagnostics, instance, smaller)
+        fewer, more = _resource_changes(current, planned)
+        instance = self._resize(diagnostics, instance, smaller, fewer)
         has_new_pin = planned["pin"] not in {"", current["pin"]}
         if has_new_pin and instance.node not in {None, planned["pin"]}:
             instance = self._move_to_pin(diagnostics, instance, current, planned)
@@ -172,7 +174,7 @@ class InstanceResource(FleetResource):
                 instance = self._change_or_move(diagnostics, instance, current, planned)
         else:
             instance = self._change(diagnostics, instance, update_body(current, planned))
-        instance = self._resize(diagnostics, instance, larger)
+        instance = self._resize(diagnostics, instance, larger, more)
         if amounts and instance.pending_resize:
             summary = f"instance {instance.name} gets all of its new size at its next start"
             diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
@@ -218,10 +220,12 @@ class InstanceResource(FleetResource):
         warn(diagnostics, accepted.warnings)
         return self._wait(accepted)
 
-    def _resize(self, diagnostics: Diagnostics, instance: Instance, amounts: dict[str, int]) -> Instance:
-        if not amounts:
+    def _resize(
+        self, diagnostics: Diagnostics, instance: Instance, amounts: dict[str, int], resources: dict[str, int | None]
+    ) -> Instance:
+        if not amounts and not resources:
             return instance
-        accepted = self.connection.client.instances.resize(instance, **amounts)
+        accepted = self.connection.client.instances.resize(instance, custom_resources=resources or None, **amounts)
         warn(diagnostics, accepted.warnings)
         return self._wait(accepted)
 
@@ -264,6 +268,14 @@ def _state_of(instance: Instance) -> State:
     }
 
 
+def _resource_changes(prior: State, planned: State) -> tuple[dict[str, int | None], dict[str, int | None]]:
+    """Return the new amounts of the custom resources that shrink, and of those that grow."""
+    old = without_zeros(prior["custom_resources"])
+    new = without_zeros(planned["custom_resources"])
+    fewer = {name: new.get(name) for name, amount in old.items() if new.get(name, 0) < amount}
+    return fewer, {name: amount for name, amount in new.items() if amount > old.get(name, 0)}
+
+
 def _require_possible(prior: State, plan: Plan) -> None:
     """An unknown value passes. Terraform plans it again before it applies it."""
     problems = []
@@ -286,6 +298,8 @@ def _require_possible(prior: State, plan: Plan) -> None:
 
 def _may_migrate(name: str, prior: State, planned: State) -> bool:
     new: Any = planned[name]
+    if name == "custom_resources":
+        return not is_known(new) or bool(_resource_changes(prior, planned)[1])
     if name in Size._fields:
         return not is_known(new) or prior[name] is None or bool(new > prior[name])
     return name == "pin" or (name in CONSTRAINTS and planned["pin"] == "")

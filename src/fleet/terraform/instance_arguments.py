@@ -11,6 +11,7 @@ from tf.types import Map, Set, Unknown
 from fleet.model.affinity import parse_affinity
 from fleet.model.arch import parse_arch
 from fleet.model.body_problems import problems_of
+from fleet.model.custom_resources import without_zeros
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile
@@ -23,6 +24,7 @@ from fleet.model.ssh_key import parse_ssh_key
 from fleet.terraform.attributes import (
     BOOLEAN,
     NUMBER,
+    NUMBER_MAP,
     TEXT,
     TEXT_MAP,
     TEXTS,
@@ -40,6 +42,7 @@ DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 JSON_ARGUMENTS: Final = ("placement_rules", "metadata")
 PLACEMENT_FIELDS: Final = {"pin": "node", "node_labels": "labels"}
 MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets and removes single keys of these
+RESIZED: Final = (*Size._fields, "custom_resources")
 NOT_IN_REQUEST: Final = ("protected", "wait_for_address")
 CHECKED_AGAINST_OTHERS: Final = ("fixed_addresses", "gpu_profile", "snapshot_every_seconds", "snapshot_keep")
 ADDRESSES: Final = Record(mac=TEXT, addresses=TEXTS, gateways=TEXTS, dns=TEXTS)
@@ -93,6 +96,7 @@ ARGUMENTS: Final = (
     Argument("cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
     Argument("memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
     Argument("disk_gb", NUMBER, Change.IN_PLACE, "The disk in GiB, which only grows; default: the image's", Unknown),
+    Argument("custom_resources", NUMBER_MAP, Change.IN_PLACE, "Amounts of what nodes declare", {}, without_zeros),
     Argument("tags", TEXT_MAP, Change.IN_PLACE, "Tags", {}, _tags),
     Argument("metadata", TEXT, Change.IN_PLACE, "An object, as JSON", "{}", _metadata),
     Argument("placement_rules", TEXT, Change.IN_PLACE, "A list of rules, as JSON", "[]", _rules),
@@ -158,7 +162,7 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
     changes = {}
     for argument in ARGUMENTS:
         name = argument.name
-        if argument.change is not Change.IN_PLACE or name in Size._fields or planned[name] == prior[name]:
+        if argument.change is not Change.IN_PLACE or name in RESIZED or planned[name] == prior[name]:
             continue
         if name in MERGED_ARGUMENTS:
             changes[name] = dict.fromkeys(argument.meaning(prior[name])) | argument.meaning(planned[name])

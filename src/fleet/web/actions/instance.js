@@ -3,7 +3,7 @@
 import { idempotentPost, may, post, queryString, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { duration, heading, size } from "../lib/format.js";
-import { DISK, FLAG, INTEGER, MEMORY } from "../lib/types.js";
+import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY } from "../lib/types.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { button, notice, warningsOf } from "../ui/widgets.js";
@@ -62,16 +62,29 @@ const migrate = ({ uuid, node, state, placement }) => ({
   },
 });
 
+/** The API keeps a custom resource that is not named, so one that the user has removed gets the amount 0. */
+function resized({ custom_resources: before }, body) {
+  const removed = Object.fromEntries(Object.keys(before).map((name) => [name, 0]));
+  return { ...body, custom_resources: { ...removed, ...body.custom_resources } };
+}
+
 const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
   intro: `It has ${size(pending?.current ?? instance)}. It migrates if the new size does not fit on ${node}.`,
   fields: [
     { name: "cpus", label: "vCPUs", type: INTEGER, value: (pending?.target ?? instance).cpus },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: (pending?.target ?? instance).memory_mb },
     { name: "disk_gb", label: "Disk", type: DISK, value: (pending?.target ?? instance).disk_gb },
+    {
+      name: "custom_resources",
+      label: "Custom resources",
+      type: AMOUNTS,
+      value: instance.custom_resources,
+      hint: "One name=amount per line.",
+    },
   ],
-  preview: (body, form) => previewPlacement({ ...body, instance: uuid, reason: "resize" }, form),
+  preview: (body, form) => previewPlacement({ ...resized(instance, body), instance: uuid, reason: "resize" }, form),
   async run(body) {
-    const answer = await post(`/instances/${uuid}/resize`, body);
+    const answer = await post(`/instances/${uuid}/resize`, resized(instance, body));
     const partial = answer.pending_resize;
     const effect = el(
       "p",

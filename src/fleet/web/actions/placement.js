@@ -14,11 +14,17 @@ async function setLabel({ node, field, to }) {
   await request("PUT", `/nodes/${node}`, { labels: { ...labels, [field.slice("labels[".length, -1)]: to } });
 }
 
+/** A field is a name, or names one entry, as in `custom_resources[licence]`. */
+function updateNode({ node, field, to }) {
+  const [name, key] = field.split(/[[\]]/);
+  return request("PUT", `/nodes/${node}`, { [name]: key ? { [key]: to } : to });
+}
+
 /** The changes to the fleet that one call can make: its route, and the call. */
 const FLEET_CHANGES = {
   uncordon: ["POST /nodes/{name}/uncordon", ({ node }) => post(`/nodes/${node}/uncordon`)],
   undrain: ["POST /nodes/{name}/undrain", ({ node }) => post(`/nodes/${node}/undrain`)],
-  update: ["PUT /nodes/{name}", ({ node, field, to }) => request("PUT", `/nodes/${node}`, { [field]: to })],
+  update: ["PUT /nodes/{name}", updateNode],
   label: ["PUT /nodes/{name}", setLabel],
   "set-config": ["PUT /admin/config/{key}", ({ key, to }) => request("PUT", `/admin/config/${key}`, { value: to })],
 };

@@ -33,7 +33,9 @@ export const pairTexts = (pairs) => Object.entries(pairs).map(([key, value]) => 
 /** End a message of the service with a full stop. It keeps its case, because it may start with a name. */
 export const sentence = (text) => text.replace(/[^.!?]$/, "$&.");
 
-export function size({ cpus, memory_mb: memory, disk_gb: disk = 0, gpus }) {
+export function size({ cpus, memory_mb: memory, disk_gb: disk = 0, gpus, custom_resources: custom = {} }) {
   const parts = [counted(cpus, "vCPU"), amount(memory, "memory_mb"), `${amount(disk, "disk_gb")} disk`];
-  return [...parts, ...(gpus ? [counted(gpus, "GPU")] : [])].map((part) => part.replaceAll(" ", "\u00a0")).join(" · ");
+  if (gpus) parts.push(counted(gpus, "GPU"));
+  parts.push(...Object.entries(custom).map(([name, count]) => `${count} ${name}`));
+  return parts.map((part) => part.replaceAll(" ", "\u00a0")).join(" · ");
 }

@@ -82,4 +82,13 @@ export const PAIRS = {
   show: (pairs) => pairTexts(pairs).join("\n"),
 };
 
+export const AMOUNTS = {
+  ...PAIRS,
+  parse: (text) => Object.fromEntries(Object.entries(PAIRS.parse(text)).map(([name, n]) => [name, INTEGER.parse(n)])),
+  show: (amounts) =>
+    Object.entries(amounts)
+      .map(([name, n]) => `${name}=${n}`)
+      .join("\n"),
+};
+
 export const JSON_VALUE = { rows: 3, file: true, parse: JSON.parse, show: (value) => JSON.stringify(value) };

@@ -8,6 +8,9 @@ import { badge, copyable, namespaceLink, pageHeader, table, usage, when } from "
 
 const used = (name) => (row) => usage("", name, row[`used_${name}`], row[`limit_${name}`]);
 
+const quotas = ({ limit_resources: limits, used_resources: held }) =>
+  Object.entries(limits).map(([name, limit]) => usage(name, "custom", held[name], limit));
+
 /** For claims and for namespaces, whose figures have the same names. */
 export const USE_COLUMNS = Object.fromEntries(Object.entries(RESOURCES).map(([name, label]) => [label, used(name)]));
 
@@ -26,6 +29,7 @@ export const claimTable = (claims, { withNamespace = true } = {}) =>
       claim.namespace_deleted_at && el("small", "namespace deleted"),
     ],
     ...USE_COLUMNS,
+    Quotas: claims.some((claim) => Object.keys(claim.limit_resources).length > 0) && quotas,
     Expires: (claim) => when(claim.expires_at) ?? "never",
   });
 

@@ -7,6 +7,7 @@ import { get, idempotentPost, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { route } from "../lib/route.js";
 import {
+  AMOUNTS,
   DISK,
   DOCUMENT,
   FLAG,
@@ -81,6 +82,9 @@ const fieldGroups = (admin, linked) => ({
     { name: "gpus", label: "GPUs or MIG slices", type: INTEGER, placeholder: "0" },
     { name: "gpu_kind", label: "Kind", hint: "Such as A100." },
     { name: "gpu_profile", label: "MIG profile", hint: "Such as 1g.10gb." },
+  ],
+  "Custom resources": [
+    { name: "custom_resources", label: "Amounts", type: AMOUNTS, hint: "One name=amount per line, such as licence=1." },
   ],
   "Live resize": [
     { name: "max_cpus", label: "Maximum vCPUs", type: INTEGER, hint: "More needs a stop and a start." },

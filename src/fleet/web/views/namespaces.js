@@ -50,8 +50,12 @@ export function useTiles(namespace) {
     const note = limit === null ? "no limit" : `of ${amount(limit, name)}`;
     return tile(`${label} in use`, amount(used, name), note, limit > 0 && meter(used, limit));
   });
+  const quotas = Object.entries(namespace.limit_resources).map(([name, limit]) => {
+    const used = namespace.used_resources[name];
+    return tile(`${name} in use`, amount(used), `of ${amount(limit)}`, limit > 0 && meter(used, limit));
+  });
   const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, claimExpiry(namespace));
-  return el("div.tiles", resources, claim);
+  return el("div.tiles", resources, quotas, claim);
 }
 
 const keyTable = (keys) =>

@@ -39,6 +39,10 @@ export function gpuPools(node) {
 
 export const gpuUsage = (node) => gpuPools(node).map(({ name, used, total }) => usage(name, "gpus", used, total));
 
+/** A resource that is held but no longer declared has the limit 0. */
+const customUsage = ({ custom_resources: counts, custom_resources_used: held }) =>
+  Object.entries(held).map(([name, used]) => usage(name, "custom", used, counts[name] ?? 0));
+
 export function nodeUsage(node) {
   const { metrics, capacity, ranks_last_until: until } = node;
   if (capacity === null) return el("p.soft", "Accepts instances after its first sample.");
@@ -54,6 +58,7 @@ export function nodeUsage(node) {
     until && el("p.bad", `Creates fail here. The node ranks last until ${new Date(until).toLocaleTimeString()}.`),
     Object.entries({ ...RESOURCES, instances: "Instances" }).map(bar),
     gpuUsage(node),
+    customUsage(node),
   ];
 }
 

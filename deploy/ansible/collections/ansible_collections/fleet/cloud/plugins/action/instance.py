@@ -12,7 +12,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import
     settled,
     try_create,
 )
-from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, merge_patch
 
 from fleet.client import Accepted, Instance, NameTaken, NotFound, WaitError
 
@@ -216,14 +216,19 @@ class _Steps:
         current = instance_options.size_of(self._instance)
         wanted = self._run.given(*instance_options.SIZES)
         changes = {name: amount for name, amount in wanted.items() if amount != current[name]}
-        if self._is_new or not changes:
+        held = self._instance.custom_resources
+        resources = instance_options.wanted_resources(self._run, self._instance)
+        if self._is_new or not (changes or resources != held):
             return
+        grows = any(changes[name] > current[name] for name in changes)
+        grows |= any(amount > held.get(name, 0) for name, amount in resources.items())
+        body = {**changes, "custom_resources": merge_patch(held, resources) or None}
         if not self._run.is_check:
             self._await_operation()
-            self.started(self._instances.resize(self._instance, **changes))
-        elif self._instance.state not in BEING_CREATED and any(changes[name] > current[name] for name in changes):
-            require_fit(self._run, self._instances.explain_resize(self._instance, **changes))
-        self._run.record(current, current | changes)
+            self.started(self._instances.resize(self._instance, **body))
+        elif self._instance.state not in BEING_CREATED and grows:
+            require_fit(self._run, self._instances.explain_resize(self._instance, **body))
+        self._run.record(current | {"custom_resources": held}, current | changes | {"custom_resources": resources})
 
     def _power(self) -> None:
         state = "running" if self._instance.state in BEING_CREATED else self._instance.state

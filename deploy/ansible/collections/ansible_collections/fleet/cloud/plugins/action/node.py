@@ -3,7 +3,7 @@
 from typing import Any
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
-from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import ModuleRun, as_text, merge_patch
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import ModuleRun, as_amounts, as_text, merge_patch
 
 from fleet.client import Node, NotFound, Task, WaitError
 
@@ -18,6 +18,7 @@ class ActionModule(FleetAction):
                 return
             node = nodes.get(name)
             _update(run, node)
+            _declare_counts(run, node)
             if run.options["state"] == "drained":
                 _drain(run, node)
             else:
@@ -52,6 +53,16 @@ def _update(run: ModuleRun, node: Node) -> None:
     if labels != node.labels and not run.is_check:
         run.client.nodes.label(node.name, merge_patch(node.labels, labels))
     run.record({"labels": node.labels}, {"labels": labels})
+
+
+def _declare_counts(run: ModuleRun, node: Node) -> None:
+    if run.options["custom_resources"] is None:
+        return
+    in_file = {name: node.custom_resources[name] for name in node.custom_resources_in_file}
+    counts = in_file | as_amounts("custom_resources", run.options["custom_resources"])
+    if counts != node.custom_resources and not run.is_check:
+        run.client.nodes.update(node.name, custom_resources=merge_patch(node.custom_resources, counts))
+    run.record({"custom_resources": node.custom_resources}, {"custom_resources": counts})
 
 
 def _set_scheduling(run: ModuleRun, node: Node) -> None:

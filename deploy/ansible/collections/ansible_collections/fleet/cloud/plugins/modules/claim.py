@@ -28,6 +28,9 @@ options:
   limit_disk_gb:
     description: The disk to reserve, in GiB.
     type: int
+  limit_resources:
+    description: Quotas on C(gpus) and on custom resources, by name. A quota that is not listed is removed.
+    type: dict
   expires_in_seconds:
     description:
       - The claim's lifetime from now on. V(0) means that it never expires.

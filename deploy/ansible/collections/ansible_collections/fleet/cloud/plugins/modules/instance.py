@@ -124,6 +124,9 @@ options:
   gpu_profile:
     description: The MIG profile of its slices. Fixed at creation.
     type: str
+  custom_resources:
+    description: The amounts of custom resources, by name. A change is a resize; one that is not listed is given back.
+    type: dict
   sleep_after_idle_seconds:
     description: The idle time after which it goes to sleep. Fixed at creation.
     type: int

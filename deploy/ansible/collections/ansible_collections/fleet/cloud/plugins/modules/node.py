@@ -31,6 +31,9 @@ options:
     description: Whether to remove the labels that O(labels) does not list.
     type: bool
     default: true
+  custom_resources:
+    description: The counts of custom resources. One that is not listed is removed, unless the node's file has it.
+    type: dict
   region:
     description: The node's region.
     type: str

@@ -3,11 +3,18 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, as_text, merge_patch
+from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import (
+    CannotApply,
+    ModuleRun,
+    as_amounts,
+    as_text,
+    merge_patch,
+)
 from pydantic import ValidationError
 
 from fleet.client import Instance
 from fleet.model.body_problems import problems_of
+from fleet.model.custom_resources import without_zeros
 from fleet.model.guest import user_data_digest
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest
@@ -53,9 +60,18 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
         if run.options["snapshot_every_seconds"] == 0:
             values.pop("snapshot_keep", None)
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *FIXED, *ONLY_AT_CREATION)
+    if resources := wanted_resources(run, replaced):
+        values["custom_resources"] = resources
     values |= _wanted_mappings(run, values.get("tags", {}))
     placement = {"node": values.pop("node", None) or None, "labels": values.pop("node_labels", {})}
     return {**values, "namespace": run.namespace, "placement": placement}
+
+
+def wanted_resources(run: ModuleRun, instance: Instance | None) -> dict[str, int]:
+    """A play without `custom_resources` keeps those of the instance."""
+    if run.options["custom_resources"] is None:
+        return instance.custom_resources if instance else {}
+    return without_zeros(as_amounts("custom_resources", run.options["custom_resources"]))
 
 
 def shown(request: Mapping[str, Any]) -> dict[str, Any]:

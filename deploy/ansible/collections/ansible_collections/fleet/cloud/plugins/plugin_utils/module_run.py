@@ -81,3 +81,12 @@ def merge_patch(current: Mapping[str, Any], wanted: Mapping[str, Any]) -> dict[s
     """Return the changes that turn one mapping into the other. None removes a key."""
     removed = {key: None for key in current if key not in wanted}
     return removed | {key: value for key, value in wanted.items() if current.get(key) != value}
+
+
+def as_amounts(option: str, values: Mapping[str, Any]) -> dict[str, int]:
+    """Return whole numbers by name. A template may have turned them into text, and null leaves a name out."""
+    texts = {name: str(value) for name, value in values.items() if value is not None}
+    for name, text in texts.items():
+        if not (text.isascii() and text.isdigit()):
+            raise CannotApply(f"{option}: {name} must be a whole number, 0 or more, not {text}")
+    return {name: int(text) for name, text in texts.items()}
