@@ -42,6 +42,14 @@
         sf_undo: "{{ inventory_hostname in sf_plan.undo }}"
       changed_when: sf_undo and ansible_check_mode
 
+    - name: Check what the fleet uses
+      ansible.builtin.include_role:
+        name: sf
+        tasks_from: check_rollback
+      when:
+        - inventory_hostname == groups.control | select('in', sf_plan.undo) | first | default('')
+        - sf_check_rollback | default(true) | bool
+
 # The reverse of a roll-out, so that no node is newer than the API.
 - name: Roll back the nodes
   hosts: hypervisors:network_nodes:database_nodes:!control

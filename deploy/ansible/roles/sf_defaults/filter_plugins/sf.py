@@ -16,6 +16,11 @@ def rollback_plan(histories: Mapping[str, Mapping[str, Any]], control: Iterable[
     return {"undo": list(undo), "too_new": [host for host, release in after.items() if release in left]}
 
 
+def ledger_format(revision_files: Iterable[Mapping[str, Any]]) -> str:
+    """Return the newest revision among the files that `find` has listed, such as `r0017`; empty without any."""
+    return max((Path(file["path"]).name.partition("_")[0] for file in revision_files), default="")
+
+
 def addresses(hostvars: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
     return {name: str(host.get("sf_address") or host.get("ansible_host") or name) for name, host in hostvars.items()}
 
@@ -30,5 +35,5 @@ def digest(paths: Iterable[str]) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (rollback_plan, addresses, url_host, digest)
+        functions = (rollback_plan, ledger_format, addresses, url_host, digest)
         return {f"sf_{function.__name__}": function for function in functions}
