@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from fleet.client import Client
-from fleet.ledger.nodes import samples
+from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
 from fleet.trial.control_plane import LocalControlPlane
@@ -48,12 +48,14 @@ APART = "apart"
 APART_IN_RACK = "apart within a rack"
 LABELLED = "a label selector"
 WITH_GPU = "one GPU"
+WITH_RESOURCE = "a custom resource"
 GROUP = 8
 RACKS = 125
 CARDS = 8
 NAMESPACES = 4
 EQUAL = "equal requests"
 MIXED = f"{len(SIZES)} sizes from {NAMESPACES} namespaces"
+LICENCES = 100  # more than the creates that fit on a node
 
 
 @dataclass(frozen=True)
@@ -141,6 +143,22 @@ def with_gpus(server: MariaDBServer, pace: Pace) -> list[Figure]:
         variants = {PLAIN: _start(stack, stack.enter_context(stage(server)), 1000), WITH_GPU: with_gpu}
         measured = in_turns(server, variants, CLIENTS, pace)
     return [*measured[WITH_GPU], _share(measured, WITH_GPU, PLAIN)]
+
+
+def with_custom_resource(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    """Each node declares a count. Each variant has its own fleet, so the plain creates meet no supplies."""
+    with ExitStack() as stack:
+        built = stack.enter_context(stage(server))
+        built.grow(1000)
+        for name in built.names:
+            node_registry.update(built.database, name, {"custom_resources": {"licence": LICENCES}})
+        body = {**BODY, "custom_resources": {"licence": 1}}
+        variants = {
+            PLAIN: _start(stack, stack.enter_context(stage(server)), 1000),
+            WITH_RESOURCE: replace(_start(stack, built, 1000), bodies=lambda *_: body),
+        }
+        measured = in_turns(server, variants, CLIENTS, pace)
+    return [*measured[PLAIN], *measured[WITH_RESOURCE], _share(measured, WITH_RESOURCE, PLAIN, at_least=0.7)]
 
 
 def _in_some_rack(client: int, nth: int) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from itertools import cycle, islice
 from pathlib import Path
+from statistics import median
 
 from fleet.loadtest.openb import read_nodes
 from fleet.model.cluster_config import ClusterConfig
@@ -17,6 +18,7 @@ from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, MigInsta
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
+from fleet.model.supply import Supply
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
@@ -24,6 +26,7 @@ from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import gpu
 from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import in_rotation
 from tests.benchmarks.stage import METRICS
 
 NOW_US = 1_800_000_000_000_000
@@ -61,6 +64,7 @@ CONSTRAINTS = {
         {"resource": "virtual_machine", "operator": "has", "tags": {"role": "web"}, "within": "zone"},
     ],
 }
+COUNTED = {"bandwidth-gbit": 100, "licence": 64, "scratch-gb": 2000}
 SIZE = {"cpus": 2, "memory_mb": 4096, "disk_gb": 20}
 
 
@@ -193,6 +197,38 @@ def _growth(normal: dict[int, float]) -> Figure:
         below=1.25,
         detail=f"ms over n log2 n, in millionths, at {shown}",
     )
+
+
+def with_custom_resources(rounds: int, count: int = 10_000) -> list[Figure]:
+    """A decision with three custom resources beside one without, in turns on a fleet where every node has them."""
+    nodes = [replace(node, supplies=_supplies(number)) for number, node in enumerate(records(count))]
+    snapshot = Snapshot.from_records(nodes, ClusterConfig(), NOW_US)
+    requests = {
+        "no custom resource": parse_placement_request(SIZE),
+        "three custom resources": parse_placement_request({**SIZE, "custom_resources": dict.fromkeys(COUNTED, 1)}),
+    }
+    changes = enumerate(cycle(nodes), start=1)
+
+    def calls(request: PlacementRequest) -> Iterator[Callable[[], object]]:
+        """As in the service, the supplies of a node have changed before each decision."""
+        for call in asked(snapshot, request, DECISIONS):
+            number, node = next(changes)
+            snapshot.update_supplies({node.node_id: _supplies(number)})
+            yield call
+
+    times_ms: dict[str, list[float]] = {name: [] for name in requests}
+    for name in in_rotation(list(requests), rounds):
+        times_ms[name].append(timed(calls(requests[name])).p50)
+    plain, custom = (
+        Figure(name=f"placement.decide, {count:,} nodes, {name}", value=median(times), unit="ms", rounds=times)
+        for name, times in times_ms.items()
+    )
+    return [plain, custom, Figure(name=f"{custom.name} / none", value=custom.value / plain.value, unit="", at_most=2)]
+
+
+def _supplies(number: int) -> tuple[Supply, ...]:
+    """Few nodes have run out, so that the ranking has about as many nodes as without these resources."""
+    return tuple(Supply(name, total, used=number % (total + 1)) for name, total in COUNTED.items())
 
 
 # --- GPUs -----------------------------------------------------------------------------------------------------------

@@ -54,6 +54,7 @@ from tests.support.releases import TODAY, Release
 
 NAMES = (
     "decide",
+    "decide-resources",
     "keep-room",
     "rebalance",
     "rebalance-quality",
@@ -75,6 +76,7 @@ NAMES = (
     "creates-1000",
     "rules",
     "gpus",
+    "resources",
     "drain",
     "reconcile",
     "creates-5000",
@@ -124,6 +126,8 @@ class Bench:
                 self._measure(lambda: create_comparison.with_rules(server, self._pace))
             if "gpus" in self._only:
                 self._measure(lambda: create_comparison.with_gpus(server, self._pace))
+            if "resources" in self._only:
+                self._measure(lambda: create_comparison.with_custom_resource(server, self._pace))
             if "peer" in self._only:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
             if "survive-creates" in self._only:
@@ -140,6 +144,8 @@ class Bench:
         if "decide" in self._only:
             self._measure(decisions.decide_alone)
             self._measure(decisions.gpu_stage)
+        if "decide-resources" in self._only:
+            self._measure(lambda: decisions.with_custom_resources(self._pace[0]))
         if "keep-room" in self._only:
             self._measure(keep_room.beside_best_fit)
         if "rebalance" in self._only:

@@ -85,6 +85,7 @@ class Stage:
         statements = [f"TRUNCATE {table}" for table in tables]
         statements += [
             "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
+            "UPDATE node_resources SET used = 0, updated_at = {now}",
             "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),
         ]
         self.database.unit(lambda conn: [Sql(statement).run(conn) for statement in statements])
