@@ -23,8 +23,8 @@ NODE = "claimed"
 TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z")
 FIELDS = [
     *("uuid", "namespace", "state", "coverage_state", "limit_cpus", "limit_memory_mb", "limit_disk_gb"),
-    *("used_cpus", "used_memory_mb", "used_disk_gb", "expires_at", "created_at", "updated_at"),
-    *("namespace_deleted_at", "expired", "warnings"),
+    *("used_cpus", "used_memory_mb", "used_disk_gb", "limit_resources", "used_resources"),
+    *("expires_at", "created_at", "updated_at", "namespace_deleted_at", "expired", "warnings"),
 ]
 
 

@@ -207,6 +207,21 @@ def test_long_value_is_shown_whole(tmp_path: Path, form: str, capsys: pytest.Cap
     assert path in printed
 
 
+def test_custom_resources_of_a_node(tmp_path: Path) -> None:
+    settings = settings_of(tmp_path, "NODE_CUSTOM_RESOURCES=bandwidth-gbit=25,licence=4\n")
+
+    assert settings.node_custom_resources == {"bandwidth-gbit": 25, "licence": 4}
+
+
+@pytest.mark.parametrize(
+    "counts", ["a=-1", "a=1.5", "a", "A=1", "gpus=1", "a=1,a=2", ",".join(f"r{number}=1" for number in range(65))]
+)
+def test_invalid_custom_resources_are_refused(tmp_path: Path, counts: str) -> None:
+    (problem,) = problems_of(tmp_path, f"NODE_CUSTOM_RESOURCES={counts}\n")
+
+    assert "NODE_CUSTOM_RESOURCES" in problem
+
+
 def test_missing_required_key_is_named(tmp_path: Path) -> None:
     settings = settings_of(tmp_path, "DATABASE_URL=sqlite:///x.db\n")
 
