@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from fleet.placement.walk import ATTEMPTS_MAX, CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, Refresh, Try
+from fleet.placement.walk import CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, ROUNDS_MAX, Refresh, Try
 from tests.property.fleets import LAWS
 from tests.unit.placement.scripted_walk import ANSWERS, Followed, follow
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 
 @dataclass(frozen=True)
 class Script:
-    """The ranking of each attempt, and a repeating sequence of outcomes coded as letters."""
+    """The ranking of each round, and a repeating sequence of outcomes coded as letters."""
 
     ranked: list[tuple[list[int], set[int]]]
     letters: str
@@ -33,7 +33,7 @@ def scripts(draw: st.DrawFn) -> Script:
     over = draw(st.sampled_from([st.just(set()), st.sets(st.integers(0, count - 1)), st.just(set(range(count)))]))
     met = draw(st.sampled_from(["R", "RG", "B", "BX", "D", "RBD", "RBDIX", "".join(ANSWERS)]))
     return Script(
-        ranked=[(draw(orders), draw(over)) for _ in range(ATTEMPTS_MAX)],
+        ranked=[(draw(orders), draw(over)) for _ in range(ROUNDS_MAX)],
         letters=draw(st.text(st.sampled_from(met), min_size=1, max_size=30)),
         in_time=draw(st.one_of(st.none(), st.integers(1, 100))),
         draw=draw(st.floats(0, 1)),
@@ -53,11 +53,11 @@ WALKS = settings(LAWS, max_examples=150)
 def test_walk_ends_within_bounds(script: Script) -> None:
     followed = followed_through(script)
 
-    assert len(followed.answered) <= ATTEMPTS_MAX
+    assert len(followed.answered) <= ROUNDS_MAX
     for number, answered in enumerate(followed.answered):
         letters = [letter for step, letter in answered if not step.wait]
         assert sum(letter in "BX" for letter in letters) <= LOCK_PROBES_MAX
-        if number < ATTEMPTS_MAX - 1:
+        if number < ROUNDS_MAX - 1:
             assert sum(letter in "RG" for letter in letters) <= CAPACITY_REFUSALS_MAX
 
 
@@ -115,7 +115,7 @@ def test_full_requires_all_refusals_on_fresh_view_before_deadline(script: Script
     is_full = len(last) == len(order) and set(last.values()) <= set("RG")
 
     assert (followed.verdict == "full") <= (is_full and len(followed.answered) > 1 and not followed.late)
-    if is_full and len(followed.answered) == ATTEMPTS_MAX and not followed.late:
+    if is_full and len(followed.answered) == ROUNDS_MAX and not followed.late:
         assert followed.verdict == "full"
 
 

@@ -1,7 +1,7 @@
 """The order in which ranked nodes are tried under contention. The service and the simulation share it.
 
-There are at most `ATTEMPTS_MAX` attempts, each on a fresh view. An attempt tries each node once. Nodes that were only
-over their load target are then tried with the demand guard waived. The last attempt waits for one locked node.
+There are at most `ROUNDS_MAX` rounds, each on a fresh view. A round tries each node once. Nodes that were only
+over their load target are then tried with the demand guard waived. The last round waits for one locked node.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -13,12 +13,12 @@ import numpy as np
 from fleet.model.admission import AdmissionOutcome, Busy, Refused, RuleBroken, Stage
 from fleet.placement.columns import Indexes
 
-ATTEMPTS_MAX: Final = 3
+ROUNDS_MAX: Final = 3
 DEADLINE_SECONDS: Final = 0.4  # for all tries, counted from the first decision
-BACKOFF_SECONDS: Final = 0.02  # longest pause before the second attempt; doubles for the third
-LOCK_PROBES_MAX: Final = 16  # tries per attempt that may find a locked row or a broken rule
-CAPACITY_REFUSALS_MAX: Final = 32  # per attempt; the last attempt has no limit
-FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last attempt
+BACKOFF_SECONDS: Final = 0.02  # longest pause before the second round; doubles for the third
+LOCK_PROBES_MAX: Final = 16  # tries per round that may find a locked row or a broken rule
+CAPACITY_REFUSALS_MAX: Final = 32  # per round; the last round has no limit
+FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last round
 
 
 # Returns `count` random numbers from 0 to 1. The other arguments name the draw, so that a simulation can repeat it.
@@ -41,7 +41,7 @@ class Refresh:
     pause_seconds: float
 
 
-class CandidateIterator:
+class Walk:
     """Call `rank`, then iterate over `steps`. Answer each `Try` with `tried` and each `Refresh` with `rank`."""
 
     def __init__(
@@ -55,12 +55,12 @@ class CandidateIterator:
         self._late = late
         self._draw = draw
         self._only_here = only_here
-        self._attempt = 0
+        self._round = 0
         self._ended = False
         self.ended_by: Refused | None = None
 
     def rank(self, nodes: Indexes, over_demand: Indexes) -> None:
-        """Begin an attempt with the ranked nodes and those that are over their load target."""
+        """Begin a round with the ranked nodes and those that are over their load target."""
         self._nodes = nodes
         self._left_out = over_demand
         self._probes = 0
@@ -99,44 +99,44 @@ class CandidateIterator:
                 self._demand_only.remove(index)
 
     def steps(self) -> Iterator[Try | Refresh]:
-        for attempt in range(ATTEMPTS_MAX):
-            self._attempt = attempt
-            yield from self._one_attempt()
+        for number in range(ROUNDS_MAX):
+            self._round = number
+            yield from self._one_round()
             if self._ended:
                 return
-            if self._is_last or self.proven or self._late():
+            if self._is_last or self.fleet_is_full or self._late():
                 break
-            yield Refresh(BACKOFF_SECONDS * 2**self._attempt)
+            yield Refresh(BACKOFF_SECONDS * 2**self._round)
         # Demand alone never fails a placement, so one such node is tried even after the deadline.
         over_target = [*self._demand_only, *self._left_out[:1]]
         if over_target:
             yield Try(int(over_target[0]), waived=True, wait=True)
 
     @property
-    def proven(self) -> bool:
+    def fleet_is_full(self) -> bool:
         """Whether the fleet is full: every node refused for capacity, on a fresh view and before the deadline."""
         cut_short = not self._is_last and len(self.refused) >= CAPACITY_REFUSALS_MAX
         unproven = self.busy or self.broken or self.ineligible or self._demand_only or cut_short or self._outdated
-        return self._attempt > 0 and bool(self.refused) and not unproven and not self._late()
+        return self._round > 0 and bool(self.refused) and not unproven and not self._late()
 
     @property
     def _is_last(self) -> bool:
-        return self._attempt == ATTEMPTS_MAX - 1
+        return self._round == ROUNDS_MAX - 1
 
-    def _one_attempt(self) -> Iterator[Try]:
-        yield from self._round(self._nodes, waived=False)
+    def _one_round(self) -> Iterator[Try]:
+        yield from self._try_nodes(self._nodes, waived=False)
         if self._ended or (self._is_last and self._late()):
             return
         over_target = np.concatenate([self._left_out, np.array(self._demand_only, dtype=np.intp)])
         if len(over_target) and not self._limit_reached():
             self._left_out = over_target[:0]
             self._demand_only = []
-            yield from self._round(over_target, waived=True)
+            yield from self._try_nodes(over_target, waived=True)
         if self._is_last and self.busy and not self._late() and not self._ended:
             (draw,) = self._draw(1, "wait")
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
 
-    def _round(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
+    def _try_nodes(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
         """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried.
 
         The first node is tried even after the deadline, which a process that is short of CPU can reach without a try.
@@ -152,7 +152,7 @@ class CandidateIterator:
                 shuffled = True
                 nodes = nodes.copy()
                 count = min(len(nodes), LOCK_PROBES_MAX + CAPACITY_REFUSALS_MAX)
-                for position, draw in enumerate(self._draw(count, "shuffle", self._attempt, waived)):
+                for position, draw in enumerate(self._draw(count, "shuffle", self._round, waived)):
                     rest = len(nodes) - position
                     other = position + _below(min(rest, self._window or rest), draw)
                     nodes[position], nodes[other] = nodes[other], nodes[position]

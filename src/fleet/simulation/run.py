@@ -1,7 +1,7 @@
 """One run of a scenario under one strategy, as a discrete-event simulation.
 
 Each process is a generator that yields the microseconds until it continues. Processes that are due at the same time
-run in the order in which they were scheduled. Candidates are tried by the service's own `CandidateIterator`.
+run in the order in which they were scheduled. Candidates are tried by the service's own `Walk`.
 """
 
 import itertools
@@ -16,7 +16,7 @@ from fleet.model.admission import Admitted, Busy
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.placement.stage import shuffle_window
-from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, CandidateIterator, Refresh
+from fleet.placement.walk import DEADLINE_SECONDS, FINAL_WAIT_SECONDS, Refresh, Walk
 from fleet.simulation.driver import LoadDriver, RefusedTask
 from fleet.simulation.figures import SimulationTally
 from fleet.simulation.ledger import Allocation, MemoryLedger, StaleView
@@ -206,7 +206,7 @@ class Simulation:
             name=f"i{task.index}", gpu_kind=gpu_kind, sleep_after_idle_seconds=300 if shape.sleepy else 0, **shape.sizes
         )
         amounts = request.amounts(self._scenario.config.instance_overhead_mb)
-        walk = CandidateIterator(
+        walk = Walk(
             late=lambda: self._now_us >= deadline_us,
             draw=lambda count, *more: random.uniforms(count, *key, *more),
             window=shuffle_window(request.strategy or self._scenario.config.placement_strategy),
@@ -246,7 +246,9 @@ class Simulation:
             effort["busy_tries" if isinstance(outcome, Busy) else "refused_tries"] += 1
             yield BUSY_US if isinstance(outcome, Busy) else REFUSED_US
             walk.tried(step.index, outcome)
-        return RefusedTask("out_of_capacity" if walk.proven else "placement_busy", "capacity_guard", transient=True)
+        return RefusedTask(
+            "out_of_capacity" if walk.fleet_is_full else "placement_busy", "capacity_guard", transient=True
+        )
 
     def delete(self, placed: PlacedTask) -> Iterator[int]:
         charge: Allocation = placed.detail

@@ -10,7 +10,7 @@ import numpy as np
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure
 from fleet.placement.columns import Indexes
-from fleet.placement.walk import CandidateIterator, Refresh, Try
+from fleet.placement.walk import Refresh, Try, Walk
 
 
 def _frozen(order: Sequence[int]) -> Indexes:
@@ -40,7 +40,7 @@ ANSWERS: dict[str, AdmissionOutcome] = {
 
 @dataclass
 class Followed:
-    """The trace of a walk. `answered` has the tries and outcome letters of each attempt."""
+    """The trace of a walk. `answered` has the tries and outcome letters of each round."""
 
     steps: list[Try | Refresh] = field(default_factory=list)
     answered: list[list[tuple[Try, str]]] = field(default_factory=lambda: [[]])
@@ -66,7 +66,7 @@ def follow(
     only_here: bool = False,
     window: int | None = None,
 ) -> Followed:
-    """Follow a walk. `ranked`: each attempt's order and the nodes over their demand target; the last repeats."""
+    """Follow a walk. `ranked`: each round's order and the nodes over their demand target; the last repeats."""
     found, tries, decided = Followed(), 0, list(ranked)
 
     def is_late() -> bool:
@@ -81,7 +81,7 @@ def follow(
         first, left_out = ([node for node in order if (node in over) is wanted] for wanted in (False, True))
         walk.rank(_frozen(first), _frozen(left_out))
 
-    walk = CandidateIterator(late=is_late, draw=drawn, only_here=only_here, window=window)
+    walk = Walk(late=is_late, draw=drawn, only_here=only_here, window=window)
     rank()
     for step in walk.steps():
         found.steps.append(step)
@@ -96,7 +96,7 @@ def follow(
         walk.tried(step.index, ANSWERS[letter])
         if letter in "AP":
             found.verdict = "placed"
-    ended, full = walk.ended_by is not None, walk.proven
+    ended, full = walk.ended_by is not None, walk.fleet_is_full
     found.verdict = found.verdict or ("ended" if ended else "full" if full else "nobody in time")
     found.late = is_late()
     return found

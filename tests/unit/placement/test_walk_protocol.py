@@ -38,11 +38,11 @@ def walked(
         # A payer refusal applies to all nodes.
         (["R", "N", "A"], (), "0 1", "ended"),
         (["C", "A"], (), "0", "ended"),
-        # All nodes refused: confirm on a fresh view, without a third attempt.
+        # All nodes refused: confirm on a fresh view, without a third round.
         (["R", "R"], (), "0 1 look 0 1", "full"),
         (["R", "G"], (), "0 1 look 0 1", "full"),
         (["R", "RA"], (), "0 1 look 0 1", "placed"),
-        # Outcomes unrelated to capacity get three attempts; the walk then waits for one busy node.
+        # Outcomes unrelated to capacity get three rounds; the walk then waits for one busy node.
         (["I", "R"], (), "0 1 look 0 1 look 0 1", "nobody in time"),
         (["X", "R"], (), "0 1 look 0 1 look 0 1", "nobody in time"),
         (["B", "B"], (), "0 1 look 0 1 look 0 1 0!", "nobody in time"),
@@ -81,7 +81,7 @@ def test_outcomes_determine_next_try(script: list[str], over: tuple[int, ...], s
         (["R", "R"], (), 2, "0 1", "nobody in time"),
         (["R", "R"], (), 4, "0 1 look 0 1", "nobody in time"),
         (["R", "R"], (), 5, "0 1 look 0 1", "full"),
-        # The walk waits for the busy node only if it reached the last attempt.
+        # The walk waits for the busy node only if it reached the last round.
         (["B", "R"], (), 2, "0 1", "nobody in time"),
         (["B"], (), 3, "0 look 0 look 0", "nobody in time"),
         (["B", "R"], (1,), 6, "0 1w look 0 1w look 0 1w", "nobody in time"),
@@ -144,10 +144,10 @@ def test_draw_is_limited_to_possible_tries() -> None:
 
 
 def tries_of(followed: Followed) -> list[int]:
-    return [len(attempt) for attempt in followed.answered]
+    return [len(tries) for tries in followed.answered]
 
 
-def test_sixteen_probes_end_every_attempt() -> None:
+def test_sixteen_probes_end_every_round() -> None:
     followed = walked(["BX"[at % 2] for at in range(40)] + ["A"])
 
     assert (LOCK_PROBES_MAX, followed.verdict) == (16, "nobody in time")
@@ -162,14 +162,14 @@ def test_probes_of_both_rounds_count_together() -> None:
     assert [step.waived for step, _ in followed.answered[0]] == [False] * 10 + [True] * 6
 
 
-def test_thirty_two_refusals_on_capacity_end_all_attempts_but_last() -> None:
+def test_thirty_two_refusals_on_capacity_end_all_rounds_but_last() -> None:
     followed = walked(["R"] * 39 + ["A"])
 
     assert (CAPACITY_REFUSALS_MAX, followed.verdict) == (32, "placed")
     assert tries_of(followed) == [32, 32, 40]
 
 
-def test_truncated_attempt_is_inconclusive() -> None:
+def test_truncated_round_is_inconclusive() -> None:
     assert tries_of(walked(["R"] * 32)) == [32, 32, 32]
     assert tries_of(walked(["R"] * 31)) == [31, 31]
     assert walked(["R"] * 40).verdict == "full"

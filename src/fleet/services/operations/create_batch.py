@@ -47,7 +47,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
         view = ctx.snapshots.view(needs=[need for create in creates for need in create.request.needs])
         candidates = {}
         for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
-            with _LeftAlone():
+            with _SkipOnError():
                 candidates[at] = decided.first_candidate()
     except DatabaseUnavailable as error:
         for _ in creates:
@@ -76,7 +76,7 @@ def _decide_in_turn(
     ranking = SharedRanking(ctx)
     for at, new in creations.items():
         request = new.applicant.request
-        with _LeftAlone():
+        with _SkipOnError():
             own_view = neighbours.around(view, request)
             if own_view is None:
                 continue
@@ -92,7 +92,7 @@ def _decide_in_turn(
     return decisions
 
 
-class _LeftAlone(AbstractContextManager[None]):
+class _SkipOnError(AbstractContextManager[None]):
     """Suppresses the error of one create. The ordinary path raises it again, for that caller only."""
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
@@ -109,7 +109,7 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
             if (key.namespace, key.key) in used_keys:
                 continue
             used_keys.add((key.namespace, key.key))
-        with _LeftAlone():
+        with _SkipOnError():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
             creations[at] = prepare(ctx, namespace, with_default_disk(request, image), image, keyed)

@@ -26,7 +26,7 @@ from fleet.placement.explain.audit import NO_COUNTERS
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.stage import shuffle_window
-from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator, Refresh
+from fleet.placement.walk import DEADLINE_SECONDS, Refresh, Walk
 from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
 from fleet.services.scheduling import walk_events
@@ -141,7 +141,7 @@ def _walk(
     vetoes_before = len(history.vetoes)
     # The deadline bounds lock contention, so it starts now. SQLite has no row locks; it waits for the file's lock.
     deadline = float("inf") if ctx.database.is_sqlite else ctx.elapsed() + DEADLINE_SECONDS
-    walk = CandidateIterator(
+    walk = Walk(
         late=lambda: ctx.elapsed() >= deadline,
         draw=lambda count, *_event: [ctx.uniform(0, 1) for _ in range(count)],
         only_here=is_fork,
@@ -199,7 +199,7 @@ def _refuse_by_veto(ctx: Context, decided: Decided, notes: Notes, veto: Veto) ->
     return _stored(ctx, decided, notes, Refusal(veto.code, veto.detail, stage=veto.stage, transient=True))
 
 
-def _refuse_by_guard(ctx: Context, decided: Decided, notes: Notes, walk: CandidateIterator) -> Refusal:
+def _refuse_by_guard(ctx: Context, decided: Decided, notes: Notes, walk: Walk) -> Refusal:
     denial = walk_events.denial_of(walk, lambda node_id: decided.frame.nodes.name_of(node_id) or str(node_id))
     note = walk_events.final_note(denial.code, notes)
     refusal = Refusal(

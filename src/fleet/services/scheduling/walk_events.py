@@ -10,7 +10,7 @@ from fleet.model.resources import DimensionFigure, amount_text
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.explain.explanation import counted
-from fleet.placement.walk import DEADLINE_SECONDS, CandidateIterator
+from fleet.placement.walk import DEADLINE_SECONDS, Walk
 
 REFUSED: Final = "schedule candidate refused by capacity guard"
 DENIED: Final = "instance placement denied"
@@ -98,7 +98,7 @@ class GuardDenial(NamedTuple):
     extra: Mapping[str, Any]
 
 
-def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> GuardDenial:
+def denial_of(walk: Walk, name_of_id: Callable[[int], str]) -> GuardDenial:
     """Describe a walk in which no node admitted the request."""
     if (last := walk.ended_by) is not None:
         node = name_of_id(last.node_id)
@@ -114,7 +114,7 @@ def denial_of(walk: CandidateIterator, name_of_id: Callable[[int], str]) -> Guar
         exceeded.update([figure.dimension for figure in refused.figures if figure.exceeded] or ["taken meanwhile"])
     stage = min((refused.failing_stage for refused in refusals), key=list(Stage).index, default=Stage.NODE)
     extra = {"failing_stage": str(stage), "refused": len(refusals), "busy": len(walk.busy), "dimensions": exceeded}
-    if walk.proven:
+    if walk.fleet_is_full:
         named = [_no_room(name_of_id(refused.node_id), refused) for refused in islice(refusals, NODES_NAMED_MAX)]
         detail = "; ".join(named)
         if len(refusals) > len(named):
