@@ -37,8 +37,7 @@ def measure(server, rounds):
             cases = [("fleet --help, processor time", 0.4, _help, ())]
             cases += [(f"completion of {name}", 0.3, _complete, words) for name, words in COMPLETIONS.items()]
             for name in ("api", "worker", "resources", "reconciler"):
-                below = None if name == "api" else 1.5
-                cases.append((f"start of sf-{name}: {FLEET}", below, _start, [command_path(f"sf-{name}")]))
+                cases.append((f"start of sf-{name}: {FLEET}", 1.5, _start, [command_path(f"sf-{name}")]))
                 if peer:
                     cases.append((f"start of sf-{name}: {PEER}", None, _start, peer.daemon(name)))
             _fleet(env, "instance", "create", "web", "--cpus", "1", "--memory", "1G", "--disk", "1G")
