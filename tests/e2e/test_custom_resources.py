@@ -112,6 +112,7 @@ def test_quotas(fleet: Fleet, admin: As, name: str) -> None:
         f"The smallest it may be now: --resource {name}=2."
         in fleet("claim", "update", name, "--resource", f"{name}=1").err
     )
+    assert "did you mean gpus?" in fleet("claim", "update", name, "--resource", "gpu=").err
     assert fleet("claim", "update", name, "--resource", "gpus=", "--json").json["limit_resources"] == {name: 2}
     for command in (("claim", "show", name), ("namespace", "show", name)):
         assert [name, "2", "2", "0"] in [line.split()[:4] for line in fleet(*command).out.splitlines()]

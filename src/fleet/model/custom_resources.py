@@ -11,7 +11,7 @@ from fleet.model.gpu_inventory import GPUS
 from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
 from fleet.model.labels import is_label
 from fleet.model.resources import AMOUNT_MAX
-from fleet.model.spelling import suggestion
+from fleet.model.spelling import did_you_mean, nearest
 from fleet.model.supply import Holding, Need, totals_of
 
 REQUESTED_MAX: Final = 16
@@ -136,4 +136,5 @@ def amounts_of(holdings: Iterable[Holding]) -> dict[str, int]:
 
 
 def undeclared(name: str, declared: Iterable[str]) -> str:
-    return f"no node declares a resource called {name}{suggestion(name, declared)}"
+    options = [BUILT_IN[built_in] for built_in in nearest(name, BUILT_IN, 0.8) if BUILT_IN[built_in]]
+    return f"no node declares a resource called {name}{did_you_mean(nearest(name, declared) or options[:1])}"

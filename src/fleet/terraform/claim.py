@@ -73,8 +73,10 @@ class ClaimResource(FleetResource):
     @reporting
     def update(self, ctx: UpdateContext, current: State, planned: State) -> State:
         changes = {name: planned[name] for name in LIMITS if planned[name] != current[name]}
-        if without_nulls(planned[QUOTAS]) != without_nulls(current[QUOTAS]):
-            changes[QUOTAS] = dict.fromkeys(current[QUOTAS]) | planned[QUOTAS]
+        old_quotas = without_nulls(current[QUOTAS])
+        new_quotas = without_nulls(planned[QUOTAS])
+        if new_quotas != old_quotas:
+            changes[QUOTAS] = dict.fromkeys(old_quotas) | new_quotas
         if planned[LIFETIME] != current[LIFETIME]:
             changes[LIFETIME] = planned[LIFETIME] or None
         if not changes:  # a value has only become sensitive

@@ -94,6 +94,23 @@ def test_undeclared_name_is_invalid(ctx):
     assert "no node declares a resource called license; did you mean licence?" in refusal.detail
 
 
+def test_near_miss_of_a_built_in_name_points_to_its_option(ctx):
+    node(ctx, "n1", licence=1)
+
+    assert "did you mean --gpus" in refused(create(ctx, custom_resources={"gpu": 1})).detail
+
+
+@pytest.mark.parametrize("amount", [0, None, 1])
+def test_resize_refuses_a_misspelled_name(ctx, amount):
+    node(ctx, "n1", licence=1)
+    uuid = running(ctx, licences(1)).uuid
+
+    with pytest.raises(InvalidRequest, match="did you mean licence"):
+        explain_again(ctx, uuid, Reason.RESIZE, resources={"license": amount})
+    with pytest.raises(InvalidRequest, match="did you mean licence"):
+        resize_instance(ctx, uuid, {}, resources={"license": amount})
+
+
 def test_batch_sees_what_its_earlier_creates_take(db, ctx):
     node(ctx, "n1", licence=2)
     node(ctx, "n2", licence=1)

@@ -13,16 +13,15 @@ from fleet.ledger.claims import claim_grants, claim_views, namespace_use
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime, ClaimRefused
 from fleet.ledger.claims.claim_views import ClaimView
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import supplies
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instance_search import Position
 from fleet.model import custom_resources, errors
 from fleet.model.gpu_inventory import GPUS
-from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.model.resources import Amounts
 from fleet.services.access.authentication import Caller, require_admin
+from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.idempotency import RetryKey, once
 
 NOTHING_TO_UPDATE: Final = "no claim fields to update specified"
@@ -86,7 +85,7 @@ def create(
 
     def make(keyed: Keyed | None) -> ClaimView:
         quotas = custom_resources.merged({}, resources or {}, "limit_resources", custom_resources.DECLARED_MAX)
-        _require_declared(db, quotas)
+        require_declared(db, "limit_resources", resources or {}, known=[GPUS])
         result = claim_grants.grant(
             db, namespace, limits, lifetime, uuid=uuid, by=caller.by, keyed=keyed, resources=quotas
         )
@@ -137,8 +136,7 @@ def update(
     if not limits and lifetime is None and resources is None:
         raise errors.InvalidRequest(NOTHING_TO_UPDATE, errors=[{"field": "body", "message": NOTHING_TO_UPDATE}])
     claim = get(db, caller, namespace, ref)
-    limited = {name for name, limit in (resources or {}).items() if limit is not None}
-    _require_declared(db, limited - claim.limit_resources.keys())
+    require_declared(db, "limit_resources", resources or {}, known=[GPUS, *claim.limit_resources])
     result = claim_grants.change(db, claim.uuid, limits, lifetime, by=caller.by, resources=resources)
     if isinstance(result, ClaimRefused):
         raise _error(result, "the growth of this claim")
@@ -158,13 +156,6 @@ def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: 
     require_admin(caller)
     if namespace is not None and not (is_name(namespace) and namespaces.get(db, namespace, deleted=deleted)):
         raise errors.NoSuch("namespace_or_claim")  # the same answer as for a missing claim
-
-
-def _require_declared(db: Database, names: Collection[str]) -> None:
-    """A quota on a misspelled name would limit nothing."""
-    known = {GPUS, *supplies.declared_names(db)} if names else set()
-    if unknown := sorted(set(names) - known):
-        raise invalid("limit_resources", custom_resources.undeclared(unknown[0], known))
 
 
 def _uuid(ref: str) -> str:

@@ -31,6 +31,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
+from fleet.services.base.declared_resources import require_declared
 from fleet.services.operations import addresses
 from fleet.services.operations.migrate import require_movable
 from fleet.services.operations.new_instance import placement_request, with_image
@@ -81,6 +82,7 @@ def explain_again(
     if reason is Reason.RESIZE:
         view = reschedule.subject(ctx, instance_uuid).instance
         size = {"cpus": view.cpus, "memory_mb": view.memory_mb, "disk_gb": view.disk_gb, **(target or {})}
+        require_declared(ctx.database, "custom_resources", resources or {}, known=view.custom_resources)
         amounts = custom_resources.resized(view.custom_resources, resources or {})
         subject, charge, request = resize_request(ctx, instance_uuid, Amounts(**size), amounts)
         added = (charge - subject.charge.amounts).floored()

@@ -30,6 +30,7 @@ from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size, smal
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
+from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.features import require_feature
 from fleet.services.operations import guests, migrate, power
 from fleet.services.operations.held_operation import (
@@ -107,6 +108,7 @@ def resize_instance(
             if reservation and reservation.holder == queue[0].uuid:
                 return request.answer(queue[0].uuid, reservation.destination)
             return request.answer(queue[0].uuid, queue[0].node_id)
+        require_declared(ctx.database, "custom_resources", resources or {}, known=instance.custom_resources)
         require_place_in_queue(OperationKind.RESIZE, queue)
         held = larger(instance.size, instance.sizes.current)
         is_reached = request.target == instance.sizes.target == held  # a pending decrease is tried again
