@@ -14,6 +14,7 @@ from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
+from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import fork
@@ -64,7 +65,7 @@ def test_creates_take_a_count_and_a_delete_gives_it_back(db, ctx):
     assert "asked: 2 licence; the most free on one node is 1 (n1)" in refusal.detail
     assert [remedy.advice for remedy in refusal.remedies()] == [
         "Ask for 1 licence instead of 2.",
-        "Raise licence of n1 from 3 to 4, if it has that much.",
+        "Raise licence of n1 from 3 to 4 (if it has that much).",
         "Wait until n1 has 1 licence more.",
         "Register a node with room for at least 1 vCPU, 64 MiB of memory, with 2 licence.",
     ]
@@ -109,6 +110,25 @@ def test_resize_refuses_a_misspelled_name(ctx, amount):
         explain_again(ctx, uuid, Reason.RESIZE, resources={"license": amount})
     with pytest.raises(InvalidRequest, match="did you mean licence"):
         resize_instance(ctx, uuid, {}, resources={"license": amount})
+
+
+def test_remedies_combine_two_resources(ctx):
+    node(ctx, "n1", gbit=10, licence=2)
+
+    refusal = refused(create(ctx, custom_resources={"gbit": 25, "licence": 3}))
+
+    assert refusal.remedies()[0].advice == "Ask for 10 gbit instead of 25 and ask for 2 licence instead of 3."
+
+
+def test_remedy_for_a_count_of_the_file_names_the_file(db, ctx):
+    node(ctx, "n1")
+    fleet_setup.publish(db, "n1", **placement_setup.ROOM, custom_resources={"licence": 1})
+    ctx.snapshots.peek()
+
+    remedy = refused(create(ctx, licences(2))).remedies()[1]
+
+    assert remedy.advice == "Raise licence of n1 from 1 to 2 in its NODE_CUSTOM_RESOURCES (if it has that much)."
+    assert [change["action"] for change in remedy.change] == ["edit-file"]
 
 
 def test_batch_sees_what_its_earlier_creates_take(db, ctx):
@@ -331,7 +351,10 @@ def test_survive_keeps_a_licence_for_the_restart(db):
     first = running(ctx, licences(1))
     running(ctx, licences(1))
 
-    assert refused(create(ctx, licences(1))).stage == "failure_reserve"
+    refusal = refused(create(ctx, licences(1)))
+
+    assert refusal.stage == "failure_reserve"
+    assert decisions.record(ctx, decisions.get(ctx, refusal.decision_id, None))["remedies"] == []
     assert explain(ctx, NAMESPACE, request(1)).charged_to["refuses"]
     assert refused(resize_instance(ctx, first.uuid, {}, resources={"licence": 2})).stage == "failure_reserve"
     created(ctx)

@@ -275,6 +275,8 @@ def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision
             # A fork has no options: it can neither go elsewhere nor be smaller.
             found = remedies(pinned, snapshot, decision.seed, decision)
             return [remedy for remedy in found if all("action" in change for change in remedy.change)]
+    if note.get("failing_stage") == "reserve" and not note["dimensions"]:
+        return ()  # it would strand an instance, which no retry changes and no decision can see
     return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], decision)]
 
 

@@ -19,7 +19,7 @@ from fleet.model.labels import LABELS_MAX, is_label, selector_text
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.model.resources import amount_text
 from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
-from fleet.model.supply import Need
+from fleet.model.supply import Declarer, Need
 from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import explanation, what_if
@@ -27,7 +27,7 @@ from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, nam
 from fleet.placement.explain.shape_count import STAGE_DIMENSIONS
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import MOVES, PlacementQuery
-from fleet.placement.stages import failure_reserve
+from fleet.placement.stages import failure_reserve, resources
 from fleet.placement.stages.affinity_constraints import carried
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.placement.stages.sufficient_free_disk import room_beside_image
@@ -118,6 +118,11 @@ class Relaxations:
         # Each dimension of the failure reserve counts as a stage of its own, so that two smaller amounts can combine.
         self.reserves = {drop.reason for drop in drops if drop.stage == "failure_reserve"}
         self.drops = [drop._replace(stage=drop.reason) if drop.reason in self.reserves else drop for drop in drops]
+        # So does each custom resource.
+        self.drops = [drop for drop in self.drops if drop.stage != resources.NAME]
+        for need in request.resource_needs:
+            short = stocks.short_of(self.query, frame, [need])
+            self.drops.append(Drop(_stage_of(need), resources.TOO_LITTLE.code, short))
         self.no_nodes = union(frame, ())
         if self.query.unknown_destinations:
             self.drops.append(Drop("scheduling_state", "not_a_destination", ~self.no_nodes))
@@ -312,12 +317,11 @@ class Relaxations:
         return Relaxation("amount", stages, still_failing, edit, given_up)
 
     def _of_resource(self, need: Need) -> Iterator[Relaxation]:
-        """Ask for less of a custom resource, or declare more of it. Either helps only where no other one is short."""
+        """Ask for less of a custom resource, or declare more of it."""
         name = need.name
         most = stocks.most(self.query, self.frame, need)
         lacking = need.amount - most
-        others = [other for other in self.request.resource_needs if other != need]
-        failing = stocks.short_of(self.query, self.frame, others) | (lacking <= 0)
+        has_enough = lacking <= 0
 
         def less(at: int, _node: str) -> Edit:
             amount = int(most[at])
@@ -328,14 +332,19 @@ class Relaxations:
             (figure,) = stocks.figures(self.query, self.frame, [need], at)
             before = int(figure.limit or 0)
             after = before + int(figure.shortfall)
+            text = f"raise {name} of {node} from {before} to {after}"
             change = {"action": "update", "node": self.names[at], **amount_change(name, before, after)}
+            (supply, *_) = stocks.of_node(self.frame, at).supplies_for(need)
+            if supply.declared_by == Declarer.NODE:  # the API would refuse the update
+                text += " in its NODE_CUSTOM_RESOURCES"
+                change["action"] = "edit-file"
             fleet = partial(what_if.with_total, at=at, name=name, total=after)
-            return Edit(f"raise {name} of {node} from {before} to {after}, if it has that much", [change], fleet=fleet)
+            return Edit(f"{text} (if it has that much)", [change], fleet=fleet)
 
         if can_shrink(self.request):
-            yield Relaxation("amount", {"resources"}, failing, less, lacking / need.amount)
+            yield Relaxation("amount", {_stage_of(need)}, has_enough, less, lacking / need.amount)
         undeclared = ~self.frame.supplies.declaring(name)
-        yield Relaxation("count", {"resources"}, failing | undeclared, more, lacking / need.amount)
+        yield Relaxation("count", {_stage_of(need)}, has_enough | undeclared, more, lacking / need.amount)
 
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
         text = f"ask for {amount_text(min_disk_gb, 'disk_gb')}, the least that holds the image"
@@ -461,7 +470,7 @@ class Relaxations:
             "queue_state": f"at most {WAITING_MAX} waiting jobs",
             "sufficient_idle_disk": f"disks that are busy for at most {BUSY_MS_PER_SECOND_MAX} ms of a second",
         }
-        stages = {*STAGE_DIMENSIONS, "resources", *load}
+        stages = {*STAGE_DIMENSIONS, *map(_stage_of, self.request.resource_needs), *load}
         hopeless = self._unknown(stages) | explanation.never_fits(query, frame)
 
         def edit(at: int, node: str) -> Edit:
@@ -474,6 +483,10 @@ class Relaxations:
 
         distance = explanation.distance(query, explanation.shortfalls(query, frame))
         return Relaxation("wait", stages, hopeless, edit, distance)
+
+
+def _stage_of(need: Need) -> str:
+    return f"{resources.NAME} {need.name}"
 
 
 def any_node(request: PlacementRequest, frame: FleetColumns) -> dict[str, Edit]:
