@@ -7,9 +7,9 @@ import pytest
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, supplies
+from fleet.ledger.nodes import drains, node_registry, supplies
 from fleet.ledger.plan import AddCharge, Plan
-from fleet.ledger.records import instances, operations
+from fleet.ledger.records import events, instances, operations
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
@@ -23,7 +23,7 @@ from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.resize import resize_instance
 from fleet.services.operations.wait_queue import WaitQueue
-from fleet.services.tasks import make_room
+from fleet.services.tasks import make_room, steps
 from tests.support import fleet_setup, placement_setup
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, refused
@@ -51,6 +51,10 @@ def running(ctx: Context, body: dict) -> Created:
     runs(ctx, made.uuid)
     assert fleet_setup.ended(ctx.database, operations.lease(ctx.database, made.operation_id, "worker", 60))
     return made
+
+
+def payloads(db: Database, message: str) -> list[dict]:
+    return [event.payload for event in events.search(db, events.EventFilter(message=message)).events]
 
 
 def test_creates_take_a_count_and_a_delete_gives_it_back(db, ctx):
@@ -189,6 +193,16 @@ def test_forecast_gives_the_last_licence_to_one_move(db, ctx):
     assert refused(forecast.migrate(second)).stage == "resources"
 
 
+def test_task_says_which_resources_a_waiting_instance_needs(db, ctx):
+    node_id = node(ctx, "n1", licence=2)
+    uuid = running(ctx, licences(2)).uuid
+    node(ctx, "n2", licence=1)
+    refusal = refused(choose_destination(ctx, uuid))
+
+    for instance in (*drains.residents(db, node_id), instances.get(db, uuid)):
+        assert steps.in_words(refusal, instance).endswith("and 2 licence")
+
+
 def test_fork_needs_its_own(db, ctx):
     node(ctx, "n1", licence=2)
     source = instances.get(db, running(ctx, licences(1)).uuid)
@@ -200,6 +214,7 @@ def test_fork_needs_its_own(db, ctx):
     fork.fork(ctx, source.uuid, fork.fork_request(source), force=True)
 
     assert used(db) == {"n1": 3}
+    assert [payload["custom_resources"] for payload in payloads(db, fork.FORCED)] == [{"licence": 1}]
 
 
 @pytest.mark.parametrize("external", [False, True])
@@ -296,12 +311,15 @@ def test_file_and_api_share_the_limit_of_a_node(db, ctx):
 def test_older_worker_gets_no_custom_resources(db, ctx):
     node(ctx, "n1", licence=2)
     uuid = running(ctx, {}).uuid
-    node_registry.report_worker(db, "n1", {"features": ["restart"], "resizes": True})
+    holder = instances.get(db, running(ctx, licences(1)).uuid)
+    node_registry.report_worker(db, "n1", {"features": ["restart"], "resizes": True, "forks": True})
     ctx.snapshots.peek()
 
     assert refused(create(ctx, licences(1))).stage == "features"
     with pytest.raises(Conflict, match="lacks the feature `custom_resources`"):
         resize_instance(ctx, uuid, {}, resources={"licence": 1})
+    with pytest.raises(Conflict, match="lacks the feature `custom_resources`"):
+        fork.fork(ctx, holder.uuid, fork.fork_request(holder))
     assert created(ctx, licences(1, external=True)).node == "n1"
 
 
@@ -314,6 +332,8 @@ def test_charge_that_follows_its_domain_keeps_its_resources(db, ctx):
 
     assert observed_domains.record(db, seen, Plan())
     assert used(db) == {"n2": 2}
+    (figure,) = payloads(db, observed_domains.DESPITE_GUARD)[0]["dimensions"]
+    assert (figure["dimension"], figure["shortfall"]) == ("licence", 1)
 
 
 def test_pending_instance_is_placed_when_the_count_grows(db, ctx):

@@ -12,7 +12,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
-from fleet.ledger.nodes import node_rows, returning
+from fleet.ledger.nodes import node_rows, returning, supplies
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
@@ -21,6 +21,8 @@ from fleet.model.admission import Admitted
 from fleet.model.custom_resources import amounts_of, needs_of
 from fleet.model.domain import ComparedNode
 from fleet.model.lifecycle import InstanceState
+from fleet.model.resources import DimensionFigure
+from fleet.model.supply import sums_of
 
 DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
 RECORDED = "instance placement recorded from ground truth"
@@ -148,9 +150,20 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
     (outcome,) = apply(db, [replace(rows, charge=growth, changes=(*rows.changes, moved), events=(*rows.events, event))])
     if isinstance(outcome, Admitted) and (row := COUNTERS.first(db, node_id=seen.node_id)):
         figures = cluster.headroom(row, less=growth.amounts).figures(growth.amounts)
+        figures += _resource_figures(db, growth)
         if over := [figure.as_dict() for figure in figures if figure.exceeded]:
             payload = {"node": row["name"], "failing_stage": "node", "dimensions": over}
             on_instance = Event("instance", uuid, DESPITE_GUARD, payload, "error")
             on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": uuid}, "error")
             apply(db, [Plan(events=(on_instance, on_node))])
     return isinstance(outcome, Admitted)
+
+
+def _resource_figures(db: Database, written: Growth) -> tuple[DimensionFigure, ...]:
+    """Compare the custom resources of a charge with its node, as the guard would have before it was written."""
+    sums = sums_of(supplies.of_nodes(db, [written.node_id]).get(written.node_id, ()))
+    figures = []
+    for need in written.resources:
+        total, used = sums.get(need.name, (0, need.amount))
+        figures.append(DimensionFigure.of(need.name, limit=total, used=used - need.amount, requested=need.amount))
+    return tuple(figures)

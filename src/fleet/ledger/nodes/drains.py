@@ -7,15 +7,17 @@ from typing import Any
 
 from sqlalchemy import Connection
 
+from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import tasks
+from fleet.model.custom_resources import amounts_of
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import Task, TaskState
 
 # The largest instances come first, while the destinations still have the most room.
 RESIDENTS = Sql("""
-    SELECT i.uuid, i.name, i.namespace, i.state, i.cpus, i.memory_mb, i.disk_gb,
+    SELECT i.uuid, i.name, i.namespace, i.state, i.cpus, i.memory_mb, i.disk_gb, c.holdings,
         EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming') AS is_moving
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.memory_mb DESC, c.cpus DESC, i.name, i.uuid
@@ -50,7 +52,12 @@ class NodeResident:
     cpus: int
     memory_mb: int
     disk_gb: int
+    holdings: str | None  # as stored
     is_moving: bool
+
+    @property
+    def custom_resources(self) -> Mapping[str, int]:
+        return amounts_of(holdings_of(self.holdings))
 
 
 def residents(source: Source, node_id: int) -> list[NodeResident]:

@@ -14,11 +14,13 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
+from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import history
 from fleet.services.operations.held_operation import (
@@ -101,6 +103,8 @@ def fork(
             events = (*plan.events, Event("instance", source.uuid, "instance fork requested", asked, by=by))
             if force:
                 payload = {"node_id": on.node_id, "forked_from": source.uuid, **on.charge.amounts.as_dict()}
+                if request.custom_resources:
+                    payload["custom_resources"] = request.custom_resources
                 events += (Event("instance", new.uuid, FORCED, payload, "warning", by),)
             guards = None if force else replace(on.guards, rules=None)
             still_there = InstanceChange(uuid=source.uuid, states=PLACEABLE, on_node=on.node_id)
@@ -128,6 +132,8 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
     require_machine(source)
     if source.origin is Origin.ADOPTED:
         raise Conflict("an adopted guest cannot be forked, because fleet does not manage its disks")
+    if source.custom_resources:  # a fork passes no stage, and its node may have been rolled back
+        require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
     node = node_registry.get(db, source.node or "")
     if node is not None and node.worker is not None:
         if not node.worker.get("forks"):  # compat(0.1.0): workers of builds before it

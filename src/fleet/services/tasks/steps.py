@@ -198,7 +198,8 @@ def in_words(refusal: Refusal, size: drains.NodeResident | InstanceView) -> str:
             if count and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}:
                 reasons.append(f"{reason.meaning} ({count} node{'' if count == 1 else 's'})")
     why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
-    needs = amounts_text({"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb})
+    amounts = {"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb}
+    needs = amounts_text({**amounts, **size.custom_resources})
     return f"no destination fits: {why}; the instance needs {needs}"
 
 
