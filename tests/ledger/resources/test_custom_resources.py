@@ -261,7 +261,7 @@ def test_lowered_count_takes_nothing_from_an_instance(db, ctx, count):
     assert used(db) == {"n1": 3}
     assert resize_instance(ctx, uuid, {"cpus": 3}, resources={"licence": 2}).node == "n1"
     fleet_setup.assert_exact(db, over_limit=["n1"])
-    assert [blocker.feature for blocker in blockers(db, "r0017")] == ["custom resources"]
+    assert [(blocker.feature, blocker.uuid) for blocker in blockers(db, "r0017")] == [("custom resources", uuid)]
     assert blockers(db, "r0019") == []
     resize_instance(ctx, uuid, {}, resources={"licence": 0})
     assert blockers(db, "r0017") == []

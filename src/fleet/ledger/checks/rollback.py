@@ -12,14 +12,15 @@ SHOWN_MAX: Final = 100  # for each feature
 class _Feature(NamedTuple):
     since: str  # the first format whose release has it
     name: str
-    users: Sql  # selects a namespace and a name
+    users: Sql  # selects a namespace, a name and a uuid
     remedy: str
 
 
 class Blocker(NamedTuple):
     feature: str
     namespace: str
-    name: str
+    name: str  # empty for a claim
+    uuid: str  # instances can share a name
     remedy: str
 
 
@@ -28,7 +29,7 @@ FEATURES: Final = (
         since="r0019",
         name="custom resources",
         users=Sql("""
-            SELECT namespace, name FROM instances i WHERE state <> 'deleted' AND (
+            SELECT namespace, name, uuid FROM instances i WHERE state <> 'deleted' AND (
                 JSON_EXTRACT(request, '$.custom_resources') IS NOT NULL
                 OR EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid AND c.holdings IS NOT NULL))
             ORDER BY namespace, name LIMIT :limit
@@ -39,7 +40,7 @@ FEATURES: Final = (
         since="r0019",
         name="quotas on resources",
         users=Sql("""
-            SELECT namespace, uuid AS name FROM namespace_claims
+            SELECT namespace, '' AS name, uuid FROM namespace_claims
             WHERE limit_resources IS NOT NULL AND folded = 0 AND expires_at > {now} ORDER BY namespace LIMIT :limit
         """),
         remedy="update the claim with --resource NAME=",
@@ -49,7 +50,7 @@ FEATURES: Final = (
 
 def blockers(db: Database, ledger_format: str) -> list[Blocker]:
     return [
-        Blocker(feature=feature.name, namespace=row["namespace"], name=row["name"], remedy=feature.remedy)
+        Blocker(feature=feature.name, remedy=feature.remedy, **row)
         for feature in FEATURES
         if ledger_format < feature.since <= (migrate.current(db) or "")
         for row in feature.users.all(db, limit=SHOWN_MAX)
