@@ -313,8 +313,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Namespace {{ $labels.namespace }} uses {{ $value }} {{ $labels.dimension }}, more than its claim: it takes
-            unclaimed capacity.
+            Namespace {{ $labels.namespace }} uses {{ $value }} {{ $labels.dimension }}, more than its claim allows.
           runbook: docs/operator/monitoring.md#fleetclaimexceeded
       - alert: FleetClaimEnds
         expr: >-
