@@ -220,6 +220,7 @@ def test_invalid_custom_resources_are_refused(tmp_path: Path, counts: str) -> No
     (problem,) = problems_of(tmp_path, f"NODE_CUSTOM_RESOURCES={counts}\n")
 
     assert "NODE_CUSTOM_RESOURCES" in problem
+    assert ("has too many resources" if "r64" in counts else "has an invalid pair: ") in problem
 
 
 def test_missing_required_key_is_named(tmp_path: Path) -> None:

@@ -59,7 +59,10 @@ def _labels(text: str) -> Mapping[str, str]:
 
 
 def _counts(text: str) -> Mapping[str, int]:
-    counts = custom_resources.parse_pairs(text.split(",") if text else (), custom_resources.declared_name_problem)
+    try:
+        counts = custom_resources.parse_pairs(text.split(",") if text else (), custom_resources.declared_name_problem)
+    except ValueError as error:
+        raise ValueError(f"has an invalid pair: {error}") from None
     if len(counts) > custom_resources.DECLARED_MAX:
         raise ValueError("has too many resources")
     return MappingProxyType(counts)
