@@ -15,7 +15,9 @@ from fleet.model.admission import Admitted
 from fleet.model.supply import Need, Supply
 from tests.support import fleet_setup, supply_setup
 
-BATCH_SIZES = (1, 1, 2)
+# The nodes of each racer's creates. The single ones take turns to meet on a node, and to meet in a shared count.
+LINE_UPS = (((0,), (0,), (0, 1)), ((0,), (1,), (0, 1)))
+RACERS = 3
 SUPPLIES = (
     Supply("licence", 1),
     Supply("core", 1, part="c0", whole=True),
@@ -31,21 +33,22 @@ def oversold(db: Database, trials: int) -> Counter[str]:
     for node_id in node_ids:
         supply_setup.declare(db, node_id, *SUPPLIES)
     claim_grants.change(db, fleet_setup.claim(db, limit=(100, 100, 100)), {}, resources={"seat": 1})
-    start = threading.Barrier(len(BATCH_SIZES))
+    start = threading.Barrier(RACERS)
     failures = Counter[str]()
     admitted = Counter[str]()
 
-    def race(racer: int, name: str) -> list[str]:
-        nodes = [node_ids[(racer + nth) % 2] for nth in range(BATCH_SIZES[racer])]
+    def race(positions: tuple[int, ...], name: str) -> list[str]:
+        nodes = [node_ids[position] for position in positions]
         asks = [fleet_setup.ask(node_id, resources=(Need(name, 1),), claim_hard=True, wait=True) for node_id in nodes]
         start.wait(60)
         outcomes = apply(db, [fleet_setup.plan_of(one) for one in asks])
         return [one.instance_uuid for one, outcome in zip(asks, outcomes, strict=True) if isinstance(outcome, Admitted)]
 
-    with ThreadPoolExecutor(len(BATCH_SIZES)) as pool:
+    with ThreadPoolExecutor(RACERS) as pool:
         for trial in range(trials):
             name = SUPPLIES[trial % len(SUPPLIES)].name
-            winners = [uuid for found in pool.map(race, range(3), [name] * 3) for uuid in found]
+            line_up = LINE_UPS[trial // len(SUPPLIES) % len(LINE_UPS)]
+            winners = [uuid for found in pool.map(race, line_up, [name] * RACERS) for uuid in found]
             per_node = Counter(charge.node_id for charge in charges.with_holdings(db))
             assert per_node.total() == len(winners)
             if per_node.total() > MOST_IN_FLEET[name] or max(per_node.values(), default=0) > 1:
