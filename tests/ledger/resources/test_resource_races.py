@@ -60,7 +60,7 @@ def oversold(db: Database, trials: int) -> Counter[str]:
     return failures
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(400)
 def test_nothing_is_oversold(maria: Database) -> None:
     assert oversold(maria, 1000) == {}
