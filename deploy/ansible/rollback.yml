@@ -47,7 +47,7 @@
         name: sf
         tasks_from: check_rollback
       when:
-        - inventory_hostname == groups.control | select('in', sf_plan.undo) | first | default('')
+        - inventory_hostname == (groups.control + sf_plan.undo) | select('in', sf_plan.undo) | first | default('')
         - sf_check_rollback | default(true) | bool
 
 # The reverse of a roll-out, so that no node is newer than the API.

@@ -247,6 +247,15 @@ def test_installation_of_a_release_is_upgraded_and_rolled_back(commit, wheel, ho
         assert all(now != before[name] for name, now in everywhere(site, RELEASE).items())
         fleet(site, "ctl audit-domains")
 
+        upgraded = everywhere(site, RELEASE)
+        fleet(site, "node update h1 --resource licence=1")
+        fleet(site, "instance resize web --resource licence=1 --wait")
+        for limit in ("--limit=all", "--limit=h1"):
+            refusal = play(site, "rollback.yml", limit, fails=True).output.rpartition("TASK")[2]
+            assert "custom resources" in refusal
+            assert everywhere(site, RELEASE) == upgraded
+        fleet(site, "instance resize web --resource licence=0 --wait")
+
         play(site, "rollback.yml")
         assert everywhere(site, RELEASE) == before
         fleet(site, "ctl audit-domains")

@@ -15,6 +15,7 @@
   ansible.builtin.command:
     argv: "{{ sf_ctl + ['check-rollback', sf_formats[1]] }}"
     chdir: /
+  delegate_to: "{{ inventory_hostname if inventory_hostname in groups.control else groups.control[0] }}"
   when: sf_formats[1] != '' and sf_formats[0] > sf_formats[1] and sf_formats[0] >= 'r0019'
   changed_when: false
   check_mode: false
