@@ -39,6 +39,17 @@ def test_declare_ask_resize_and_remove(fleet: Fleet, name: str) -> None:
     assert fleet("node", "show", name, "--json").json["custom_resources_used"] == {}
 
 
+def test_removal_from_a_node_can_be_repeated_and_points_out_an_absent_name(fleet: Fleet, name: str) -> None:
+    misspelled = fleet("node", "update", name, "--resource", f"{name}x=")
+    first = fleet("node", "update", name, "--resource", f"{name}=")
+    second = fleet("node", "update", name, "--resource", f"{name}=")
+
+    assert [misspelled.code, first.code, second.code] == [0, 0, 0]
+    assert f"it had no resource {name}x to remove; its resources were: {name}" in misspelled.out
+    assert "to remove" not in first.out
+    assert "its resources were: none" in second.out
+
+
 def test_check_rollback_names_the_instance(served: Served, fleet: Fleet, name: str) -> None:
     check = ("ctl", "check-rollback", "--config", str(served.config))
     assert fleet("instance", "create", name, *SIZE, "--resource", f"{name}=1").code == 0
@@ -93,6 +104,7 @@ def test_invalid_declarations_change_nothing(admin: As, name: str) -> None:
 def test_misspelled_name_is_400_with_a_suggestion(owner: As, name: str) -> None:
     for answer in (
         owner.post("/instances", {"cpus": 1, "memory_mb": 64, "custom_resources": {f"{name}x": 1}}),
+        owner.post("/instances", {"cpus": 1, "memory_mb": 64, "custom_resources": {f"{name}x": 0}}),
         owner.get(f"/placements/capacity?cpus=1&memory_mb=64&resource={name}x=1"),
     ):
         assert (answer.status_code, f"did you mean {name}?" in answer.json()["detail"]) == (400, True), answer.text

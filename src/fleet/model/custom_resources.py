@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Annotated, Any, Final
 
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import BeforeValidator, Field
 
 from fleet.model.body_problems import parsed
 from fleet.model.gpu_inventory import GPUS
@@ -83,9 +83,7 @@ def without_zeros(amounts: Mapping[str, int | None]) -> dict[str, int]:
 _Count = Annotated[int, Field(ge=0, le=AMOUNT_MAX)]
 Counts = dict[str, _Count]
 CountChanges = dict[str, _Count | None]  # null removes the name
-Requested = Annotated[
-    Counts, _checked("custom_resources", REQUESTED_MAX, _requested_name_problem), AfterValidator(without_zeros)
-]
+Requested = Annotated[Counts, _checked("custom_resources", REQUESTED_MAX, _requested_name_problem)]
 # A change may remove all names and set as many others.
 RequestedChanges = Annotated[
     CountChanges, _checked("custom_resources", 2 * REQUESTED_MAX, _requested_name_problem, removes=True)
@@ -127,7 +125,7 @@ def parse_pairs(pairs: Iterable[str], name_problem: NameCheck = _requested_name_
 
 
 def needs_of(amounts: Mapping[str, int]) -> tuple[Need, ...]:
-    return tuple(Need(name, amount) for name, amount in amounts.items())
+    return tuple(Need(name, amount) for name, amount in amounts.items() if amount)
 
 
 def amounts_of(holdings: Iterable[Holding]) -> dict[str, int]:

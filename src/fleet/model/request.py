@@ -18,7 +18,7 @@ from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
-from fleet.model.custom_resources import Requested, needs_of
+from fleet.model.custom_resources import Requested, needs_of, without_zeros
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses, require_hosts
@@ -370,6 +370,11 @@ class PlacementRequest(InstanceRequest):
     @property
     def needed_arch(self) -> str:
         return self.arch or (arch_within(self.image) if self.image_needs is None else self.image_needs.arch)
+
+    @pydantic.field_validator("custom_resources")
+    @classmethod
+    def _drop_zeros(cls, amounts: dict[str, int]) -> dict[str, int]:
+        return without_zeros(amounts)
 
     @pydantic.field_validator("reason", mode="before")
     @classmethod

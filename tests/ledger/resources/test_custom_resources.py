@@ -18,7 +18,7 @@ from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import fork
-from fleet.services.operations.create import Created
+from fleet.services.operations.create import Created, create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.resize import resize_instance
@@ -97,6 +97,36 @@ def test_undeclared_name_is_invalid(ctx):
 
     assert refusal.code == "invalid_request"
     assert "no node declares a resource called license; did you mean licence?" in refusal.detail
+
+
+@pytest.mark.parametrize("ask", [create_instance, explain, capacity, make_room.preview, make_room.create])
+def test_misspelled_name_is_invalid_with_the_amount_0_too(ctx, ask):
+    node(ctx, "n1", licence=1)
+
+    with pytest.raises(InvalidRequest, match="called license; did you mean licence"):
+        ask(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, custom_resources={"license": 0}))
+
+
+def test_batch_checks_and_drops_amounts_of_0(db, ctx):
+    node(ctx, "n1", licence=1)
+    misspelled = InstanceRequest(cpus=1, memory_mb=64, custom_resources={"license": 0})
+    requests = (misspelled, request(0), request(0))
+
+    alone, *made = create_batch(ctx, [WaitingCreate(NAMESPACE, one) for one in requests])
+
+    assert ["custom_resources" in instances.get(db, one.uuid).request for one in made] == [False, False]
+    with pytest.raises(InvalidRequest, match="did you mean licence"):
+        alone()
+
+
+def test_resize_gives_back_what_no_node_declares_any_more(db, ctx):
+    node(ctx, "n1", licence=1)
+    uuid = running(ctx, licences(1)).uuid
+    set_counts(ctx, "n1", licence=None)
+
+    resize_instance(ctx, uuid, {}, resources={"licence": 0})
+
+    assert instances.get(db, uuid).custom_resources == {}
 
 
 def test_near_miss_of_a_built_in_name_points_to_its_option(ctx):

@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from collections.abc import Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -235,10 +236,17 @@ def update(
         body["label_changes"] = added | removed
     if not body:
         raise Misused("nothing to change", "fleet node update --help")
-    before = cli.api.get(_path(name))["labels"] if removed and cli.output.is_human else {}
+    removed_resources = [resource for resource, count in body.get("custom_resources", {}).items() if count is None]
+    before = cli.api.get(_path(name)) if (removed or removed_resources) and cli.output.is_human else {}
     _print_settings(cli.output, cli.api.request("PUT", _path(name), body))
-    if absent := ", ".join(sorted(removed.keys() - before)):  # probably misspelled
-        cli.output.text(f"it had no label {absent} to remove; its labels were: {', '.join(sorted(before)) or 'none'}")
+    _print_absent(cli.output, "label", removed, before.get("labels", {}))
+    _print_absent(cli.output, "resource", removed_resources, before.get("custom_resources", {}))
+
+
+def _print_absent(output: Output, noun: str, removed: Collection[str], present: Collection[str]) -> None:
+    """A removal can be repeated, so an absent name is no error. But it is probably misspelled."""
+    if absent := ", ".join(sorted(set(removed) - set(present))):
+        output.text(f"it had no {noun} {absent} to remove; its {noun}s were: {', '.join(sorted(present)) or 'none'}")
 
 
 @app.command()

@@ -1,11 +1,12 @@
-"""Refusing a misspelled resource where no placement would notice it: in a quota, or in a removal."""
+"""Refusing a misspelled resource where no placement would notice it: in a quota, a removal or an amount of 0."""
 
 from collections.abc import Collection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
-from fleet.model.custom_resources import undeclared
+from fleet.model.custom_resources import undeclared, without_zeros
 from fleet.model.input_errors import invalid
+from fleet.model.request import InstanceRequest
 
 
 def require_declared(db: Database, field: str, names: Collection[str], *, known: Collection[str]) -> None:
@@ -14,3 +15,11 @@ def require_declared(db: Database, field: str, names: Collection[str], *, known:
     declared = supplies.declared_names(db) if unknown else []
     if misspelled := sorted(unknown.difference(declared)):
         raise invalid(field, undeclared(misspelled[0], [*known, *declared]))
+
+
+def drop_zero_amounts(db: Database, request: InstanceRequest, field: str = "custom_resources") -> InstanceRequest:
+    """Return a new request without the resources of which it asks for 0. Their names must be declared all the same."""
+    if all(request.custom_resources.values()):
+        return request
+    require_declared(db, field, request.custom_resources, known=())
+    return request.model_copy(update={"custom_resources": without_zeros(request.custom_resources)})

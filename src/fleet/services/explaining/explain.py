@@ -31,7 +31,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
-from fleet.services.base.declared_resources import require_declared
+from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.operations import addresses
 from fleet.services.operations.migrate import require_movable
 from fleet.services.operations.new_instance import placement_request, with_image
@@ -60,6 +60,7 @@ class Explanation:
 
 def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int | None = None) -> Explanation:
     """Explain a create. Every stage checks every node."""
+    request = drop_zero_amounts(ctx.database, request)
     if request.unique_name:
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
@@ -237,7 +238,7 @@ class Capacity:
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
     frame = ctx.snapshots.peek().frame
-    request = PlacementRequest.of(shape, namespace)
+    request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
     if problem := undeclared_resource(PlacementQuery.of(request, frame), frame):
         raise invalid("resource", problem)
     payer = claim_headroom.headroom_of(ctx.database, namespace, config)

@@ -22,6 +22,7 @@ from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.request import InstanceRequest, PlacementRequest, image_needs, with_default_disk
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations import addresses
 from fleet.services.scheduling import misspellings, nothing_to_boot, placed_event, survival_proof
@@ -136,6 +137,7 @@ def prepare(
 ) -> Creation:
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
     ctx.error_limit.check(namespace)
+    request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
     if request.unique_name:  # the ledger checks it under a lock, but a full fleet would refuse before that
         instance_names.require_free(ctx.database, namespace, request.name)

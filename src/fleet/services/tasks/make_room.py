@@ -10,6 +10,7 @@ from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, possible_targets
 from fleet.services.base.context import Context
+from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
 from fleet.services.operations import wait_queue
@@ -22,6 +23,7 @@ QUICK_INSTANCES_MAX = 20_000  # the survey of a larger fleet would delay a refus
 
 def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bool = False) -> Task:
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
+    request = drop_zero_amounts(ctx.database, request)
     since = now_us(ctx.database)
     frame = ctx.snapshots.peek().frame
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
