@@ -95,6 +95,20 @@ def field_paths(value: Any, prefix: str = "") -> set[str]:
     return paths.union(*(field_paths(item, f"{prefix}.{name}") for name, item in value.items()))
 
 
+def test_tenant_learns_which_resource_is_short(admin: As, owner: As) -> None:
+    show_nodes(admin, "false")
+    admin.put("/nodes/secret-full", {"custom_resources": {"licence": 1}}).raise_for_status()
+    body = SMALL | {"custom_resources": {"licence": 2}}
+
+    refusal = owner.post("/instances", body).json()
+    dry_run = owner.post("/placements/explain", body).json()
+    stored = owner.get(f"/decisions/{refusal['decision_id']}").json()
+
+    assert refusal["short_resources"] == dry_run["short_resources"] == ["licence"]
+    for text in (refusal["detail"], dry_run["summary"], stored["summary"], stored["record"]["summary"]):
+        assert text == "out_of_capacity; 0 of 4 nodes fit: 3 resources (not enough licence), 1 scheduling_state"
+
+
 def refusal_with_remedies(owner: As, body: dict[str, Any]) -> dict[str, Any]:
     """The API leaves the remedies out for a while after each search; see `CpuBudget`."""
     refusals = []

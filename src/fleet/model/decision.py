@@ -56,6 +56,7 @@ class Evidence(Protocol):
     def names(self) -> Sequence[str]: ...
     def stages(self) -> tuple[StageResult, ...]: ...
     def counts(self) -> Mapping[str, Mapping[str, int]]: ...
+    def short_resources(self) -> tuple[str, ...]: ...
     def masks(self) -> Mapping[str, Mapping[str, NDArray[np.bool_]]]: ...
     def ordered_by(self, at: int) -> Mapping[str, Any]: ...
     def warnings(self) -> tuple[str, ...]: ...
@@ -104,6 +105,11 @@ class Decision:
         return self.evidence.counts()
 
     @cached_property
+    def short_resources(self) -> tuple[str, ...]:
+        """The custom resources that the nodes lack which `counts` has under the stage `resources`."""
+        return self.evidence.short_resources()
+
+    @cached_property
     def warnings(self) -> tuple[str, ...]:
         return self.evidence.warnings()
 
@@ -141,6 +147,8 @@ class Decision:
             "counts": {stage: dict(reasons) for stage, reasons in self.counts.items()},
             "summary": self.summary,
         }
+        if self.refused and self.short_resources:
+            out["short_resources"] = list(self.short_resources)
         if self.remedy:
             out["remedy"] = self.remedy
         if self.warnings:

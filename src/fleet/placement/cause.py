@@ -170,7 +170,8 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
         for need in query.request.resource_needs:
             amounts = stocks.most(query, frame, need) if transient else stocks.total(frame, need).sum(axis=0)
             most, text = _largest(frame, amounts, among)
-            if most < need.amount:
+            # A resize keeps what it holds, even above a lowered count.
+            if most < need.amount and stocks.short_of(query, frame, [need])[among].all():
                 largest = "the most free" if transient else "the most"
                 details.append(f"asked: {need.amount} {need.name}; {largest} on one node is {text}")
         details = details or ["no node has all requested resources together"]

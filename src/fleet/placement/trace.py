@@ -9,6 +9,7 @@ import numpy as np
 
 from fleet.model.decision import Decision, StageResult
 from fleet.model.resources import CLUSTER_DIMENSIONS
+from fleet.placement import stocks
 from fleet.placement.columns import Indexes, Mask
 from fleet.placement.explain import explanation
 from fleet.placement.explain.ruled_out import ruled_out
@@ -83,6 +84,14 @@ class DecisionTrace:
             for stage, reasons in self.masks().items()
         }
 
+    def short_resources(self) -> tuple[str, ...]:
+        reasons = self.masks().get("resources")
+        if not reasons:
+            return ()
+        dropped = reduce(np.logical_or, reasons.values())
+        needs = self.query.request.resource_needs
+        return tuple(need.name for need in needs if (dropped & stocks.short_of(self.query, self.frame, [need])).any())
+
     def masks(self) -> Mapping[str, Mapping[str, Mask]]:
         if self._masks is None:
             self._masks = {
@@ -122,11 +131,8 @@ class DecisionTrace:
         if not decision.refused:
             return self._ranking_summary(decision, decision.ranked_indices, decision.ranked_indices[0])
         before, after = self.refusal_text
-        counts = (
-            f"0 of {decision.node_count} nodes fit: {explanation.refusal_counts(decision.counts)}"
-            if decision.counts
-            else ""
-        )
+        drops = explanation.refusal_counts(decision.counts, decision.short_resources)
+        counts = f"0 of {decision.node_count} nodes fit: {drops}" if drops else ""
         return "; ".join(filter(None, (before, counts, explanation.other_kind(self.query, self.frame), after)))
 
     def placed_summary(self, decision: Decision, at: int, simulated: Indexes | None = None, taken: int = 0) -> str:

@@ -9,7 +9,7 @@ from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import drains, node_registry, supplies
 from fleet.ledger.plan import AddCharge, Plan
-from fleet.ledger.records import events, instances, operations
+from fleet.ledger.records import events, instances, operations, waiting
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
@@ -369,16 +369,59 @@ def test_charge_that_follows_its_domain_keeps_its_resources(db, ctx):
 def test_pending_instance_is_placed_when_the_count_grows(db, ctx):
     node(ctx, "n1", licence=1)
     created(ctx, licences(1))
-    waiting = created(ctx, licences(1), wait_for_capacity_seconds=600)
+    pending = created(ctx, licences(1), wait_for_capacity_seconds=600)
     queue = WaitQueue(ctx)
     queue.advance()
-    assert instances.get(db, waiting.uuid).node is None
+    assert instances.get(db, pending.uuid).node is None
 
     fleet_setup.tick(db)
     set_counts(ctx, "n1", licence=2)
     queue.advance()
 
-    assert (instances.get(db, waiting.uuid).node, used(db)) == ("n1", {"n1": 2})
+    assert (instances.get(db, pending.uuid).node, used(db)) == ("n1", {"n1": 2})
+
+
+def test_reason_of_a_pending_instance_names_what_is_short_now(db, ctx):
+    node(ctx, "n1", gbit=1, licence=1)
+    created(ctx, licences(1))
+    pending = created(ctx, custom_resources={"gbit": 1, "licence": 1}, wait_for_capacity_seconds=600)
+    assert waiting.queue(db)[0].reason == "out_of_capacity; 0 of 1 nodes fit: 1 resources (not enough licence)"
+
+    fleet_setup.tick(db)
+    set_counts(ctx, "n1", gbit=0, licence=2)
+    WaitQueue(ctx).advance()
+
+    (entry,) = waiting.queue(db)
+    assert (entry.uuid, entry.reason.endswith("(not enough gbit)")) == (pending.uuid, True)
+
+
+def test_refusal_names_resources_that_different_nodes_lack(ctx):
+    node(ctx, "n1", gbit=1, seats=1)
+    node(ctx, "n2", licence=1, seats=1)
+
+    refusal = refused(create(ctx, custom_resources={"gbit": 1, "licence": 1, "seats": 1}))
+
+    assert "2 resources (not enough gbit or licence)" in refusal.detail
+
+
+def test_refused_resize_does_not_blame_what_the_instance_holds(ctx):
+    node(ctx, "n1", gbit=1, licence=1)
+    uuid = running(ctx, {"custom_resources": {"gbit": 1, "licence": 1}}).uuid
+    set_counts(ctx, "n1", gbit=None)
+
+    summary = explain_again(ctx, uuid, Reason.RESIZE, resources={"licence": 2}).decision.summary
+
+    assert ("not enough licence" in summary, "gbit" in summary) == (True, False), summary
+
+
+def test_refused_move_names_what_is_short(ctx):
+    node(ctx, "n1", licence=1)
+    node(ctx, "n2")
+    uuid = running(ctx, licences(1)).uuid
+
+    summary = explain_again(ctx, uuid, Reason.MIGRATE).decision.summary
+
+    assert "1 resources (not enough licence), 1 is its current node" in summary
 
 
 def test_make_room_moves_the_holder(ctx):

@@ -99,6 +99,7 @@ def refusal_response(
         "stage": refusal.stage or None,
         "transient": refusal.transient,
         "counts": refusal.counts,
+        "short_resources": list(refusal.short_resources) or None,
         "decision_id": refusal.decision_id,
         "nearest": nearest or None,
         **refusal.extra,

@@ -63,20 +63,28 @@ def counted(amount: int, noun: str) -> str:
     return f"{amount} {noun}{'' if amount == 1 else 's'}"
 
 
-def drop_counts(counts: Mapping[str, Mapping[str, int]]) -> str:
-    """Return `7 sufficient_idle_memory, 3 scheduling_state`, the largest count first."""
-    totals = [(sum(reasons.values()), stage) for stage, reasons in counts.items()]
+def drop_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str] = ()) -> str:
+    """Return `7 sufficient_idle_memory, 3 resources (not enough licence)`, the largest count first."""
+    labels = {"resources": f"resources ({_not_enough(short_resources)})"} if short_resources else {}
+    totals = [(sum(reasons.values()), labels.get(stage, stage)) for stage, reasons in counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
 
 
-def refusal_counts(counts: Mapping[str, Mapping[str, int]]) -> str:
+def _not_enough(resources: Sequence[str]) -> str:
+    return f"not enough {' or '.join(resources)}"
+
+
+def refusal_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str]) -> str:
     """Like `drop_counts`, but a move gets its reasons in words, and last the nodes that were never candidates."""
     own = counts.get("scheduling_state", {})
     if MIGRATION_SOURCE.code not in own and NOT_A_DESTINATION.code not in own:
-        return drop_counts(counts)
+        return drop_counts(counts, short_resources)
     meanings = {(named.name, reason.code): reason.meaning for named in all_stages() for reason in named.stage.reasons}
     parts = []
     for stage, reasons in counts.items():
+        if stage == "resources" and short_resources:
+            parts.append(drop_counts({stage: reasons}, short_resources))
+            continue
         for reason, count in reasons.items():
             if reason not in {MIGRATION_SOURCE.code, NOT_A_DESTINATION.code}:
                 parts.append(f"{count} {stage} ({meanings.get((stage, reason), reason)})")

@@ -70,6 +70,7 @@ class Refusal:
     stage: str = ""
     transient: bool = False
     counts: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    short_resources: tuple[str, ...] = ()
     extra: Mapping[str, Any] = field(default_factory=dict)
     remedies: Callable[[], Remedies] | None = field(default=None, compare=False, repr=False)
     frame: FleetColumns | None = field(default=None, compare=False, repr=False)  # the fleet that `place` found full
@@ -82,6 +83,7 @@ class Refusal:
             stage=decision.stage or "",
             transient=decision.transient,
             counts=decision.counts,
+            short_resources=decision.short_resources,
         )
 
 

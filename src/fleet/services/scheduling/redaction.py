@@ -57,12 +57,18 @@ def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
     if fitting:
         return f"{code}; {fitting} of {fitting + dropped} nodes fit{ruled_out(counts)}"
     if counts and facts.get("stage") != "capacity_guard":
-        return f"{code}; 0 of {dropped} nodes fit: {refusal_counts(counts)}"
+        return f"{code}; 0 of {dropped} nodes fit: {refusal_counts(counts, facts.get('short_resources', ()))}"
     return str(code)
 
 
 def refusal_summary(refusal: Refusal) -> str:
-    facts = {"code": refusal.code, "stage": refusal.stage, "counts": refusal.counts, **refusal.extra}
+    facts = {
+        "code": refusal.code,
+        "stage": refusal.stage,
+        "counts": refusal.counts,
+        "short_resources": refusal.short_resources,
+        **refusal.extra,
+    }
     return tenant_summary(refusal.detail, facts)
 
 
@@ -155,6 +161,7 @@ _PROBLEM: Final = fields(
     *("missing", "nearest", "state", "operation", "task", "strategy", "installed"),
     *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
     *("used_bytes", "needed_bytes", "limit_bytes", "free_bytes"),
+    "short_resources",
     "node",  # the one that the request was pinned to
     errors=fields("field", "message"),
     instances=fields("uuid", "namespace", "state", "node"),
@@ -177,6 +184,7 @@ def problem(document: Document) -> Document:
 _DECISION: Final = fields(
     *("id", "instance_uuid", "instance_name", "namespace", "reason", "node", "created_at", "version"),
     *("outcome", "code", "stage", "transient", "strategy", "seed", "nodes", "ranked_total", "warnings"),
+    "short_resources",
     counts=whole,
     ranked=blank,
     weights=blank,
@@ -189,12 +197,15 @@ _DECISION: Final = fields(
 )
 
 
-def decision(document: Document) -> Document:
-    """Show a dry run, a stored decision, its record, or its line in a list."""
+def decision(document: Document, request: Document | None = None) -> Document:
+    """Show a dry run, a stored decision, its line in a list, or its record, which has no `request` of its own."""
+    request = request or document.get("request", {})
     shown: Document = _DECISION(document)
-    shown["summary"] = tenant_summary(document["summary"], document.get("record", {}) | document)
+    # A record does not say which resources were short, so its summary names all that were requested.
+    requested = {"short_resources": list(request.get("custom_resources", ()))}
+    shown["summary"] = tenant_summary(document["summary"], requested | document.get("record", {}) | document)
     if "record" in document:
-        shown["record"] = decision(document["record"])
+        shown["record"] = decision(document["record"], request)
     if "dropped" in document:
         shown["dropped"] = {stage: {reason: [] for reason in counts} for stage, counts in document["counts"].items()}
     return shown
