@@ -45,3 +45,13 @@ def test_create_with_a_registered_image_leaves_out_simulated_nodes_while_a_real_
     without_image = decision_on(*SIMULATED, real("host-a"))
     external = decision_on(*SIMULATED, real("host-a"), **IMAGE, external=True)
     assert [len(as_tried(other).ranked) for other in (closed, without_image, external)] == [2, 3, 3]
+
+
+def test_named_destinations_can_be_widened_to_the_nodes_of_the_same_kind():
+    nodes = [real("host-a"), real("host-b", scheduling="cordoned"), real("host-c"), *SIMULATED]
+    snapshot = snapshot_of(*nodes, instances=[{"uuid": "i1", "node": "host-a"}])
+    request = request_of(reason="migrate", instance="i1", destinations=["host-b"], **IMAGE)
+
+    texts = [remedy.text for remedy in remedies(request, snapshot, 0)]
+
+    assert texts == ["Allow any destination: then host-c fits.", "Uncordon host-b: then host-b fits."]

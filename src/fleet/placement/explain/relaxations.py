@@ -494,22 +494,29 @@ def any_node(request: PlacementRequest, frame: FleetColumns) -> dict[str, Edit]:
     edits = {}
     if (pin := request.placement.node) is not None:
         edits["node_pin"] = Edit(f"drop the pin to {pin}", [change_of("placement.node", pin)], {"placement.node": None})
-    if request.destinations is not None and not _lists_receivers(request, frame):
-        change = change_of("destinations", request.destinations)
-        edits["scheduling_state"] = Edit("allow any destination", [change], {"destinations": None})
+    if edit := _any_destination(request, frame):
+        edits["scheduling_state"] = edit
     return edits
 
 
-def _lists_receivers(request: PlacementRequest, frame: FleetColumns) -> bool:
-    """Whether the destinations leave out nodes that cannot receive the guest, so that no remedy can add them.
-
-    The service's list of all receivers includes the guest's own node, which an operator has no reason to name.
-    """
+def _any_destination(request: PlacementRequest, frame: FleetColumns) -> Edit | None:
+    """Return None if the destinations leave out only nodes that cannot receive the guest."""
     query = PlacementQuery.of(request, frame)
+    if query.destinations is None:
+        return None
     home = max(query.source, query.resize_home)
-    if home < 0 or query.destinations is None or not frame.nodes.offers:
-        return False
-    return bool(query.destinations[home]) or explanation.other_kind(query, frame) is not None
+    allowed = None
+    if home >= 0 and frame.nodes.offers:
+        # The service's list of all receivers includes the guest's own node, which an operator has no reason to name.
+        if query.destinations[home]:
+            return None
+        if explanation.other_kind(query, frame) is not None:
+            same_kind = frame.nodes.simulated == frame.nodes.simulated[home]
+            left_out = same_kind & ~query.destinations & ~frame.mask(home)
+            if not left_out.any():
+                return None
+            allowed = names_of(frame, same_kind)
+    return Edit("allow any destination", [change_of("destinations", request.destinations)], {"destinations": allowed})
 
 
 def _removals(nodes: tuple[Node, ...], path: str, *, removable: bool) -> Iterator[tuple[int, str, Node, Any]]:
