@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import decisions, instances, namespaces
 from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest, PlacementRequest
@@ -109,9 +110,21 @@ def test_tags_that_a_rule_watches_rule_out_sharing(db):
     assert first.seed == unwatched.seed != watched.seed
 
 
-def test_gpus_and_other_resources_are_not_plain():
+def test_gpus_are_not_plain():
     assert PlacementRequest.model_fields.keys() > PLAIN_FIELDS
-    assert not [name for name in PLAIN_FIELDS if "gpu" in name or "resource" in name]
+    assert not [name for name in PLAIN_FIELDS if "gpu" in name]
+
+
+def test_creates_with_a_custom_resource_share_a_ranking_and_the_next_sees_what_they_took(db):
+    ctx, _ = fleet(db)
+    for number in range(NODES):
+        node_registry.update(db, f"n{number}", {"custom_resources": {"licence": 1}})
+
+    rows = placed(ctx, [waiting(custom_resources={"licence": 1})] * 7)
+
+    assert [taken_before(row) for row in rows] == [0, 1, 2, 3, 4, 0, 1]
+    assert len(replay(db, rows[5]).ranked) == NODES - 5
+    assert len({row.node for row in rows}) == 7
 
 
 @pytest.mark.parametrize("strategy", ["binpack", "spread", "best-fit"])

@@ -88,6 +88,12 @@ class View:
         frame = self.snapshot.frame.with_instances(neighbours)
         return View(Snapshot(frame), self.base_id, self.changes, neighbour_bytes(frame.nodes, neighbours.values()))
 
+    def with_neighbours_of(self, other: "View") -> "View":
+        if not other.neighbours:
+            return self
+        frame = self.snapshot.frame.with_instances(other.snapshot.frame.instances)
+        return View(Snapshot(frame), self.base_id, self.changes, other.neighbours)
+
 
 class _StoredBase(NamedTuple):
     id: str

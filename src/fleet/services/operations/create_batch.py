@@ -73,22 +73,18 @@ def _decide_in_turn(
 ) -> dict[int, Decided]:
     """Return the decisions that offer a node, by position."""
     decisions = {}
-    ranking = SharedRanking(ctx)
+    ranking = SharedRanking(ctx, view)
     for at, new in creations.items():
         request = new.applicant.request
         with _SkipOnError():
-            own_view = neighbours.around(view, request)
-            if own_view is None:
+            around = neighbours.around(view, request)
+            if around is None:
                 continue
-            decided = ranking.decide(new.applicant, own_view)
+            decided = ranking.decide(new.applicant, around)
             if decided.refused:
                 continue
             decisions[at] = decided
-            charge = decided.charge(decided.first_try.index)
-            neighbours.add(new.uuid, request, charge.node_id)
-            view = view.after(charge)
-            if charge.needs:
-                view = view.after_needs(charge)
+            neighbours.add(new.uuid, request, decided.frame.nodes.node_ids[decided.first_try.index])
     return decisions
 
 

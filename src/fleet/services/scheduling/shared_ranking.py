@@ -5,7 +5,7 @@ none of them has taken. A stored decision replays like any other, and its walk s
 
 | the create                                       | its decision                                           |
 |--------------------------------------------------|--------------------------------------------------------|
-| asks for more than `_is_plain` allows            | is its own, and sees the charges of the earlier ones   |
+| has neighbours, or a field beyond `PLAIN_FIELDS` | is its own, and sees the charges of the earlier ones   |
 | is the first, or too many of its nodes are taken | likewise, and begins a new ranking                     |
 | differs from an earlier one only in its name     | is that one's                                          |
 | any other                                        | runs the stages, and takes the order of the first      |
@@ -15,6 +15,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
+from fleet.ledger.plan import AddCharge
 from fleet.model.request import PlacementRequest
 from fleet.placement.choice import choose, takeable
 from fleet.placement.pipeline import decide_on
@@ -23,12 +24,12 @@ from fleet.services.base.snapshots import View
 from fleet.services.scheduling.decided import Applicant, Decided, decide
 
 # The fields that a create may set. A new field is left out until someone has checked that it cannot make a charge on
-# one node matter for another, as a resource that nodes share does.
+# one node matter for another, as a resource that nodes share does. A custom resource belongs to its node.
 PLAIN_FIELDS: Final = frozenset(
     {
         *("name", "namespace", "tags", "metadata", "cpus", "memory_mb", "disk_gb", "max_cpus", "max_memory_mb"),
         *("image", "image_needs", "networks", "region", "arch", "restart", "external", "wait_for_capacity_seconds"),
-        *("snapshot_every_seconds", "snapshot_keep"),
+        *("snapshot_every_seconds", "snapshot_keep", "custom_resources"),
     }
 )
 _other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))
@@ -48,23 +49,35 @@ class _Ranked(NamedTuple):
 
 
 class SharedRanking:
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, ctx: Context, view: View) -> None:
         self._ctx = ctx
+        self._view = view
+        self._unseen: list[AddCharge] = []  # planned, but not in the view: only a decision of its own needs them
         self._ranked: list[_Ranked] = []
         self._taken: set[int] = set()  # the indexes of the nodes that were chosen since the ranking began
 
-    def decide(self, applicant: Applicant, view: View) -> Decided:
-        """Decide the next create. `view` has its neighbours, and the charges of the earlier creates."""
-        is_plain = _is_plain(applicant.request, view)
+    def decide(self, applicant: Applicant, around: View) -> Decided:
+        """Decide the next create, which will take its first node. `around` is the batch's view with its neighbours."""
+        is_plain = not around.neighbours and _other_fields(applicant.request) == _UNSET
         decided = self._follow(applicant) if is_plain else None
         if decided is None:
-            decided = decide(self._ctx, applicant, view)
+            decided = decide(self._ctx, applicant, self._view_with_charges().with_neighbours_of(around))
             if is_plain and not decided.refused:
                 self._ranked = [_Ranked.of(decided)]
                 self._taken = set()
         if not decided.refused:
-            self._taken.add(decided.first_try.index)
+            at = decided.first_try.index
+            self._taken.add(at)
+            self._unseen.append(decided.charge(at))
         return decided
+
+    def _view_with_charges(self) -> View:
+        for charge in self._unseen:
+            self._view = self._view.after(charge)
+            if charge.needs:
+                self._view = self._view.after_needs(charge)
+        self._unseen = []
+        return self._view
 
     def _follow(self, applicant: Applicant) -> Decided | None:
         """Return None if the ranking has no node for it that is as good as a new decision's."""
@@ -95,11 +108,6 @@ class SharedRanking:
             choice=choose(decision, failing=self._ctx.failing.last()),
             version=first.version,
         )
-
-
-def _is_plain(request: PlacementRequest, view: View) -> bool:
-    """Whether it may share a ranking. GPUs, other resources, rules, labels and a strategy of its own rule that out."""
-    return not view.neighbours and _other_fields(request) == _UNSET
 
 
 def _nameless(request: PlacementRequest) -> dict[str, Any]:
