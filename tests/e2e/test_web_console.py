@@ -155,6 +155,42 @@ def test_tenant_sees_its_limits_and_use(served: Served, admin: As, page: Page, n
     assert page.texts(".tiles .card")[0].split() == ["vCPUs", "in", "use", "2", "of", "7"]
 
 
+def test_custom_resource_is_requested_and_shown_with_its_count_and_quota(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    name = new_name("lic")  # of the node, the resource and the namespace
+    served.node(name)
+    admin.put(f"/nodes/{name}", {"custom_resources": {name: 3}}).raise_for_status()
+    admin.post("/auth/namespaces", {"name": name})
+    limits = {"limit_cpus": 1, "limit_memory_mb": 2048, "limit_disk_gb": 10, "limit_resources": {name: 0, "gpus": 2}}
+    admin.post(f"/auth/namespaces/{name}/claims", {**limits, "expires_in_seconds": None}).raise_for_status()
+    page.sign_in("system", served.admin_key)
+
+    page.visit("create")
+    page.fill("Name", "db")
+    page.fill("Namespace", name)
+    page.activate("Custom resources")
+    page.fill("Amounts", name)
+    page.sees(f"{name} needs a whole number")
+    page.fill("Amounts", f"{name}=4")
+    page.activate(f"Ask for 3 {name}")
+    page.sees("It fits.")
+    page.press("Enter")
+    page.sees(f"3\xa0{name}")
+
+    for path, selector, text in (
+        ("", ".tiles .card", f"{name} in use 3 of 3"),
+        (f"nodes/{name}", ".usage", f"{name} 3 of 3"),
+        ("claims", ".usage", f"{name} 3 of 0"),
+        ("namespaces", ".usage", "GPUs 0 of 2"),
+        (f"namespaces/{name}", ".tiles .card:has(.meter.bad)", f"{name} in use 3 of 0"),
+    ):
+        page.visit(path)
+        page.sees(name)
+        assert text.split() in [found.split() for found in page.texts(selector)], path
+        assert page.fits()
+
+
 def test_sha256_agrees_with_hashlib_around_the_ends_of_blocks_and_pieces(page: Page) -> None:
     piece = 4 * 1024**2
     sizes = [0, 1, 55, 56, 63, 64, 65, 119, 120, piece - 8, piece, piece + 1]

@@ -84,6 +84,24 @@ def test_life_of_an_instance(admin: As, page: Page) -> None:
     assert (left["name"], left["node"], left["memory_mb"]) == ("web", "hv2", 2048)
 
 
+def test_resize_changes_and_gives_back_custom_resources(admin: As, page: Page) -> None:
+    admin.put("/nodes/hv1", {"custom_resources": {"gbit": 10, "licence": 2}}).raise_for_status()
+    page.visit(f"instances/{create(admin, 'db', custom_resources={'gbit': 5, 'licence': 1})}")
+    act(page, "Resize", "It fits", "Resize is done", Memory="2G")
+    page.sees("After next start")
+
+    page.activate("Resize")
+    page.sees("5\xa0gbit · 1\xa0licence. It migrates")
+    page.fill("Custom resources", "licence=3")
+    page.activate("Raise licence of hv1")
+    page.activate("Apply")
+    page.sees("It fits")
+    page.activate("Resize")
+
+    wait_until(lambda: admin.get("/instances/db").json()["custom_resources"] == {"licence": 3}, seconds=60, what="db")
+    assert admin.get("/nodes/hv1").json()["custom_resources_used"] == {"gbit": 0, "licence": 3}
+
+
 def test_instance_page_shows_the_decision_of_its_present_node(admin: As, page: Page) -> None:
     decision = "[aria-label=Decision]"
     page.visit(f"instances/{create(admin, 'web', placement={'node': 'hv1'})}")

@@ -9,7 +9,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_sums, samples
 from fleet.ledger.records.leases import LeaderLease
 from fleet.services.monitoring import overview
-from tests.support import fleet_setup, gpu_setup, time_travel
+from tests.support import fleet_setup, gpu_setup, placement_setup, supply_setup, time_travel
 from tests.support.fleet_setup import admitted, ask, execute
 from tests.support.gpu_setup import card, slice_of
 
@@ -49,6 +49,28 @@ def test_sums_of_gpus_equal_the_counts_of_the_nodes(db: Database) -> None:
     assert (
         (sums.gpus, sums.gpus_used) == (sum(pool.total for pool in pools), sum(pool.used for pool in pools)) == (17, 4)
     )
+
+
+def test_sums_of_custom_resources_are_stored_for_a_large_fleet(
+    db: Database, lease: LeaderLease, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ctx = placement_setup.context(db)
+    supply_setup.node(ctx, "a", licence=3, old=1)
+    supply_setup.node(ctx, "b", licence=2)
+    supply_setup.node(ctx, "removed", licence=100, gone=1)
+    samples.remove_node(db, "removed")
+    placement_setup.created(ctx, custom_resources={"licence": 1, "old": 1})
+    supply_setup.set_counts(ctx, "a", old=None)
+    with time_travel.still(db):
+        overview.store_sums(db, lease)
+        supply_setup.set_counts(ctx, "b", licence=4)
+
+        small = overview.read(db).custom_resources
+        monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 0)
+        large = overview.read(db).custom_resources
+
+    assert small == {"licence": {"total": 7, "used": 1}, "old": {"total": 0, "used": 1}}
+    assert large == small | {"licence": {"total": 5, "used": 1}}
 
 
 def test_only_a_large_fleet_gets_stored_sums_and_only_while_they_are_recent(

@@ -135,6 +135,11 @@ class ClusterCapacityAnswer(ResponseModel):
     counted_nodes: int
 
 
+class ResourceSum(ResponseModel):
+    total: int
+    used: int
+
+
 class OverviewAnswer(ResponseModel):
     nodes: int
     nodes_active: int
@@ -143,6 +148,7 @@ class OverviewAnswer(ResponseModel):
     instances: int = Field(description="that hold capacity; one that moves counts on both nodes")
     gpus: int = Field(description="cards and MIG slices")
     gpus_used: int
+    custom_resources: dict[str, ResourceSum]
     age_seconds: float = Field(description="of these sums and of the choice of `first_nodes`; at most 20")
     first_nodes: list[NodeAnswer] = Field(description="those that are not active, failing or closed come first")
     cluster: ClusterCapacityAnswer
@@ -270,6 +276,7 @@ def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
     found = overview.read(ctx.database)
     return OverviewAnswer.of(
         found.sums,
+        custom_resources={name: ResourceSum(**amounts) for name, amounts in found.custom_resources.items()},
         age_seconds=found.age_seconds,
         first_nodes=[node_answer(node) for node in found.nodes],
         cluster=views.cluster_capacity(ctx.database),

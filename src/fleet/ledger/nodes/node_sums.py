@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.model.custom_resources import is_custom
 
 _IS_FAILING = "COALESCE(n.ranks_last_until, 0) > {now}"
 NODES = Sql(f"""
@@ -22,6 +23,10 @@ GPUS = Sql("""
             FROM node_gpus) part
         GROUP BY node_id, profile) pool
     JOIN nodes n ON n.id = pool.node_id WHERE n.state <> 'deleted'
+""")
+SUPPLIES = Sql("""
+    SELECT r.name, SUM(r.total) AS total, SUM(r.used) AS used FROM node_resources r JOIN nodes n ON n.id = r.node_id
+    WHERE n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0) GROUP BY r.name ORDER BY r.name
 """)
 TROUBLED_FIRST = Sql(f"""
     SELECT n.name FROM nodes n WHERE n.state <> 'deleted'
@@ -45,3 +50,9 @@ def read(db: Database, names_max: int) -> NodeSums:
     with db.read() as conn:
         sums = {name: int(value or 0) for name, value in (NODES.one(conn) | GPUS.one(conn)).items()}
         return NodeSums(**sums, troubled_first=TROUBLED_FIRST.scalars(conn, limit=names_max))
+
+
+def custom_resources(db: Database) -> dict[str, dict[str, int]]:
+    """Return the `total` and `used` amounts of each custom resource that is declared or still held."""
+    rows = [row for row in SUPPLIES.all(db) if is_custom(row["name"])]
+    return {row["name"]: {"total": int(row["total"]), "used": int(row["used"])} for row in rows}

@@ -18,6 +18,7 @@ STORE = Sql("""
 
 class Subject(StrEnum):
     NODES = "nodes"  # the sums of the overview
+    CUSTOM_RESOURCES = "custom_resources"  # compat(0.2.0): it cannot read NODES with a further field
     NAMESPACE_USE = "namespace_use"
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"

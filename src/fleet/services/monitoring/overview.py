@@ -1,5 +1,6 @@
 """The sums and the first nodes of `GET /admin/overview`."""
 
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -8,7 +9,7 @@ from fleet.ledger.nodes import node_registry, node_sums
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.nodes.node_sums import NodeSums
 from fleet.ledger.records import leases, summaries
-from fleet.ledger.records.summaries import Subject
+from fleet.ledger.records.summaries import Subject, Summary
 
 NODES_SHOWN: Final = 6
 RENEW_SECONDS: Final = 5.0
@@ -19,20 +20,34 @@ SMALL_FLEET_NODES: Final = 200  # their sums cost less than the six nodes, so th
 @dataclass(frozen=True, slots=True)
 class Overview:
     sums: NodeSums
+    custom_resources: Mapping[str, Mapping[str, int]]
     age_seconds: float  # of the sums and of the choice of nodes
     nodes: list[NodeView]
 
 
 def read(db: Database) -> Overview:
-    stored = summaries.get(db, Subject.NODES)
-    if stored is not None and stored.age_seconds <= AGE_SECONDS_MAX and stored.body["nodes"] > SMALL_FLEET_NODES:
+    stored = _recent(db, Subject.NODES)
+    if stored is not None and stored.body["nodes"] > SMALL_FLEET_NODES:
         sums = NodeSums(**stored.body)
+        stored_resources = _recent(db, Subject.CUSTOM_RESOURCES)
         age_seconds = stored.age_seconds
     else:
         sums = node_sums.read(db, NODES_SHOWN)
+        stored_resources = None
         age_seconds = 0.0
-    return Overview(sums, age_seconds, node_registry.named(db, sums.troubled_first))
+    return Overview(
+        sums=sums,
+        custom_resources=stored_resources.body if stored_resources else node_sums.custom_resources(db),
+        age_seconds=age_seconds,
+        nodes=node_registry.named(db, sums.troubled_first),
+    )
+
+
+def _recent(db: Database, subject: Subject) -> Summary | None:
+    stored = summaries.get(db, subject)
+    return stored if stored is not None and stored.age_seconds <= AGE_SECONDS_MAX else None
 
 
 def store_sums(db: Database, lease: leases.LeaderLease) -> None:
     leases.fenced(db, lease, summaries.store, Subject.NODES, asdict(node_sums.read(db, NODES_SHOWN)))
+    leases.fenced(db, lease, summaries.store, Subject.CUSTOM_RESOURCES, node_sums.custom_resources(db))

@@ -65,11 +65,12 @@ const migrate = ({ uuid, node, state, placement }) => ({
 /** The API keeps a custom resource that is not named, so one that the user has removed gets the amount 0. */
 function resized({ custom_resources: before }, body) {
   const removed = Object.fromEntries(Object.keys(before).map((name) => [name, 0]));
-  return { ...body, custom_resources: { ...removed, ...body.custom_resources } };
+  const amounts = { ...removed, ...body.custom_resources };
+  return Object.keys(amounts).length ? { ...body, custom_resources: amounts } : body;
 }
 
 const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
-  intro: `It has ${size(pending?.current ?? instance)}. It migrates if the new size does not fit on ${node}.`,
+  intro: `It has ${size({ ...instance, ...pending?.current })}. It migrates if the new size does not fit on ${node}.`,
   fields: [
     { name: "cpus", label: "vCPUs", type: INTEGER, value: (pending?.target ?? instance).cpus },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: (pending?.target ?? instance).memory_mb },
@@ -77,9 +78,9 @@ const resize = ({ uuid, node, pending_resize: pending, ...instance }) => ({
     {
       name: "custom_resources",
       label: "Custom resources",
-      type: AMOUNTS,
+      type: { ...AMOUNTS, rows: Object.keys(instance.custom_resources).length + 2 },
       value: instance.custom_resources,
-      hint: "One name=amount per line.",
+      hint: "One name=amount per line. Remove a line to give the resource back.",
     },
   ],
   preview: (body, form) => previewPlacement({ ...resized(instance, body), instance: uuid, reason: "resize" }, form),

@@ -84,7 +84,10 @@ export const PAIRS = {
 
 export const AMOUNTS = {
   ...PAIRS,
-  parse: (text) => Object.fromEntries(Object.entries(PAIRS.parse(text)).map(([name, n]) => [name, INTEGER.parse(n)])),
+  parse(text) {
+    const amountOf = (name, n) => (isInteger(n) ? +n : fail(`${name} needs a whole number, as in ${name}=1`));
+    return Object.fromEntries(Object.entries(PAIRS.parse(text)).map(([name, n]) => [name, amountOf(name, n)]));
+  },
   show: (amounts) =>
     Object.entries(amounts)
       .map(([name, n]) => `${name}=${n}`)

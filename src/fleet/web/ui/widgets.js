@@ -42,6 +42,9 @@ export const section = (title, content, aside) =>
 export const tile = (title, figure, note, bar) =>
   el("div.card", { key: title }, el("small", title), el("p.figure", figure), el("small", note), bar);
 
+export const countTile = (label, used, limit) =>
+  tile(`${label} in use`, amount(used), `of ${amount(limit)}`, meter(used, limit));
+
 /** A description list. Entries without content are left out. */
 export function facts(entries) {
   const given = Object.entries(entries).filter(([, value]) => nodesOf(value).length);

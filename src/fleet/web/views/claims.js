@@ -8,11 +8,19 @@ import { badge, copyable, namespaceLink, pageHeader, table, usage, when } from "
 
 const used = (name) => (row) => usage("", name, row[`used_${name}`], row[`limit_${name}`]);
 
-const quotas = ({ limit_resources: limits, used_resources: held }) =>
-  Object.entries(limits).map(([name, limit]) => usage(name, "custom", held[name], limit));
+export const quotasOf = ({ limit_resources: limits, used_resources: held }) =>
+  Object.entries(limits).map(([name, limit]) => ({ label: name === "gpus" ? "GPUs" : name, used: held[name], limit }));
+
+function quotaBars(row) {
+  const bars = quotasOf(row).map(({ label, used, limit }) => usage(label, "custom", used, limit));
+  return bars.length > 0 && el("div.stack", bars);
+}
 
 /** For claims and for namespaces, whose figures have the same names. */
-export const USE_COLUMNS = Object.fromEntries(Object.entries(RESOURCES).map(([name, label]) => [label, used(name)]));
+export const useColumns = (rows) => ({
+  ...Object.fromEntries(Object.entries(RESOURCES).map(([name, label]) => [label, used(name)])),
+  Quotas: rows.some((row) => quotasOf(row).length > 0) && quotaBars,
+});
 
 const owner = ({ namespace, namespace_deleted_at: deleted, uuid }) => [
   deleted ? namespace : namespaceLink(namespace),
@@ -28,8 +36,7 @@ export const claimTable = (claims, { withNamespace = true } = {}) =>
       claim.expired && claim.coverage_state === "active" && el("small", "reserved until the next reconcile pass"),
       claim.namespace_deleted_at && el("small", "namespace deleted"),
     ],
-    ...USE_COLUMNS,
-    Quotas: claims.some((claim) => Object.keys(claim.limit_resources).length > 0) && quotas,
+    ...useColumns(claims),
     Expires: (claim) => when(claim.expires_at) ?? "never",
   });
 

@@ -16,26 +16,26 @@ import { RESOURCES, amount } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { eventList } from "../ui/events.js";
 import { pagedList } from "../ui/list.js";
-import { badge, link, meter, namespaceLink, pageHeader, section, table, tile, when } from "../ui/widgets.js";
-import { USE_COLUMNS, claimTable } from "./claims.js";
+import { badge, countTile, link, meter, namespaceLink, pageHeader, section, table, tile, when } from "../ui/widgets.js";
+import { claimTable, quotasOf, useColumns } from "./claims.js";
 
 const adminBadge = ({ name }) => isAdminNamespace(name) && badge("admin");
 const claimExpiry = ({ claim_expires_at: expiry }) => (expiry ? ["expires ", when(expiry)] : "never expires");
 
-const COLUMNS = {
+const columns = (namespaces) => ({
   Name: (namespace) => el("div.row", namespaceLink(namespace.name), adminBadge(namespace)),
-  ...USE_COLUMNS,
+  ...useColumns(namespaces),
   Claim: (namespace) =>
     namespace.claim_enforcement && [namespace.claim_enforcement, el("small", claimExpiry(namespace))],
   Created: (namespace) => when(namespace.created_at),
-};
+});
 
 const allNamespaces = () => [
   pageHeader("Namespaces", null, createNamespaceButton()),
   pagedList({
     seconds: 5,
     load: (cursor) => get("/auth/namespaces", { limit: 25, cursor }),
-    draw: (namespaces) => table(namespaces, (namespace) => namespace.name, COLUMNS),
+    draw: (namespaces) => table(namespaces, (namespace) => namespace.name, columns(namespaces)),
     none: "No namespaces found.",
   }),
 ];
@@ -50,10 +50,7 @@ export function useTiles(namespace) {
     const note = limit === null ? "no limit" : `of ${amount(limit, name)}`;
     return tile(`${label} in use`, amount(used, name), note, limit > 0 && meter(used, limit));
   });
-  const quotas = Object.entries(namespace.limit_resources).map(([name, limit]) => {
-    const used = namespace.used_resources[name];
-    return tile(`${name} in use`, amount(used), `of ${amount(limit)}`, limit > 0 && meter(used, limit));
-  });
+  const quotas = quotasOf(namespace).map(({ label, used, limit }) => countTile(label, used, limit));
   const claim = namespace.claim_enforcement && tile("Claim", namespace.claim_enforcement, claimExpiry(namespace));
   return el("div.tiles", resources, quotas, claim);
 }

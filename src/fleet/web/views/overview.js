@@ -8,12 +8,13 @@ import { live } from "../lib/live.js";
 import { loadReader } from "../ui/chart.js";
 import { decisionList } from "../ui/decision.js";
 import { taskTable } from "../ui/task.js";
-import { empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
+import { countTile, empty, link, meter, pageHeader, section, tile } from "../ui/widgets.js";
 import { createButton, instanceTable } from "./instances.js";
 import { useTiles } from "./namespaces.js";
 import { nodeGrid } from "./nodes.js";
 
 const ROWS = 8;
+const RESOURCES_SHOWN = 10;
 
 function* tiles({ cluster, ...sums }) {
   const notes = [
@@ -37,6 +38,9 @@ function* tiles({ cluster, ...sums }) {
     const inUse = `${amount(sums.gpus_used)} of ${amount(sums.gpus)}`;
     yield tile("GPUs in use", inUse, "cards and MIG slices", meter(sums.gpus_used, sums.gpus));
   }
+  const fullness = ([, { used, total }]) => used / Math.max(total, 1);
+  const fullest = Object.entries(sums.custom_resources).sort((a, b) => fullness(b) - fullness(a));
+  for (const [name, { used, total }] of fullest.slice(0, RESOURCES_SHOWN)) yield countTile(name, used, total);
 }
 
 async function fleetSummary(withLoad) {
