@@ -111,13 +111,16 @@ def most(query: PlacementQuery, frame: FleetColumns, need: Need) -> Ints:
     return amounts
 
 
-def shortfalls(query: PlacementQuery, frame: FleetColumns) -> dict[str, Ints]:
-    """Return by how much each node is short of each resource of the request."""
+def shortfalls(query: PlacementQuery, frame: FleetColumns, at: int) -> dict[str, int]:
+    """Return how much of each resource must be given back on a node before the request fits there."""
+    stock = of_node(frame, at)
     lacking = {}
-    for need in query.request.needs:
-        short = np.maximum(need.amount - most(query, frame, need), 0)
-        short[[at for at in query.growth if not _still_needed(query, [need], at)]] = 0
-        lacking[need.resource] = short
+    for need in _still_needed(query, query.request.needs, at):
+        short = need.amount - int(most(query, frame, need)[at])
+        if short > 0:
+            # Nothing becomes free until the use is back at the count.
+            counts = () if is_gpu(need.name) else stock.supplies_for(need)
+            lacking[need.resource] = short + sum(max(0, supply.used - supply.total) for supply in counts)
     return lacking
 
 

@@ -297,6 +297,22 @@ def test_lowered_count_takes_nothing_from_an_instance(db, ctx, count):
     assert blockers(db, "r0017") == []
 
 
+@pytest.mark.parametrize(("count", "lacking"), [(3, 1), (2, 2), (1, 3)])
+def test_shortage_includes_the_use_above_the_count(ctx, count, lacking):
+    node(ctx, "n1", licence=3)
+    holder, *_ = (running(ctx, licences(1)) for _ in range(3))
+    set_counts(ctx, "n1", licence=count)
+
+    refusal = refused(create(ctx, licences(1, placement={"node": "n1"})))
+    growth = explain_again(ctx, holder.uuid, Reason.RESIZE, resources={"licence": 2})
+
+    assert f"it lacks {lacking} licence" in refusal.detail
+    assert f"Wait until n1 has {lacking} licence more." in [remedy.advice for remedy in refusal.remedies()]
+    waits = [change["frees"] for remedy in growth.remedies for change in remedy.change if "frees" in change]
+    assert waits == ([{"licence": lacking}] if count >= 2 else [])
+    assert_replays(ctx, refusal.decision_id)
+
+
 def test_the_file_outranks_the_api(db, ctx):
     def counts():
         return supplies.counts_of(node_registry.get(db, "n1").supplies)

@@ -122,7 +122,7 @@ def shortfalls(query: PlacementQuery, frame: FleetColumns) -> Ints:
 def lacking_on(query: PlacementQuery, frame: FleetColumns, at: int) -> dict[str, int]:
     """Return the known shortfalls of one node, including GPUs and custom resources."""
     lacking = dict(zip(DIMENSIONS, shortfalls(query, frame)[:, at].tolist(), strict=True))
-    lacking |= {name: int(short[at]) for name, short in stocks.shortfalls(query, frame).items()}
+    lacking |= stocks.shortfalls(query, frame, at)
     return {name: amount for name, amount in lacking.items() if 0 < amount <= COLUMN_MAX}
 
 
