@@ -171,7 +171,13 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
             amounts = stocks.most(query, frame, need) if transient else stocks.total(frame, need).sum(axis=0)
             most, text = _largest(frame, amounts, among)
             # A resize keeps what it holds, even above a lowered count.
-            if most < need.amount and stocks.short_of(query, frame, [need])[among].all():
+            if most >= need.amount or not stocks.short_of(query, frame, [need])[among].all():
+                continue
+            if not frame.supplies.declaring(need.name)[among].any():
+                names = names_of(frame, among)
+                verb = "declares" if len(names) == 1 else "declare"
+                details.append(f"asked: {need.amount} {need.name}; {abbreviate(names)} {verb} no {need.name}")
+            else:
                 largest = "the most free" if transient else "the most"
                 details.append(f"asked: {need.amount} {need.name}; {largest} on one node is {text}")
         details = details or ["no node has all requested resources together"]

@@ -440,6 +440,31 @@ def test_refused_move_names_what_is_short(ctx):
     assert "1 resources (not enough licence), 1 is its current node" in summary
 
 
+def test_named_node_that_declares_none_is_told_to_declare_it(ctx):
+    node(ctx, "n1", licence=2)
+    node(ctx, "n2")
+    uuid = running(ctx, licences(1)).uuid
+
+    move = refused(choose_destination(ctx, uuid, node="n2"))
+    pinned = refused(create(ctx, licences(1, placement={"node": "n2"})))
+
+    for refusal in (move, pinned):
+        assert "asked: 1 licence; n2 declares no licence" in refusal.detail
+        assert "Declare 1 licence on n2 (if it has that much)." in [remedy.advice for remedy in refusal.remedies()]
+        assert_replays(ctx, refusal.decision_id)
+
+
+def test_move_says_that_no_destination_declares_the_resource(ctx):
+    node(ctx, "n1", licence=2)
+    node(ctx, "n2")
+    node(ctx, "n3")
+
+    refusal = refused(choose_destination(ctx, running(ctx, licences(1)).uuid))
+
+    assert "asked: 1 licence; n2, n3 declare no licence" in refusal.detail
+    assert not any("Declare" in remedy.advice for remedy in refusal.remedies())
+
+
 def test_make_room_moves_the_holder(ctx):
     node(ctx, "n1", licence=2)
     running(ctx, {"memory_mb": 1})

@@ -322,6 +322,7 @@ class Relaxations:
         most = stocks.most(self.query, self.frame, need)
         lacking = need.amount - most
         has_enough = lacking <= 0
+        declaring = self.frame.supplies.declaring(name)
 
         def less(at: int, _node: str) -> Edit:
             amount = int(most[at])
@@ -333,9 +334,11 @@ class Relaxations:
             before = int(figure.limit or 0)
             after = before + int(figure.shortfall)
             text = f"raise {name} of {node} from {before} to {after}"
+            if not declaring[at]:
+                text = f"declare {after} {name} on {node}"
             change = {"action": "update", "node": self.names[at], **amount_change(name, before, after)}
-            (supply, *_) = stocks.of_node(self.frame, at).supplies_for(need)
-            if supply.declared_by == Declarer.NODE:  # the API would refuse the update
+            supplies = stocks.of_node(self.frame, at).supplies_for(need)
+            if any(supply.declared_by == Declarer.NODE for supply in supplies):  # the API would refuse the update
                 text += " in its NODE_CUSTOM_RESOURCES"
                 change["action"] = "edit-file"
             fleet = partial(what_if.with_total, at=at, name=name, total=after)
@@ -343,8 +346,9 @@ class Relaxations:
 
         if can_shrink(self.request):
             yield Relaxation("amount", {_stage_of(need)}, has_enough, less, lacking / need.amount)
-        undeclared = ~self.frame.supplies.declaring(name)
-        yield Relaxation("count", {_stage_of(need)}, has_enough | undeclared, more, lacking / need.amount)
+        # Most nodes that declare none have none, so a new count is suggested only for the node that the request names.
+        may_have = declaring | self.frame.mask(self.query.pin) if self.query.pin >= 0 else declaring
+        yield Relaxation("count", {_stage_of(need)}, has_enough | ~may_have, more, lacking / need.amount)
 
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
         text = f"ask for {amount_text(min_disk_gb, 'disk_gb')}, the least that holds the image"
