@@ -101,6 +101,9 @@ def test_fork_descends_from_the_disk_that_it_has_copied(site: Outage, web: str) 
     taken(site, web, "later")
 
     assert newest(site, copy.uuid) == "old"
+    advice = "--restore uses snapshot old of another instance, i0"
+    assert foreseen(site, copy.uuid).why.endswith(advice)
+    assert foreseen(site, copy.uuid, rebuild=True).details["data_lost"].endswith(f"{advice}.")
 
 
 def test_snapshot_of_another_instance_replaces_the_whole_history(site: Outage, web: str) -> None:

@@ -220,6 +220,8 @@ def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stra
     advice = None
     if ancestor is not None:
         advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
+        if ancestor.snapshot.instance_uuid != instance.uuid:
+            advice = f"--restore uses {_of_another_instance(ancestor.snapshot)}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
     if task.details["rebuild"]:
@@ -238,11 +240,15 @@ def _restoring(ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, *, 
     if snapshot.instance_uuid == instance.uuid:
         data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
     else:
-        data_lost = f"All that is not in snapshot {snapshot.name} of another instance, {snapshot.instance_name}, {age}."
+        data_lost = f"All that is not in {_of_another_instance(snapshot)}, {age}."
     if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
     details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
     return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)
+
+
+def _of_another_instance(snapshot: DiskSnapshot) -> str:
+    return f"snapshot {snapshot.name} of another instance, {snapshot.instance_name}"
 
 
 def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
