@@ -339,3 +339,25 @@ def test_sleeping_adopted_and_forking_instances(site: Outage, rebuild: bool) -> 
 
     assert site.instance(sleeper).shown_state == ("stopped" if rebuild else "sleeping")
     assert site.states("n1") == {"mail": "running"} | ({} if rebuild else {"web": "shut_off"})
+
+
+@pytest.mark.parametrize(
+    ("of_destination", "short"),
+    [
+        ({"custom_resources": {"seat": 1, "gbit": 2}}, "seat"),
+        ({"custom_resources": {"seat": 2, "gbit": 2}, "max_instances": 1}, "slots"),
+        ({"custom_resources": {"seat": 1, "gbit": 1}}, "gbit or seat"),
+    ],
+)
+def test_instance_that_must_leave_the_room_to_another_names_what_is_short(site: Outage, of_destination, short) -> None:
+    node_registry.update(site.db, "n1", {"custom_resources": {"seat": 2, "gbit": 2}})
+    node_registry.update(site.db, "n2", of_destination)
+    site.publish("n1", "n2")
+    site.fill(2, custom_resources={"seat": 1, "gbit": 1})
+    site.kill("n1")
+
+    moves = evacuate.preview(site.context, "n1", rebuild=True).moves
+
+    assert [move.why for move in moves if move.destination != "n2"] == [
+        f"the nodes that have room for it need that room for other instances (not enough {short})"
+    ]

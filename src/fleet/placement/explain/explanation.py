@@ -65,12 +65,12 @@ def counted(amount: int, noun: str) -> str:
 
 def drop_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str] = ()) -> str:
     """Return `7 sufficient_idle_memory, 3 resources (not enough licence)`, the largest count first."""
-    labels = {"resources": f"resources ({_not_enough(short_resources)})"} if short_resources else {}
+    labels = {"resources": f"resources ({not_enough(short_resources)})"} if short_resources else {}
     totals = [(sum(reasons.values()), labels.get(stage, stage)) for stage, reasons in counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
 
 
-def _not_enough(resources: Sequence[str]) -> str:
+def not_enough(resources: Sequence[str]) -> str:
     return f"not enough {' or '.join(resources)}"
 
 

@@ -25,15 +25,15 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope, satisfying
 from fleet.placement.stage import Filter, NamedStage, all_stages
 
-# The rows of `free`. Each is a column of the frame.
-ROWS: Final = (
-    "headroom_cpus",
-    "headroom_memory",
-    "measured_memory",
-    "headroom_instances",
-    "headroom_disk",
-    "measured_disk",
-)
+# The rows of `free`, each a column of the frame, with the resource that it counts.
+ROWS: Final = {
+    "headroom_cpus": "cpus",
+    "headroom_memory": "memory_mb",
+    "measured_memory": "memory_mb",
+    "headroom_instances": "instances",
+    "headroom_disk": "disk_gb",
+    "measured_disk": "disk_gb",
+}
 DISK_ROWS: Final = slice(4, 6)
 FREE_MAX: Final = 2**48  # stands for "unlimited", and leaves room for sums
 

@@ -94,6 +94,11 @@ class Loss:
             needed[self._plan[uuid]] = False
         return {self._nodes.names[at] for at in np.flatnonzero(needed).tolist()}
 
+    def short_for(self, uuid: str) -> list[str]:
+        """Return the resources for which the nodes of `needed_by_others` cannot take an instance too."""
+        nodes = [self._nodes.index[name] for name in self.needed_by_others(uuid)]
+        return self._packing.short_for(self._units[uuid], nodes) if nodes else []
+
     def settle(self, uuid: str, node: str) -> None:
         """Note that an instance has gone to a node."""
         planned = self._plan.pop(uuid, None)

@@ -18,7 +18,7 @@ from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.census import Unit
-from fleet.placement.moves.destinations import DISK_ROWS, FREE_MAX, Destinations
+from fleet.placement.moves.destinations import DISK_ROWS, FREE_MAX, ROWS, Destinations
 
 Restarts = Mapping[str, int]
 """Node indexes by uuid, in an order in which the guests can start."""
@@ -238,11 +238,24 @@ class Packing:
 
     def spare_for(self, unit: Unit) -> Mask:
         """Return the nodes on which the unit takes no room from those that were put, even if it starts first."""
-        taken = self._destinations.amounts(unit)[1]
-        rows = taken > 0
-        spare: Mask = np.logical_and.reduce(self._free[rows] - taken[rows, None] >= self._starting[rows])
+        spare: Mask = ~np.logical_or.reduce(self._overdrawn_by(unit))
         spare[[at for at in self._stocks if not self._has_stock(unit, at)]] = False
         return spare | self._untouched
+
+    def short_for(self, unit: Unit, nodes: Sequence[int]) -> list[str]:
+        """Return the resources of which some of these nodes have too little to spare for the unit."""
+        rows = self._overdrawn_by(unit)[:, nodes]
+        short = [resource for resource, row in zip(ROWS.values(), rows, strict=True) if row.any()]
+        taken_from = [self._stocks[at] for at in nodes if at in self._stocks]
+        needs = [need for guest in unit.guests for need in guest.needs.request.needs]
+        short += [need.resource for need in needs if any(stock.fit([need]) is None for stock in taken_from)]
+        return list(dict.fromkeys(short))
+
+    def _overdrawn_by(self, unit: Unit) -> Mask:
+        """Return, by row of `free` and node, where the unit would take what those that were put need."""
+        taken = self._destinations.amounts(unit)[1][:, None]
+        overdrawn: Mask = (taken > 0) & (self._free - taken < self._starting)
+        return overdrawn
 
     def _has_stock(self, unit: Unit, at: int) -> bool:
         return not unit.has_needs or self._stock_after(unit, at) is not None

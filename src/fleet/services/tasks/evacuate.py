@@ -318,7 +318,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         needed_by_disk = {"snapshot": details["snapshot"]}
         requests = [request.model_copy(update=needed_by_disk) for request in requests]
     if not requests:
-        why = restart_plan.ROOM_IS_NEEDED if able else "no other node that could run it has a worker of this release"
+        why = "no other node that could run it has a worker of this release"
+        if able:
+            why = restart_plan.room_is_needed(loss, instance.uuid)
         return replace(move, state=MoveState.WAITING, why=why)
     return Leaver(move=move, current=current, requests=requests, make_plan=partial(_plan, task, move, current))
 
@@ -346,7 +348,7 @@ def _foresee(
             return replace(leaver.move, destination=result, why=why), (leaver.current, request)
         why = steps.in_words(result, instance)
     if loss.needed_by_others(instance.uuid) and not move.failed_on and not loss.has_place_for(instance.uuid):
-        why = restart_plan.ROOM_IS_NEEDED
+        why = restart_plan.room_is_needed(loss, instance.uuid)
     return replace(leaver.move, state=MoveState.WAITING, why=why), None
 
 

@@ -5,7 +5,9 @@ from typing import Final
 
 from fleet.ledger.nodes import neighbours
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.resources import noun_of
 from fleet.model.task import Move, Task
+from fleet.placement.explain.explanation import not_enough
 from fleet.placement.moves.census import Place
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.loss import Loss
@@ -13,7 +15,6 @@ from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
 
 PARAMETER: Final = "restarts"
-ROOM_IS_NEEDED: Final = "the nodes that have room for it need that room for other instances"
 
 
 def plan(ctx: Context, task: Task, node: NodeView, restarting: Collection[str]) -> Loss:
@@ -33,6 +34,13 @@ def plan(ctx: Context, task: Task, node: NodeView, restarting: Collection[str]) 
     without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
     lost = [node.name] if guests else []
     return Loss(Destinations(frame, census), lost, without, task.params.get(PARAMETER, ()))
+
+
+def room_is_needed(loss: Loss, uuid: str) -> str:
+    """Say why an instance waits although a node has room for it."""
+    why = "the nodes that have room for it need that room for other instances"
+    short = [noun_of(resource) for resource in loss.short_for(uuid)]
+    return f"{why} ({not_enough(short)})" if short else why
 
 
 def in_order(moves: Sequence[Move], loss: Loss) -> list[Move]:
