@@ -158,8 +158,8 @@ def test_choice_that_cannot_be_followed_is_refused_and_never_replaced(site: Outa
     protect(site, protected)
     for snapshots, problem in (
         ({"absent": "chosen"}, "node n1 has no instance absent"),
-        ({uuid: "absent"}, "has no such snapshot"),
-        ({uuid: "large"}, "needs a disk of"),
+        ({uuid: "absent"}, f"instance {uuid}: namespace .* has no snapshot 'absent'"),
+        ({"i0": "large"}, "instance i0: snapshot large needs a disk of"),
         ({protected: "chosen"}, "a protected instance is never rebuilt"),
     ):
         with pytest.raises((Conflict, NotFound), match=problem):

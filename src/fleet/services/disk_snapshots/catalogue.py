@@ -9,7 +9,7 @@ from fleet.ledger.records import disk_snapshots, images, snapshot_hosts
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
-from fleet.model.input_errors import invalid
+from fleet.model.input_errors import invalid, shown
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import sharing
@@ -46,8 +46,9 @@ def source_for(db: Database, reference: str, namespace: str) -> DiskSnapshot:
     try:
         snapshot = find(db, reference, namespace)
     except NoSuch:
-        problem = f"namespace {namespace} has no such snapshot, and an instance cannot use those of other namespaces"
-        raise NotFound(problem, missing="snapshot") from None
+        # This repeats only the request, so it does not tell a missing snapshot from a foreign one.
+        problem = f"namespace {namespace} has no snapshot {shown(reference)}"
+        raise NotFound(f"{problem}, and an instance cannot use those of other namespaces", missing="snapshot") from None
     require_ready(snapshot)
     return snapshot
 

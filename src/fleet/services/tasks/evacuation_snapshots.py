@@ -26,8 +26,11 @@ def resolve(db: Database, task: Task, wanted: Mapping[str, str]) -> dict[str, st
         instance = instances.get(db, uuids[0]) if uuids else None
         if instance is None:
             raise NotFound(f"node {task.node} has no instance {instance_reference}", missing="instance")
-        snapshot = catalogue.source_for(db, snapshot_reference, instance.namespace)
-        require_fit(db, snapshot, instance)
+        try:
+            snapshot = catalogue.source_for(db, snapshot_reference, instance.namespace)
+            require_fit(db, snapshot, instance)
+        except (Conflict, NotFound) as error:
+            raise type(error)(f"instance {instance_reference}: {error.detail}", **error.extra) from None
         if chosen.setdefault(instance.uuid, snapshot.uuid) != snapshot.uuid:
             raise invalid("snapshots", f"gives instance {instance.name} two snapshots")
     return chosen
