@@ -91,7 +91,7 @@ def test_each_gpu_gets_a_finding(tmp_path, monkeypatch):
 
 
 def failures(folder, qemu=THIS_USER):
-    findings = storage_check.check_storage(folder, qemu, is_shared=True)
+    findings = storage_check.check_storage(folder, replace(EMULATING, qemu_user=qemu), is_shared=True)
     return [f"{finding.found}; {finding.remedy}" for finding in findings if finding.verdict is Verdict.FAILED]
 
 
@@ -131,8 +131,16 @@ def test_squashed_root_fails(tmp_path, monkeypatch):
 
 def test_folder_that_qemu_cannot_enter_fails(tmp_path):
     tmp_path.chmod(0o700)
-    first, *_ = storage_check.check_storage(tmp_path, STRANGER, is_shared=False)
+    first, *_ = storage_check.check_storage(tmp_path, replace(EMULATING, qemu_user=STRANGER), is_shared=False)
     assert (first.verdict, first.found.startswith("QEMU cannot pass through")) == (Verdict.FAILED, True)
+
+
+@pytest.mark.parametrize(
+    ("host", "why"), [(None, "it needs libvirt"), (EMULATING, "libvirt names no separate user for QEMU")]
+)
+def test_skipped_ownership_has_its_true_reason(tmp_path, host, why):
+    first, *_ = storage_check.check_storage(tmp_path, host, is_shared=False)
+    assert (first.verdict, first.found) == (Verdict.SKIPPED, why)
 
 
 def test_command_goes_on_without_libvirt_and_api(tmp_path, capsys):

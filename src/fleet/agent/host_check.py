@@ -38,8 +38,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     yield check_ksm(is_unit_active)
     file = Path(settings.gpu_inventory_file) if settings.gpu_inventory_file else None
     yield from check_gpus(MachineGpus(this_driver(), file).read)
-    qemu_user = None if host is None else host.qemu_user
-    yield from check_storage(Path(settings.instances_path), qemu_user, is_shared=bool(settings.node_storage))
+    yield from check_storage(Path(settings.instances_path), host, is_shared=bool(settings.node_storage))
 
 
 def check_kvm(host: Host, root: Path = Path("/")) -> Finding:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.agent.findings import Finding, Verdict
-from fleet.hypervisor.host import QemuUser
+from fleet.hypervisor.host import Host, QemuUser
 from fleet.measure.this_machine import mount_of
 from fleet.storage_folder import ANSWER_SECONDS
 from fleet.time_limit import TimeLimit
@@ -25,7 +25,8 @@ _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
 _ACL: Final = "system.posix_acl_access"
 
 
-def check_storage(folder: Path, qemu: QemuUser | None, *, is_shared: bool) -> Iterator[Finding]:
+def check_storage(folder: Path, host: Host | None, *, is_shared: bool) -> Iterator[Finding]:
+    """`host` is None if libvirt could not be reached."""
     try:
         TimeLimit(ANSWER_SECONDS).run(lambda: os.statvfs(folder))
     except TimeoutError as error:
@@ -35,13 +36,15 @@ def check_storage(folder: Path, qemu: QemuUser | None, *, is_shared: bool) -> It
         remedy = "mount or create INSTANCES_PATH, and run this as root"
         yield Finding("ownership", Verdict.FAILED, f"{folder}: {error.strerror}", remedy)
         return
-    if qemu is None:
+    if host is None:
+        yield Finding("ownership", Verdict.SKIPPED, "it needs libvirt")
+    elif host.qemu_user is None:
         yield Finding("ownership", Verdict.SKIPPED, "libvirt names no separate user for QEMU")
     else:
-        yield _check_passage(folder, qemu)
+        yield _check_passage(folder, host.qemu_user)
         if is_shared:
-            yield _check_root(folder, qemu)
-            yield _check_worker(folder, qemu)
+            yield _check_root(folder, host.qemu_user)
+            yield _check_worker(folder, host.qemu_user)
     if is_shared:
         yield _check_locks(folder)
     else:
