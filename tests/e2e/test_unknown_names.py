@@ -1,4 +1,4 @@
-"""Unknown images and networks: refused where real guests would need them, before an instance exists."""
+"""Unknown images, networks and resources: refused where guests would need them, before an instance exists."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.served import As, Names, Served, assert_problem
+from tests.e2e.served import As, Fleet, Names, Served, assert_problem
 
 WORKER = {"version": "libvirt 9.0", "networks": ["lan", "nat"], "machines": [], "cpu_models": []}
 
@@ -43,3 +43,15 @@ def test_unknown_network_is_refused_with_known_ones(admin: As, real: dict[str, A
     assert admin.post("/placements/explain", wrong).json()["code"] == "invalid_request"
     assert admin.get(f"/instances?name={real['name']}").json()["items"] == []
     assert admin.post("/instances", {**real, "networks": ["nat"]}).status_code == 201
+
+
+@pytest.mark.parametrize("unknown", [("--network", "dmz"), ("--resource", "absent=1")])
+def test_unknown_resource_and_network_fail_a_create_and_are_the_result_of_a_dry_run(
+    fleet: Fleet, real: dict[str, Any], unknown: tuple[str, str]
+) -> None:
+    request = (real["name"], "--cpus", "1", "--memory", "1G", *unknown)
+
+    for dry_run in (("instance", "create", "--dry-run"), ("explain",)):
+        result = fleet(*dry_run, *request, "--json")
+        assert (result.code, result.json["outcome"], result.json["code"]) == (0, "refused", "invalid_request")
+    assert fleet("instance", "create", *request).code == 1
