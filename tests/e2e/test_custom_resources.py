@@ -39,6 +39,27 @@ def test_declare_ask_resize_and_remove(fleet: Fleet, name: str) -> None:
     assert fleet("node", "show", name, "--json").json["custom_resources_used"] == {}
 
 
+def test_sign_makes_the_amount_of_a_resize_relative(fleet: Fleet, name: str) -> None:
+    assert fleet("instance", "create", name, *SIZE, "--node", name).code == 0
+
+    for change, held in (("+1", {name: 1}), ("+2", {name: 3}), ("-1", {name: 2})):
+        assert fleet("instance", "resize", name, "--resource", f"{name}={change}").code == 0
+        assert fleet("instance", "show", name, "--json").json["custom_resources"] == held
+
+    explain = ("explain", "--instance", name, "--reason", "resize", "--json", "--resource")
+    assert [fleet(*explain, f"{name}=+{more}").json["outcome"] == "refused" for more in (1, 2)] == [False, True]
+    assert f"{name} is 2, so it cannot shrink by 3" in fleet("instance", "resize", name, "--resource", f"{name}=-3").err
+    assert fleet("instance", "delete", name).code == 0
+
+
+@pytest.mark.parametrize("amount", ["-1", "+1"])
+def test_sign_is_refused_where_amounts_are_not_relative(fleet: Fleet, name: str, amount: str) -> None:
+    claim = ("claim", "create", name, "--cpus", "1", "--memory", "1G", "--disk", "0", "--expires-in", "1d")
+    for command in (("instance", "create", name, *SIZE), ("node", "update", name), claim):
+        result = fleet(*command, "--resource", f"{name}={amount}")
+        assert (result.code, "must be a whole number, 0 or more" in result.err) == (2, True), result
+
+
 def test_removal_from_a_node_can_be_repeated_and_points_out_an_absent_name(fleet: Fleet, name: str) -> None:
     misspelled = fleet("node", "update", name, "--resource", f"{name}x=")
     first = fleet("node", "update", name, "--resource", f"{name}=")
@@ -125,6 +146,10 @@ def test_quotas(fleet: Fleet, admin: As, name: str) -> None:
         in fleet("claim", "update", name, "--resource", f"{name}=1").err
     )
     assert "did you mean gpus?" in fleet("claim", "update", name, "--resource", "gpu=").err
+    for change, limit in (("+2", 6), ("-1", 5)):
+        changed = fleet("claim", "update", name, "--resource", f"gpus={change}", "--json")
+        assert changed.json["limit_resources"] == {"gpus": limit, name: 2}
+    assert "has no quota on seat" in fleet("claim", "update", name, "--resource", "seat=+1").err
     assert fleet("claim", "update", name, "--resource", "gpus=", "--json").json["limit_resources"] == {name: 2}
     for command in (("claim", "show", name), ("namespace", "show", name)):
         assert [name, "2", "2", "0"] in [line.split()[:4] for line in fleet(*command).out.splitlines()]

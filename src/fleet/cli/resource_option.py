@@ -1,30 +1,55 @@
 """`--resource NAME=AMOUNT`, for instances, nodes and claims."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from typer import Option
 
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
+from fleet.cli.sizes import Change, absolute
 
 
-def resource_option(help_text: str) -> Any:
-    return Option("--resource", metavar="NAME=N", help=f"{help_text}; repeatable")
+def resource_option(help_text: str, *, signed: bool = False) -> Any:
+    return Option("--resource", metavar="NAME=[+-]N" if signed else "NAME=N", help=f"{help_text}; repeatable")
 
 
-def resource_fields(texts: Sequence[str] | None, field: str, *, removes: bool = False) -> dict[str, Any]:
-    """Return the field for the API, which checks the names. compat(0.2.0): it refuses even an empty one."""
-    amounts: dict[str, int | None] = {}
+def resource_fields(
+    texts: Sequence[str] | None,
+    field: str,
+    *,
+    removes: bool = False,
+    read_current: Callable[[], Mapping[str, int]] | None = None,
+) -> dict[str, Any]:
+    """Return the field for the API, which checks the names. compat(0.2.0): it refuses even an empty one.
+
+    With `read_current`, an amount with a sign is a change of the current one.
+    """
+    amounts: dict[str, int | Change | None] = {}
     for name, text in pairs(list(texts or ()), "--resource").items():
         if removes and not text:
             amounts[name] = None
         elif re.fullmatch(r"[0-9]{1,100}", text):
             amounts[name] = int(text)
+        elif read_current and re.fullmatch(r"[-+][0-9]{1,100}", text):
+            amounts[name] = Change(int(text))
         else:
-            raise Misused(f"--resource {name}={text}: the amount must be a whole number, 0 or more")
-    return {field: amounts} if amounts else {}
+            allowed = "or a change such as +1" if read_current else "0 or more"
+            raise Misused(f"--resource {name}={text}: the amount must be a whole number, {allowed}")
+    if not amounts:
+        return {}
+    return {field: absolute(amounts, read_current) if read_current else amounts}
+
+
+def resized_resources(texts: Sequence[str] | None, read_instance: Callable[[], Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the field of a resize. An instance has 0 of a resource that it does not list."""
+
+    def read_held() -> Counter[str]:
+        return Counter(read_instance().get("custom_resources"))
+
+    return resource_fields(texts, "custom_resources", removes=True, read_current=read_held)
 
 
 def quotas_of(answer: Mapping[str, Any]) -> list[tuple[str, int, int]]:

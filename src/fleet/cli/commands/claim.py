@@ -28,6 +28,13 @@ NEVER: Final = "never"
 Uuid = Annotated[str | None, Argument(help="The claim's uuid")]
 
 
+class _Quotas(dict[str, int]):
+    """A resource without a quota is unlimited, so there is nothing to add to."""
+
+    def __missing__(self, name: str) -> int:
+        raise Misused(f"the claim has no quota on {name} to change", f"set one with --resource {name}=N")
+
+
 def _lifetime(text: str) -> int | str:
     if text.strip().lower() == NEVER:
         return NEVER
@@ -96,17 +103,24 @@ def update(
     memory: Annotated[Any, NEW_MEMORY] = None,
     disk: Annotated[Any, NEW_DISK] = None,
     expires_in: Annotated[Any, EXPIRES_IN] = None,
-    resource: Annotated[list[str] | None, resource_option("A quota; NAME= removes it")] = None,
+    resource: Annotated[
+        list[str] | None, resource_option("A quota, or a change such as gpus=+1; NAME= removes it", signed=True)
+    ] = None,
 ) -> None:
     """Resize or extend a claim, by default the active one. The given values change atomically."""
     body = without_none(limit_cpus=cpus, limit_memory_mb=memory, limit_disk_gb=disk) | _expiry(expires_in)
-    body |= resource_fields(resource, "limit_resources", removes=True)
-    if not body:
+    if not body and not resource:
         raise Misused(
             "nothing to change", f"give at least one of {', '.join(FLAGS.values())}, --expires-in, --resource"
         )
     with _with_hints(cli, namespace, uuid or _active(cli, namespace), body) as path:
         body |= absolute(body, lambda: cli.api.get(path))  # in place, because the hints read it
+        body |= resource_fields(
+            resource,
+            "limit_resources",
+            removes=True,
+            read_current=lambda: _Quotas(cli.api.get(path).get("limit_resources", {})),
+        )
         _print_claim(cli.output, cli.api.request("PUT", path, body))
 
 

@@ -21,7 +21,7 @@ from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.refusal_text import REFUSALS, reworded
 from fleet.cli.resize_text import describe_resize, target_size
-from fleet.cli.resource_option import resource_fields, resource_option
+from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, absolute
 from fleet.cli.state_text import describe_state
@@ -61,7 +61,12 @@ class ResizeOptions:
     cpus: Annotated[Any, NEW_CPUS] = None
     memory: Annotated[Any, NEW_MEMORY] = None
     disk: Annotated[Any, NEW_DISK] = None
-    resource: Annotated[list[str] | None, resource_option("The new amount of a custom resource; 0 removes it")] = None
+    resource: Annotated[
+        list[str] | None,
+        resource_option(
+            "The new amount of a custom resource, or a change such as licence=+1; 0 removes it", signed=True
+        ),
+    ] = None
     reboot: Annotated[bool, Option("--reboot", help="Wait, and reboot the guest if a part cannot apply live")] = False
     deadline: Annotated[int | None, duration_option("Give up after this time; default: 10min, or 6h to migrate")] = None
 
@@ -326,7 +331,7 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     Other changes apply at its next start or reboot.
     """
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
-    resources = resource_fields(options.resource, "custom_resources", removes=True)
+    resources = resized_resources(options.resource, lambda: cli.api.get(instance_path(instance)))
     if all(amount is None for amount in size.values()) and not resources:
         raise Misused(
             "missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G, or --resource licence=2"

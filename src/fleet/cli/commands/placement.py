@@ -17,7 +17,7 @@ from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.resize_text import target_size
-from fleet.cli.resource_option import resource_fields, resource_option
+from fleet.cli.resource_option import resized_resources, resource_fields, resource_option
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, MAX_MEMORY, MEMORY, NEW_DISK, NEW_MEMORY, Change, absolute, new_cpus, parse_sizes
 from fleet.client import NotFound
@@ -177,11 +177,12 @@ def explain(
         if reason not in REASONS:
             raise Misused(f"--instance needs --reason {', '.join(REASONS)}{suggestion(reason or '', REASONS)}")
         given = without_none(**asdict(options))
-        resources = resource_fields(given.pop("resource", None), API_NAMES["resource"], removes=True)
+        path = f"/instances/{segment(instance)}"
+        resources = resized_resources(given.pop("resource", None), lambda: cli.api.get(path))
         if fixed := [f"--{name.replace('_', '-')}" for name in given if name not in {"cpus", "memory", "disk", "node"}]:
             raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
-        body = absolute(body, lambda: target_size(cli.api.get(f"/instances/{segment(instance)}")))
+        body = absolute(body, lambda: target_size(cli.api.get(path)))
         body |= without_none(instance=instance, reason=reason, destinations=destination) | resources
     print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
 
