@@ -125,6 +125,18 @@ def naively(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locked_rules, "judge", lambda *_args: ())
 
 
+def admit_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep racers on their first decisions. One that found its nodes locked would decide again, and see the others."""
+    turn = threading.Lock()
+    admit = place.admit
+
+    def in_turn(*arguments: Any) -> Any:
+        with turn:
+            return admit(*arguments)
+
+    monkeypatch.setattr(place, "admit", in_turn)
+
+
 def codes(outcomes: Sequence[Outcome]) -> list[str]:
     """The codes of the refusals."""
     return sorted(one.code for one in outcomes if isinstance(one, Refusal))

@@ -190,6 +190,7 @@ def test_two_racing_moves_cannot_break_an_any_of_together(maria, mariadb_ledger_
     ctx = fleet_of(maria, "bcd")
     if not is_checked:
         rule_setup.naively(monkeypatch)
+        rule_setup.admit_in_turn(monkeypatch)
     with rule_setup.racing(mariadb_ledger_url, 2) as racers:
         for round_ in range(8 if is_checked else 1):
             tags = [{f"x{round_}": ""}, {f"y{round_}": ""}]

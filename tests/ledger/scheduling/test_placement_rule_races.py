@@ -61,7 +61,8 @@ def test_walk_that_trusts_snapshot_violates_anti_affinity(
     racers: Racers, monkeypatch: pytest.MonkeyPatch, within: str | None
 ) -> None:
     rule_setup.naively(monkeypatch)
-    for round_ in range(3):
-        body = apart(f"db-{round_}", within=within)
-        outcomes = racers.run(rule_setup.creating(body))
-        assert len(places(outcomes)) > (4 if within is None else 2)
+    rule_setup.admit_in_turn(monkeypatch)
+
+    outcomes = racers.run(rule_setup.creating(apart("db", within=within)))
+
+    assert len(places(outcomes)) == racers.size
