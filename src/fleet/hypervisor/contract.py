@@ -14,6 +14,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
+from fleet.model.disks import Disk, gb_by_pool, with_root
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.hardware import NO_HARDWARE, Assignment
@@ -127,6 +128,14 @@ class DomainSpec:
     revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
     protected: bool = False
     user_data_sha256: str = ""
+
+    @property
+    def disks(self) -> tuple[Disk, ...]:
+        return with_root(self.disk_gb)
+
+    @property
+    def pools(self) -> tuple[str, ...]:
+        return tuple(gb_by_pool(self.disks))
 
     @property
     def record(self) -> DomainRecord:

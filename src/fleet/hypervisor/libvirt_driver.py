@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
-from uuid import UUID
 
 from fleet.hypervisor import (
     adoption,
@@ -31,18 +30,13 @@ from fleet.hypervisor.contract import (
     Abilities,
     Cancelled,
     ConsolePart,
-    DiskCopyOut,
-    DiskSource,
     DomainSpec,
     Fault,
     GuestInfo,
-    Hypervisor,
     HypervisorError,
     MigrationSpec,
     Progress,
     SerialPort,
-    SizeCheck,
-    any_size,
     file_errors,
     never,
     no_progress,
@@ -50,22 +44,19 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.cpu import CpuFeatures
-from fleet.hypervisor.disk_copy import DiskCopy
-from fleet.hypervisor.disk_export import DiskExport, discard_all, remove_stale_sockets, sockets_folder
-from fleet.hypervisor.disk_install import DiskInstall
 from fleet.hypervisor.domain_list import read_domains
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.guest_addresses import read_guest
+from fleet.hypervisor.guest_copies import GuestCopies
 from fleet.hypervisor.guest_files import (
     SEED_FILE,
-    DiskMarks,
     for_present_disk,
     remove_outdated_disks,
     write_guest_files,
 )
+from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.guest_hardware import GuestHardware
-from fleet.hypervisor.hardware_xml import SharedCpus
 from fleet.hypervisor.host import LIBVIRT_MIN_FOR_SNAPSHOTS, Host, has_network
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.marks import write_record
@@ -75,7 +66,7 @@ from fleet.hypervisor.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
 from fleet.hypervisor.probe import starts_plain_guest
 from fleet.hypervisor.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.serial_port import LibvirtSerialPort
-from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
@@ -89,7 +80,7 @@ T = TypeVar("T")
 
 
 @dataclass(eq=False)
-class LibvirtHypervisor(Hypervisor):
+class LibvirtHypervisor(GuestCopies):
     uri: str
     folder: Path  # has one subfolder per guest
     networks: Sequence[NodeNetwork]
@@ -105,6 +96,7 @@ class LibvirtHypervisor(Hypervisor):
         self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
+        self._folders = GuestFolders(default=self.folder, shares_default=self.shares_folder, node=self.migration_uri)
         self._cpu_features = CpuFeatures(self._link)
         self._confinement = Confinement(self._link, self.dedicated_cpus)
         self._hardware = GuestHardware(self._link, self._confinement)
@@ -121,7 +113,7 @@ class LibvirtHypervisor(Hypervisor):
         if domain.adopted:
             blocks = sum(adoption.local_disks(self.folder, disks).values())
         elif domain.owned:
-            folder = self._folder_of(domain.uuid)
+            folder = self._folders.of(domain.uuid)
             cut_log(folder)
             with suppress(OSError):
                 blocks = sum(entry.stat().st_blocks for entry in os.scandir(folder))
@@ -219,11 +211,10 @@ class LibvirtHypervisor(Hypervisor):
         host = self._link.call(check, START_SECONDS)
         if host is None:
             return
-        folder = self._folder_of(spec.uuid)
+        folder = self._folders.of(spec.uuid)
         spec = for_present_disk(folder, spec)
         with self.images.holding(spec.needed_image, progress) as image:
-            if self.shares_folder:
-                self._marks(spec.uuid).creating()
+            self._folders.begin_create(spec.uuid, spec.pools)
             attached = [networks[name] for name in names]
             shared = self._shared_cpus(spec.hardware.cell)
             xml = ""
@@ -272,56 +263,6 @@ class LibvirtHypervisor(Hypervisor):
         except self._libvirt.libvirtError:
             domain.destroy()
             raise
-
-    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
-        definition = self._link.on_domain(source, self._link.definition)
-        if definition is not None and definition.domain.disk_gb > spec.disk_gb:
-            disk_gb = self.sizes(source).current.disk_gb  # compat(0.2.0): the metadata of its forks can overstate this
-            if disk_gb > spec.disk_gb:
-                raise refused(f"the source's disk has {disk_gb} GiB, more than the fork has reserved")
-        if self.shares_folder:
-            self._marks(spec.uuid).creating()
-        if spec.disk_gb:
-            DiskCopy(self._link, self._folder_of(spec.uuid), self._shared_cpus().cpus).run(
-                source, self.images.reservation_bytes, progress, cancelled
-            )
-        variables = firmware.read_variables(self._folder_of(source))
-        if variables is not None:
-            firmware.write_variables(self._folder_of(spec.uuid), variables, replace=False)
-
-    def copy_out(
-        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
-    ) -> DiskCopyOut:
-        export = replace(self._export(uuid), reader_cpus=self._shared_cpus().cpus)
-        return export.run(self.images.reservation_bytes, progress, cancelled, check_size)
-
-    def discard_copy(self, uuid: str) -> None:
-        self._export(uuid).discard()
-
-    def thaw_guests(self) -> None:
-        uuids = self._link.call(lambda connection: [domain.UUIDString() for domain in connection.listAllDomains()])
-        discard_all([self._export(uuid) for uuid in uuids])
-        remove_stale_sockets(self._link, self._sockets)
-
-    def install_disk(
-        self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
-    ) -> None:
-        install = DiskInstall(
-            link=self._link,
-            spec=spec,
-            source=source,
-            drafts=self._drafts(spec.uuid),
-            reserved_bytes=self.images.reservation_bytes,
-            firmware_descriptors=self.firmware_descriptors,
-        )
-        if replaces:
-            self.discard_copy(spec.uuid)
-            with self.images.holding(spec.needed_image, progress, cancelled) as image:
-                install.for_stopped_domain(image, progress, cancelled)
-        elif not self._exists(spec.uuid):
-            if self.shares_folder:
-                self._marks(spec.uuid).creating()
-            install.for_new_domain(progress, cancelled)
 
     def activity(self) -> Mapping[str, Activity]:
         return managed_save.read_activity(self._link)
@@ -424,30 +365,30 @@ class LibvirtHypervisor(Hypervisor):
             self.discard_copy(uuid)
             if not keep_disks:
                 with suppress(FileNotFoundError):
-                    DiskCopy(self._link, self._folder_of(uuid)).abandon()
-                    shutil.rmtree(self._folder_of(uuid))
+                    self._abandon_fork(uuid, [DEFAULT_POOL])
+                    shutil.rmtree(self._folders.of(uuid))
         self._confinement.follow()
 
     def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
         if self._exists(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         with self.images.holding(spec.needed_image, progress) as image:
-            self._marks(spec.uuid).receiving(shared=shared)
+            self._folders.marks(spec.uuid).receiving(shared=shared)
             if not shared:
-                remove_outdated_disks(self._folder_of(spec.uuid), spec)
-                write_guest_files(self._folder_of(spec.uuid), spec, image)
-            firmware.prepare_uefi(self._folder_of(spec.uuid), spec, self._host(), self.firmware_descriptors)
+                remove_outdated_disks(self._folders.of(spec.uuid), spec)
+                write_guest_files(self._folders.of(spec.uuid), spec, image)
+            firmware.prepare_uefi(self._folders.of(spec.uuid), spec, self._host(), self.firmware_descriptors)
 
     def hand_out_variables(self, uuid: str) -> bytes:
-        return self._read_files(partial(travelling_variables.hand_out, self._folder_of(uuid)))
+        return self._read_files(partial(travelling_variables.hand_out, self._folders.of(uuid)))
 
     def take_in_variables(self, uuid: str, packed: bytes) -> None:
         if packed:
             uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
-            travelling_variables.take_in(self._folder_of(uuid), packed, uefi)
+            travelling_variables.take_in(self._folders.of(uuid), packed, uefi)
 
     def set_aside(self, uuid: str, suffix: str) -> str | None:
-        folder = self._folder_of(uuid)
+        folder = self._folders.of(uuid)
         kept = folder.with_name(f"{folder.name}.{suffix}")
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
             if is_present(folder) and not is_present(kept):
@@ -455,19 +396,19 @@ class LibvirtHypervisor(Hypervisor):
             return str(kept) if is_present(kept) else None
 
     def has_own_copy(self, uuid: str) -> bool:
-        return self._marks(uuid).is_own_copy()
+        return self._folders.marks(uuid).is_own_copy()
 
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             folders = {self.folder: spec.landing.guests, self.images.folder: spec.landing.images}
             if not spec.shared:
-                xml = shared_files.without_labels(xml, self._folder_of(spec.uuid))
+                xml = shared_files.without_labels(xml, self._folders.of(spec.uuid))
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
         if self.shares_folder:  # a stopped guest is started for the move
             self._link.on_domain(spec.uuid, self._renew_labels)
-        OutgoingMigration(self._link, spec, self._marks(spec.uuid), rewrite, self._confinement).run()
+        OutgoingMigration(self._link, spec, self._folders.marks(spec.uuid), rewrite, self._confinement).run()
         self._link.changed(spec.uuid)
         self._confinement.follow()
 
@@ -496,18 +437,18 @@ class LibvirtHypervisor(Hypervisor):
         return None if seed is None else seed.user_data
 
     def _read_seed(self, domain: Any) -> SeedContent | None:
-        return read_seed(self._libvirt, domain, self._folder_of(domain.UUIDString()) / SEED_FILE)
+        return read_seed(self._libvirt, domain, self._folders.of(domain.UUIDString()) / SEED_FILE)
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
-        if not self._read_files(partial(is_present, self._folder_of(uuid))):
+        if not self._read_files(partial(is_present, self._folders.of(uuid))):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        return self._read_files(partial(read_log, self._folder_of(uuid), offset, limit))
+        return self._read_files(partial(read_log, self._folders.of(uuid), offset, limit))
 
     def open_serial_port(self, uuid: str) -> SerialPort:
         return LibvirtSerialPort(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
-        put_before(self._folder_of(uuid), part)
+        put_before(self._folders.of(uuid), part)
 
     def _read_files(self, action: Callable[[], T]) -> T:
         """For the calls between operations, which go on while the storage hangs. An operation waits for it first."""
@@ -535,32 +476,10 @@ class LibvirtHypervisor(Hypervisor):
         self._hardware.prepare_start(domain)
         self._renew_labels(domain)
 
-    def _shared_cpus(self, cell: int | None = None) -> SharedCpus:
-        return self._link.call(partial(self._confinement.shared_cpus, cell=cell))
-
     def _renew_labels(self, domain: Any) -> None:
         if self.shares_folder:
             host = self._link.host(domain.connect())
-            shared_files.renew_labels(self._libvirt, domain, self._folder_of(domain.UUIDString()), host)
+            shared_files.renew_labels(self._libvirt, domain, self._folders.of(domain.UUIDString()), host)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)
-
-    def _exists(self, uuid: str) -> bool:
-        return self._link.on_domain(uuid, lambda _domain: True) is not None
-
-    def _export(self, uuid: str) -> DiskExport:
-        return DiskExport(self._link, uuid, self._drafts(uuid), self._sockets)
-
-    @property
-    def _sockets(self) -> Path:
-        return sockets_folder(self.uri, self.images.folder.parent)
-
-    def _drafts(self, uuid: str) -> SnapshotDrafts:
-        return SnapshotDrafts(self._folder_of(uuid), self.migration_uri)
-
-    def _marks(self, uuid: str) -> DiskMarks:
-        return DiskMarks(self._folder_of(uuid), self.migration_uri)
-
-    def _folder_of(self, uuid: str) -> Path:
-        return self.folder / str(UUID(uuid))

@@ -21,7 +21,7 @@ from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
 from fleet.hypervisor.cpu import with_plain_cpu
-from fleet.hypervisor.guest_files import DiskMarks
+from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.hardware_xml import NO_GPUS, SharedCpus, carrier_xml, with_hardware
 from fleet.hypervisor.host import newer_flag

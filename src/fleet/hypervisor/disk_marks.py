@@ -1,0 +1,81 @@
+"""The marks in a guest's folder that detect shared storage."""
+
+import hashlib
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from fleet.hypervisor.contract import file_errors, refused
+from fleet.hypervisor.file_presence import files_in
+
+_COPY: Final = "copy"
+_SHARED: Final = "shared"
+_NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
+
+
+@dataclass(frozen=True, slots=True)
+class DiskMarks:
+    """Marker files that prove whether two nodes see the same disk.
+
+    The destination of a migration writes a mark and the source looks for it. A clean-up deletes a folder only if it has
+    the node's own `copy` mark, so a wrong `NODE_STORAGE` fails the migration and never destroys the disk. Marks are
+    empty files, because a guest must be able to leave a full file system.
+    """
+
+    folder: Path
+    node: str  # its migration URI
+
+    def is_own_copy(self) -> bool:
+        return _mark_name(_COPY, self.node) in self._files()
+
+    def creating(self) -> None:
+        """Prepare a create on shared storage. A disk that another node began may be in use, and so loses its mark."""
+        self._set(_COPY if self._is_free() else None)
+
+    def receiving(self, *, shared: bool) -> None:
+        """Prepare the destination: it must see the guest's disk exactly if the storage is `shared`."""
+        if shared and not self._has_disk():
+            raise refused(_NOT_SHARED.format(self.folder))
+        if not shared and not self._is_free():
+            raise refused(
+                f"{self.folder} holds a disk of the guest already; give nodes that share this folder the same "
+                "NODE_STORAGE, or remove the folder if it is an old copy"
+            )
+        self._set(_SHARED if shared else _COPY)
+
+    def sending(self, destination: str, *, shared: bool) -> None:
+        """Prepare the source: it must see the destination's mark exactly if the storage is `shared`."""
+        files = self._files()
+        if shared:
+            if _mark_name(_SHARED, destination) not in files:
+                raise refused(_NOT_SHARED.format(self.folder))
+        elif files & {_mark_name(_COPY, destination), _mark_name(_SHARED, destination)}:
+            self._set(None)
+            raise refused(f"both nodes share {self.folder}; give them the same NODE_STORAGE")
+        else:
+            self._set(_COPY)
+
+    def _has_disk(self) -> bool:
+        return any(name.startswith("disk.") for name in self._files())
+
+    def _is_free(self) -> bool:
+        return not self._has_disk() or self.is_own_copy()
+
+    def _files(self) -> set[str]:
+        # Listing makes an NFS client ask its server; the look-up of one name may be answered from its cache.
+        with file_errors("the guest's folder cannot be used"):
+            return {path.name for path in files_in(self.folder)}
+
+    def _set(self, kind: str | None) -> None:
+        """Replace all marks by this node's mark of that kind, if any."""
+        kept = None if kind is None else self.folder / _mark_name(kind, self.node)
+        with file_errors("the guest's folder cannot be used"):
+            self.folder.mkdir(parents=True, exist_ok=True)
+            for mark in set(files_in(self.folder, "*.mark")) - {kept}:
+                mark.unlink(missing_ok=True)
+            if kept is not None:
+                kept.touch()
+
+
+def _mark_name(kind: str, node: str) -> str:
+    return f"{kind}-{hashlib.sha256(node.encode()).hexdigest()[:16]}.mark"
