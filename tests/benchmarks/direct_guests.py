@@ -18,6 +18,7 @@ from typing import Any
 
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml
 from fleet.hypervisor.guest_files import seed, write_empty_qcow2
 from fleet.hypervisor.host import Host, read_host
@@ -37,7 +38,9 @@ def definition(folder: Path, image: Path, host: Host) -> str:
     write_empty_qcow2(own / "disk.qcow2", GIB, image)
     content = seed(uuid=spec.uuid, name=spec.name, ssh_keys=(), user_data="", mac_addresses=())
     (own / "seed.iso").write_bytes(content)
-    files = GuestFiles(disk=own / "disk.qcow2", base=image, seed=own / "seed.iso", console=own / "console.log")
+    files = GuestFiles(
+        disks=(DiskFile(path=own / "disk.qcow2", base=image),), seed=own / "seed.iso", console=own / "console.log"
+    )
     return domain_xml(spec, host, files, parse_networks(NETWORKS))
 
 

@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.host import Host
 from fleet.model.interfaces import version_1_macs
@@ -20,7 +21,8 @@ SPEC = DomainSpec(
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="pc-q35-7.2", max_vcpus=8)
 FOLDER = Path("/var/lib/sf/instances/1")
 BASE = Path("/var/lib/sf/blobs/ab.qcow2")
-FILES = GuestFiles(disk=FOLDER / "disk.qcow2", base=BASE, seed=FOLDER / "seed.iso", console=FOLDER / "console.log")
+DISK = DiskFile(path=FOLDER / "disk.qcow2", base=BASE)
+FILES = GuestFiles(disks=(DISK,), seed=FOLDER / "seed.iso", console=FOLDER / "console.log")
 NETWORKS = parse_networks("lan=bridge:br0,nat=libvirt:default,out=user:127.0.0.2")
 
 
@@ -32,7 +34,7 @@ def test_disk_names_backing_file_and_format() -> None:
     disk, seed = element().findall("devices/disk")
 
     # AppArmor's helper reads only disks of type file with known extensions.
-    assert (disk.get("type"), disk.find("source").attrib) == ("file", {"file": str(FILES.disk)})  # type: ignore[union-attr]
+    assert (disk.get("type"), disk.find("source").attrib) == ("file", {"file": str(DISK.path)})  # type: ignore[union-attr]
     assert disk.find("driver").attrib == {"name": "qemu", "type": "qcow2", "cache": "none", "discard": "unmap"}  # type: ignore[union-attr]
     assert disk.find("backingStore/source").get("file") == str(BASE)  # type: ignore[union-attr]
     assert disk.find("backingStore/format").get("type") == "qcow2"  # type: ignore[union-attr]
@@ -41,7 +43,7 @@ def test_disk_names_backing_file_and_format() -> None:
 
 
 def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
-    files = replace(FILES, base=None, kernel=Path("/k"), initrd=Path("/i"))
+    files = replace(FILES, disks=(DiskFile(path=FOLDER / "disk.raw"),), kernel=Path("/k"), initrd=Path("/i"))
 
     system = element(files=files).find("os")
 
@@ -49,7 +51,7 @@ def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
     assert (system.findtext("kernel"), system.findtext("initrd")) == ("/k", "/i")
     assert "console=ttyS0" in system.findtext("cmdline", "")
     assert read_definition(domain_xml(SPEC, HOST, files, [])).files == {
-        files.disk, files.seed, Path("/k"), Path("/i")
+        files.disks[0].path, files.seed, Path("/k"), Path("/i")
     }  # fmt: skip
 
 

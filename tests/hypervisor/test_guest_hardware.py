@@ -10,6 +10,7 @@ import pytest
 
 from fleet.hypervisor.confinement import shared_cpus_of
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.hardware_check import core_problems, device_problems, page_problems
 from fleet.hypervisor.hardware_rules import hardware_on_arrival, require_assignable
@@ -22,7 +23,9 @@ from tests.hypervisor.single_guest import EMPTY
 from tests.support.sysfs_tree import SysfsTree
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)
-FILES = GuestFiles(disk=Path("/g/disk.raw"), seed=Path("/g/seed.iso"), console=Path("/g/console.log"))
+FILES = GuestFiles(
+    disks=(DiskFile(path=Path("/g/disk.raw")),), seed=Path("/g/seed.iso"), console=Path("/g/console.log")
+)
 ADDRESS = "0000:3b:00.0"
 CORES = Assignment(cell=1, cores=((4, 12), (5, 13)))
 PAGES = Assignment(cell=1, page_size_mb=2)

@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec, HypervisorError
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.host import Host
 from fleet.hypervisor.passthrough import first_obstacle, functions_of
@@ -19,7 +20,9 @@ from tests.support.pci_bus import AUDIO, BRIDGE, GPU, NIC, USB, add_device
 
 CARD = "0000:3b:00.0"
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)
-FILES = GuestFiles(disk=Path("/g/disk.raw"), seed=Path("/g/seed.iso"), console=Path("/g/console.log"))
+FILES = GuestFiles(
+    disks=(DiskFile(path=Path("/g/disk.raw")),), seed=Path("/g/seed.iso"), console=Path("/g/console.log")
+)
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ def mark(lib: Any, domain: Any, folder: Path, names: Mapping[str, str]) -> None:
         return
     if not domain.isPersistent():
         raise refused(f"domain {domain.name()} is transient and would vanish when it stops; use virsh define")
-    size = sum(domain.blockInfo(disk)[0] for disk in local_disks(folder, definition.disks))
+    size = sum(domain.blockInfo(disk)[0] for disk in local_disks(folder, definition.disk_sources))
     attributes = {"uuid": domain.UUIDString(), **names, "disk_gb": str(-(-size // GIB)), "adopted": "yes"}
     flags = lib.VIR_DOMAIN_AFFECT_CONFIG | (lib.VIR_DOMAIN_AFFECT_LIVE if domain.isActive() else 0)
     domain.setAutostart(0)
@@ -56,9 +56,9 @@ def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
     definition = read_definition(domain.XMLDesc(0))
     if domain.isActive():
         destroy(lib, domain)
-    users = FileUsers(lib, domain, definition.disks)
+    users = FileUsers(lib, domain, definition.disk_sources)
     kept = {}
-    for disk in definition.disks:
+    for disk in definition.disk_sources:
         if Path(disk) not in definition.files:
             kept[disk] = "it is not a local file"
         elif reason := users.reason_to_keep(disk) or _delete_file(lib, domain.connect(), disk):

@@ -45,7 +45,7 @@ class DiskCopy:
                 raise refused("the source's domain is no longer on this node")
             if not definition.disks:
                 raise refused("the source's guest has unplugged its disk; stop and start it")
-            disk = Path(definition.disks[0])
+            disk = definition.disks[0].path
             require_room(self.folder, disk.stat().st_blocks * 512, reserved_bytes, "the copy of the disk")
             self.folder.mkdir(parents=True, exist_ok=True)
             self.folder.chmod(0o711)  # QEMU runs as another user

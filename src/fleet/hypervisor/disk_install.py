@@ -36,6 +36,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
 from fleet.hypervisor.disk_reader import DISK_ELEMENT
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
 from fleet.hypervisor.guest_files import IMAGE_DISKS, OWN_DISK, SEED_FILE, require_room
@@ -127,7 +128,7 @@ class DiskInstall:
         """The snapshot decides the disk and how it boots. The machine type and all devices stay."""
         folder = self.drafts.guest_folder
         files = GuestFiles(
-            disk=folder / OWN_DISK,
+            disks=(DiskFile(path=folder / OWN_DISK),),
             seed=folder / SEED_FILE,
             console=folder / CONSOLE_LOG,
             kernel=image.kernel,

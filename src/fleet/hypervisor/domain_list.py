@@ -26,7 +26,7 @@ def read_domains(link: LibvirtConnection, connection: Any, *, needs_pins: bool) 
             definition = link.definition(domain)
             if needs_pins and stats["state.state"] == lib.VIR_DOMAIN_SHUTOFF:
                 definition = read_definition(domain.XMLDesc(0))  # `virsh vcpupin --config` sends no event
-            found.append((_describe(domain, definition, stats), definition.disks))
+            found.append((_describe(domain, definition, stats), definition.disk_sources))
         except lib.libvirtError as error:
             if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:  # removed since the list was made
                 raise

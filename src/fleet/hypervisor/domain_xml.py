@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import hardware_xml
 from fleet.hypervisor.contract import DomainSpec, refused
+from fleet.hypervisor.disk_xml import SEED_TARGET, DiskFile, disk_element, disk_files_in
 from fleet.hypervisor.hardware_xml import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.host import AARCH64, Host
 from fleet.hypervisor.network_config import macs_of, seed_version
@@ -34,14 +35,12 @@ class UefiFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestFiles:
-    disk: Path
-    base: Path | None = None  # the backing file of the disk
+    disks: tuple[DiskFile, ...]
     seed: Path
     console: Path
     kernel: Path | None = None  # None: boot from the disk
     initrd: Path | None = None
     uefi: UefiFiles | None = None  # None: BIOS
-    direct_io: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +52,8 @@ class ParsedDomain:
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
-    disks: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
+    disks: tuple[DiskFile, ...]  # meaningful only if fleet has created the domain
+    disk_sources: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
     nvram: str  # the file of the UEFI variables, if any
     gpus: Gpus
     cpu_lists: frozenset[str]  # those of its threads
@@ -162,26 +162,12 @@ def can_unplug_vcpus(domain: ET.Element) -> bool:
 
 
 def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, networks: Sequence[NodeNetwork]) -> None:
-    disk = add(devices, "disk", type="file", device="disk")
-    driver = add(disk, "driver", name="qemu", type=files.disk.suffix[1:], discard="unmap")
-    if files.direct_io:
-        driver.set("cache", "none")
-    add(disk, "source", file=str(files.disk))
-    if files.base is not None:
-        # Naming the base protects it from eviction while the guest is off, and libvirt need not probe for it.
-        base = add(disk, "backingStore", type="file")
-        add(base, "format", type=files.base.suffix[1:])
-        # libvirt would hand the file to QEMU's user, and one guest's QEMU could then change the image of all.
-        add(add(base, "source", file=str(files.base)), "seclabel", model="dac", relabel="no")
-        add(base, "backingStore")
-    elif spec.own_disk:
-        add(disk, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
-    add(disk, "target", dev="vda", bus="virtio")
+    devices.extend(disk_element(file) for file in files.disks)
     # No CD-ROM: Debian's cloud kernel has no driver for its controller.
     disk = add(devices, "disk", type="file", device="disk")
     add(disk, "driver", name="qemu", type="raw")
     add(disk, "source", file=str(files.seed))
-    add(disk, "target", dev="vdb", bus="virtio")
+    add(disk, "target", dev=SEED_TARGET, bus="virtio")
     add(disk, "readonly")
     for network, mac in zip(networks, macs_of(spec), strict=False):  # a node may have no default network
         interface = add(devices, "interface")
@@ -275,7 +261,8 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         ),
         forwarded_from=marks.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
-        disks=tuple(
+        disks=disk_files_in(domain),
+        disk_sources=tuple(
             source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
             for disk in domain.iterfind("devices/disk[@device='disk']")
             if (source := disk.find("source")) is not None

@@ -19,6 +19,7 @@ import yaml
 
 from fleet.hypervisor.console_log import CONSOLE_LOG
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.file_presence import files_in, is_present
@@ -78,13 +79,11 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
             os.close(os.open(path, os.O_RDONLY | os.O_DIRECT))
         direct_io = True
     return GuestFiles(
-        disk=disk,
-        base=base,
+        disks=(DiskFile(path=disk, base=base, direct_io=direct_io),),
         seed=folder / SEED_FILE,
         console=console,
         kernel=image.kernel,
         initrd=image.initrd,
-        direct_io=direct_io,
     )
 
 
