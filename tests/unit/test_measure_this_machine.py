@@ -10,7 +10,8 @@ import pytest
 
 from fleet.measure import ThisMachine
 from fleet.measure.facts import HugePages, HybridCpus
-from fleet.measure.this_machine import device_of, parse_cpu_list
+from fleet.measure.this_machine import parse_cpu_list
+from fleet.sysfs.mounts import device_of
 
 
 def a_sysfs(root: Path, *, performance: str, efficiency: str, cores: dict[int, int]) -> Path:

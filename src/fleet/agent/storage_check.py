@@ -14,8 +14,8 @@ from typing import Final
 
 from fleet.agent.findings import Finding, Verdict
 from fleet.hypervisor.host import Host, QemuUser
-from fleet.measure.this_machine import mount_of
 from fleet.storage_folder import ANSWER_SECONDS
+from fleet.sysfs.mounts import mount_of
 from fleet.time_limit import TimeLimit
 
 PROBE_PREFIX: Final = ".fleet-check-"

@@ -12,6 +12,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.cluster_config import canonical_name
 from fleet.model.config_value import ConfigError, ConfigProblem, Scope, format_value
 from fleet.model.machine_config import MACHINE_KEYS, ApiKeys, ControlKeys, NodeKeys, ProcessKeys
+from fleet.model.pool_setting import overlap_with_default
 from fleet.model.spelling import suggestion
 
 DEFAULT_PATH = Path("/etc/sf/config")
@@ -92,6 +93,9 @@ def load_settings(path: Path | None, environ: Mapping[str, str]) -> Settings:
             warnings.append(ConfigProblem(name, reason, where))
         else:
             warnings.append(ConfigProblem(name, f"unknown key, no effect{suggestion(name.upper(), KEYS)}", where))
+    settings = Settings(**values, path=path, warnings=tuple(warnings), origins=origins)
+    if overlap := overlap_with_default(settings.node_storage_pools, settings.default_pool):
+        problems.append(ConfigProblem("NODE_STORAGE_POOLS", overlap, settings.origin("NODE_STORAGE_POOLS")))
     if problems:
         raise ConfigError(problems)
-    return Settings(**values, path=path, warnings=tuple(warnings), origins=origins)
+    return settings

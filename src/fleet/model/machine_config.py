@@ -18,6 +18,7 @@ from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.network import NETWORKS_MAX, parse_networks
 from fleet.model.node import BACKENDS, INSTANCES_MAX
+from fleet.model.pool_setting import POOLS_MAX, PoolLocation, parse_pools
 
 _ADDRESS = re.compile(r"(?:\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9._-]{0,255})(?::(?P<port>[0-9]{1,5}))?")
 
@@ -104,6 +105,7 @@ _SECRET = Parser("at least 32 characters, not guessable", _secret)
 _SLOTS = or_empty(or_unlimited(whole(0, INSTANCES_MAX)), None)
 _LABELS = Parser(f"up to {LABELS_MAX} pairs k=v,k=v; keys and values are {LABEL_SYNTAX}", _labels)
 _COUNTS = Parser(f"up to {custom_resources.DECLARED_MAX} pairs such as bandwidth-gbit=25,licence=4", _counts)
+_POOLS = Parser(f"up to {POOLS_MAX} pools such as bulk=/srv/bulk,fast=/mnt/fast@nfs-2", parse_pools)
 _CPU_LIST = Parser("CPU numbers and ranges such as 8-31,40-63", _cpu_list)
 _PROXIES = or_empty(Parser("addresses and networks such as 10.0.0.7, 10.1.0.0/16", _proxies), ())
 _NETWORKS = Parser(
@@ -124,7 +126,7 @@ class ReservationKeys:
     node_ram_reservation_gb: Decimal = key("2.0", decimal(0, 10**6), "memory in GiB reserved for the host")
     node_cpu_reservation_threads: int = key("2", whole(0, 100_000), "hardware threads reserved for the host")
     node_disk_reservation_gb: Decimal = key(
-        "20.0", decimal(0, 10**7), "disk in GiB kept free on each of the file systems of instances and blobs"
+        "20.0", decimal(0, 10**7), "disk in GiB kept free on each of the file systems of instances, pools and blobs"
     )
 
 
@@ -152,6 +154,9 @@ class NodeKeys(ReservationKeys):
     node_storage: str = key(
         "", or_empty(_NAME), "name of the storage at INSTANCES_PATH if nodes share it; empty: local disks"
     )
+    node_storage_pools: Mapping[str, PoolLocation] = key(
+        "", _POOLS, "further folders for data disks; @ names a storage that nodes share"
+    )
     node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
     node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
     node_idle_cpu_percent: Decimal = key(
@@ -160,6 +165,10 @@ class NodeKeys(ReservationKeys):
     api_url: str = key("", _TEXT, "the API's addresses, separated by commas, such as https://10.0.0.1:13000")
     api_ca_file: str = key("", or_empty(_PATH), "CA certificates that verify API_URL; empty: those of the system")
     node_token_file: str = key("", or_empty(_PATH), "file with the node's API token (fleet node token)")
+
+    @property
+    def default_pool(self) -> PoolLocation:
+        return PoolLocation(self.instances_path, self.node_storage)
 
     @property
     def api_urls(self) -> list[str]:

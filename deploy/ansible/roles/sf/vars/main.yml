@@ -69,6 +69,7 @@ sf_keys:
   - {key: LIBVIRT_URI, kind: text}
   - {key: NODE_MIGRATION_URI, kind: text}
   - {key: NODE_STORAGE, kind: text}
+  - {key: NODE_STORAGE_POOLS, kind: text, mapping: true, group: hypervisors}
   - {key: NODE_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
   - {key: NODE_IDLE_CPU_PERCENT, kind: number, minimum: 0.001, maximum: 100}

@@ -1,0 +1,85 @@
+"""The setting NODE_STORAGE_POOLS: `bulk=/srv/bulk,fast=/mnt/fast@nfs-2`."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from itertools import combinations
+from pathlib import PurePosixPath
+from types import MappingProxyType
+from typing import Final
+
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.input_errors import shown
+from fleet.model.labels import LABEL_SYNTAX, is_label
+
+POOLS_MAX: Final = 16
+POOL_NAME: Final = re.compile(r"[a-z0-9-]{1,32}")
+PATH_CHARACTERS_MAX: Final = 255
+
+
+@dataclass(frozen=True, slots=True)
+class PoolLocation:
+    path: str
+    storage: str = ""  # its name, if nodes share it
+
+    def __str__(self) -> str:
+        if self.storage:
+            return f"{self.path}@{self.storage}"
+        return f"{self.path}/" if "@" in self.path else self.path
+
+
+def parse_pools(text: str) -> Mapping[str, PoolLocation]:
+    """Raises ValueError, whose text continues a sentence about the setting."""
+    pools: dict[str, PoolLocation] = {}
+    for entry in filter(str.strip, text.split(",")):
+        name, equals, location = (part.strip() for part in entry.partition("="))
+        if not equals:
+            raise ValueError(f"has the entry {shown(name)}, which is not NAME=FOLDER")
+        if name == DEFAULT_POOL:
+            raise ValueError(f"names the pool {DEFAULT_POOL}, which is INSTANCES_PATH")
+        if not POOL_NAME.fullmatch(name):
+            raise ValueError(f"has the pool name {shown(name)}, which is not 1 to 32 of a-z, 0-9 and '-'")
+        if name in pools:
+            raise ValueError(f"names the pool {name} twice")
+        pools[name] = _parse_location(name, location)
+    if len(pools) > POOLS_MAX:
+        raise ValueError("has too many pools")
+    if problem := overlap(pools):
+        raise ValueError(problem)
+    return MappingProxyType(pools)
+
+
+def _parse_location(pool: str, text: str) -> PoolLocation:
+    """An `@` that a `/` follows belongs to the path, as in the names of btrfs subvolumes."""
+    path = text
+    storage = ""
+    if re.search(r"[\s;][\w-]+\s*=\s*/", text):
+        raise ValueError(f"lacks a comma after the pool {pool}")
+    if "@" in text.rpartition("/")[2]:
+        path, _, storage = (part.strip() for part in text.rpartition("@"))
+        if not is_label(storage):
+            raise ValueError(f"gives {pool} the storage name {shown(storage)}, which is not {LABEL_SYNTAX}")
+    folder = PurePosixPath("/", path.lstrip("/"))
+    if not path.startswith("/") or ".." in folder.parts or not path.isprintable():
+        raise ValueError(f"gives {pool} the folder {shown(path)}, which is not an absolute path without '..'")
+    if len(path) > PATH_CHARACTERS_MAX:
+        raise ValueError(f"gives {pool} a path of more than {PATH_CHARACTERS_MAX} characters")
+    return PoolLocation(str(folder), storage)
+
+
+def overlap(pools: Mapping[str, PoolLocation]) -> str | None:
+    """Say which two pools have a folder or a storage in common. Their space would count twice."""
+    for (first_name, first), (second_name, second) in combinations(pools.items(), 2):
+        both = f"{first_name} and {second_name}"
+        outer, inner = sorted((PurePosixPath(first.path), PurePosixPath(second.path)))
+        if outer == inner:
+            return f"gives {both} the same folder, {outer}"
+        if inner.is_relative_to(outer):
+            return f"nests the folders of {both}: {inner} is inside {outer}"
+        if first.storage and first.storage == second.storage:
+            return f"gives {both} the same storage, {first.storage}"
+    return None
+
+
+def overlap_with_default(pools: Mapping[str, PoolLocation], default: PoolLocation) -> str | None:
+    return overlap({f"{DEFAULT_POOL} (INSTANCES_PATH, NODE_STORAGE)": default, **pools})
