@@ -6,7 +6,9 @@ from typing import Annotated, Any, Final
 
 from pydantic import BeforeValidator, Field
 
+from fleet.model import storage_pools
 from fleet.model.body_problems import parsed
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import GPUS
 from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
 from fleet.model.labels import is_label
@@ -37,6 +39,13 @@ def is_custom(name: str) -> bool:
     return declared_name_problem(name) is None
 
 
+def can_have_quota(name: str) -> bool:
+    pool = storage_pools.pool_of(name)
+    if pool is not None:
+        return storage_pools.is_pool_name(pool)
+    return name in BUILT_IN_WITH_QUOTA or is_custom(name)
+
+
 def declared_name_problem(name: str) -> str | None:
     if not is_label(name) or name != name.lower():
         return f"the name {shown(name)} must be {NAME_SYNTAX}"
@@ -44,12 +53,16 @@ def declared_name_problem(name: str) -> str | None:
 
 
 def _requested_name_problem(name: str) -> str | None:
+    if storage_pools.pool_of(name) is not None:
+        return f"{shown(name)} is a storage pool; ask for it with --data-disk (data_disks)"
     option = BUILT_IN.get(name.replace("_", "-"))
     return f"{name} is a built-in resource; ask for it with {option}" if option else declared_name_problem(name)
 
 
 def _limited_name_problem(name: str) -> str | None:
-    return None if name in BUILT_IN_WITH_QUOTA else declared_name_problem(name)
+    if storage_pools.pool_of(name) == DEFAULT_POOL:
+        return f"the limit of the pool {DEFAULT_POOL} is --disk (limit_disk_gb)"
+    return None if can_have_quota(name) else declared_name_problem(name)
 
 
 def check_amounts(
@@ -137,5 +150,8 @@ def amounts_of(holdings: Iterable[Holding]) -> dict[str, int]:
 
 
 def undeclared(name: str, declared: Iterable[str]) -> str:
+    pool = storage_pools.pool_of(name)
+    if pool is not None:
+        return storage_pools.unknown_pool(pool, declared)
     options = [BUILT_IN[built_in] for built_in in nearest(name, BUILT_IN, 0.8) if BUILT_IN[built_in]]
     return f"no node declares a resource called {name}{did_you_mean(nearest(name, declared) or options[:1])}"

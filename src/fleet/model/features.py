@@ -15,3 +15,4 @@ class Feature(StrEnum):
     RESTART = "restart"  # tells a crash or a panic from a shutdown
     CUSTOM_RESOURCES = "custom_resources"  # reads requests that have some, and writes their changes into the domain
     HARDWARE = "hardware"  # gives guests cores, huge pages and devices, and replaces the devices of a stopped one
+    DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from fleet.model.disks import Disk
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState
 
@@ -45,3 +46,5 @@ class Guest:
     lost_user_data_sha256: str | None = None  # the ledger was rebuilt, and only the guest's seed has its user data
     disk_gb: int | None = None  # compat(0.2.0): its API sends none
     hardware: Assignment = NO_HARDWARE  # that its charge holds
+    data_disks: tuple[Disk, ...] = ()
+    unconfirmed_disks: tuple[str, ...] = ()  # see `InstanceView`

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Self
 from fleet.model import custom_resources
 from fleet.model.gpu_inventory import GPUS
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts
-from fleet.model.supply import Holding, Need, Supply, resource_of, totals_of
+from fleet.model.supply import Holding, Need, Supply, needs_keeping, resource_of, totals_of
 
 PAGE_SIZES: Final = {"2M": 2, "1G": 1024}  # MiB by name
 PAGE_SIZES_MB: Final = tuple(PAGE_SIZES.values())
@@ -210,8 +210,8 @@ def needs_of(
 
 def needs_locking(holdings: Sequence[Holding], memory_mb: int) -> tuple[Need, ...]:
     """Return the needs of a guest without cores and pages that keeps its resources, and locks this much memory."""
-    named = custom_resources.needs_of(custom_resources.amounts_of(holdings))
-    return (*named, Need(LOCKED_MEMORY, memory_mb))
+    others = [holding for holding in holdings if holding.name != LOCKED_MEMORY]
+    return (*needs_keeping(others), Need(LOCKED_MEMORY, memory_mb))
 
 
 def exclusive_of(items: Sequence[Need | Holding]) -> Amounts:

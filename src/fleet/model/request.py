@@ -14,13 +14,15 @@ import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
 
 from fleet.arch_names import arch_within
-from fleet.model import hardware
+from fleet.model import hardware, storage_pools
 from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.arch import parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.custom_resources import Requested, without_zeros
+from fleet.model.data_disks import DataDisks
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.features import Feature
 from fleet.model.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
@@ -180,6 +182,7 @@ class InstanceRequest(StrictModel):
     snapshot: SnapshotName = Field(default="", description="Start with its disk, in place of an image; a uuid or name")
     snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: never")
     snapshot_keep: SnapshotCount = Field(default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}")
+    data_disks: DataDisks = Field(default_factory=list)
     ssh_keys: list[str] = Field(default_factory=list, max_length=SSH_KEYS_MAX)
     user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
     networks: Networks = Field(default_factory=list)
@@ -287,6 +290,14 @@ class InstanceRequest(StrictModel):
             raise ValueError("needs a disk")
         return seconds
 
+    @pydantic.field_validator("data_disks")
+    @classmethod
+    def _check_disk_sizes(cls, disks: DataDisks, info: ValidationInfo) -> DataDisks:
+        for disk in disks:
+            if not disk.size_gb and not info.data.get("snapshot"):
+                raise ValueError(f"the disk {disk.name} needs a size")
+        return disks
+
     @pydantic.field_validator("gpu_profile")
     @classmethod
     def _check_profile(cls, profile: str, info: ValidationInfo) -> str:
@@ -300,7 +311,7 @@ class InstanceRequest(StrictModel):
     @classmethod
     def _check_external(cls, external: object, info: ValidationInfo) -> object:
         of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds")
-        of_its_host = ("dedicated", "huge_pages_mb")
+        of_its_host = ("dedicated", "huge_pages_mb", "data_disks")
         given = [name for name in of_a_guest + of_its_host if info.data.get(name)]
         if external and given:
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
@@ -317,11 +328,15 @@ class InstanceRequest(StrictModel):
         return GpuRequest(self.gpus, self.gpu_kind, self.gpu_profile)
 
     @property
+    def disks(self) -> tuple[Disk, ...]:
+        return with_root(self.disk_gb, (requested.disk for requested in self.data_disks))
+
+    @property
     def resource_needs(self) -> tuple[Need, ...]:
         """Its needs apart from GPUs."""
-        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus):
+        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus or self.data_disks):
             return ()
-        return hardware.needs_of(
+        of_hardware = hardware.needs_of(
             cpus=self.cpus,
             memory_mb=self.memory_mb,
             dedicated=self.dedicated,
@@ -329,6 +344,7 @@ class InstanceRequest(StrictModel):
             named=self.custom_resources,
             has_cards=self.gpus > 0 and not self.gpu_profile,
         )
+        return (*of_hardware, *storage_pools.needs_of(self.disks))
 
     @property
     def needs(self) -> tuple[Need, ...]:
@@ -340,7 +356,8 @@ class InstanceRequest(StrictModel):
 
     def amounts(self, overhead_mb: int = 0) -> Amounts:
         """Return what it adds to the counters of its node and of the cluster."""
-        size = Amounts(self.cpus, self.memory_mb + overhead_mb, self.disk_gb, 1)
+        disk_gb = gb_by_pool(self.disks)[DEFAULT_POOL] if self.data_disks else self.disk_gb
+        size = Amounts(self.cpus, self.memory_mb + overhead_mb, disk_gb, 1)
         return size - self.exclusive if self.dedicated or self.huge_pages_mb else size
 
     @property
@@ -424,6 +441,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.CUSTOM_RESOURCES.value)
         if self.dedicated or self.huge_pages_mb or self.device_names:
             needed.add(Feature.HARDWARE.value)
+        if self.data_disks:
+            needed.add(Feature.DATA_DISKS.value)
         return needed
 
     @property

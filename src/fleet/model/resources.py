@@ -31,6 +31,7 @@ CORES = "dedicated-cpus"
 HUGE_PAGES = "huge-pages-mb"
 CELL_MEMORY = "cell-memory-mb"
 LOCKED_MEMORY = "locked-memory-mb"
+POOL_PREFIX = "pool/"  # before the name of a storage pool; no custom resource has a slash
 
 _WORDS = COLUMNS | {
     "gpus": Dimension("GPUs", "GPUs", is_claimed=False),
@@ -43,11 +44,15 @@ _WORDS = COLUMNS | {
 
 def noun_of(resource: str) -> str:
     """A custom resource is called by its name."""
+    if resource.startswith(POOL_PREFIX):
+        return f"disk in pool {resource.removeprefix(POOL_PREFIX)}"
     return _WORDS[resource].noun if resource in _WORDS else resource
 
 
 def amount_text(amount: int, resource: str, gpu_profile: str = "") -> str:
     """Return `512 MiB of memory`, `1 vCPU` or `2 licence`. The name of a custom resource has no plural."""
+    if resource.startswith(POOL_PREFIX):
+        return f"{amount} GiB of {noun_of(resource)}"
     if resource not in _WORDS:
         return f"{amount} {resource}"
     unit = "slices" if resource == "gpus" and gpu_profile else _WORDS[resource].unit

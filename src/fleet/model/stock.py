@@ -35,6 +35,11 @@ class Stock:
         is_declared = any(supply.declared_by for supply in self.supplies_for(need))
         return is_declared and not passed_through.isdisjoint(need.only_with)
 
+    def reachable(self, held: Sequence[Holding]) -> tuple[Holding, ...]:
+        """Return what an instance of another node can keep here. A shared supply with the total 0 takes nobody."""
+        offered = {(supply.name, supply.shared) for supply in self.supplies if supply.shared and supply.total}
+        return tuple(holding for holding in held if (holding.name, holding.shared) in offered)
+
     def fit(self, needs: Sequence[Need], held: Sequence[Holding] = ()) -> tuple[Holding, ...] | None:
         needs = self.applicable(needs)
         supplies = [supply for need in needs for supply in self.supplies_for(need)]

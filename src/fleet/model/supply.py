@@ -12,6 +12,7 @@ class Declarer(StrEnum):
     NODE = "node"  # in its samples
     API = "api"
     HARDWARE = "hardware"  # the node's samples too, from what it has measured
+    POOLS = "pools"  # likewise
     NOBODY = ""  # not any more, so its total is 0
 
 
@@ -112,6 +113,16 @@ def totals_of(items: Iterable[Need | Holding]) -> Counter[str]:
         spare = item.spare if isinstance(item, Holding) else 0
         totals[resource_of(item.name)] += item.amount - spare
     return totals
+
+
+def needs_keeping(holdings: Sequence[Holding]) -> tuple[Need, ...]:
+    """Return the needs that exactly these holdings meet."""
+    needs = []
+    for name in dict.fromkeys(holding.name for holding in holdings):
+        own = [holding for holding in holdings if holding.name == name]
+        parts = tuple(holding.part for holding in own if holding.part)
+        needs.append(Need(name, totals_of(own).total(), parts=parts))
+    return tuple(needs)
 
 
 def sums_of(supplies: Iterable[Supply]) -> dict[str, tuple[int, int]]:

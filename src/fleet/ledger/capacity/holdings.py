@@ -11,13 +11,13 @@ from typing import Any
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import gpus
+from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.nodes import supplies
 from fleet.model.admission import Charge
 from fleet.model.gpu_inventory import NO_GPUS, is_gpu, profile_of
 from fleet.model.stock import Stock
-from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, counter_of, use_of, with_shared_use
+from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, Supply, counter_of, use_of, with_shared_use
 
 _KEY = "node_id = :node_id AND name = :name AND part = :part"
 # `total` comes with the request, because each node compares a shared counter with its own.
@@ -30,6 +30,7 @@ TAKE_ANYWAY = Sql("""
 """)
 GIVE_BACK = Sql(f"UPDATE node_resources SET used = {{greatest}}(0, used - :amount), updated_at = {{now}} WHERE {_KEY}")
 LOCK_SHARED = Sql(f"SELECT name, used FROM node_resources WHERE node_id = {NO_NODE} AND name = :name {{for_update}}")
+SET_HOLDINGS = Sql("UPDATE charges SET holdings = :holdings WHERE id = :id")
 
 Use = Counter[CounterKey]
 
@@ -79,9 +80,9 @@ def lock_shared(conn: Connection, names: Collection[str]) -> dict[str, int]:
     return {row["name"]: row["used"] for row in rows if row}
 
 
-def use_by(conn: Connection, charges: Iterable[Charge]) -> Use:
+def use_by(conn: Connection, held: Iterable[Charge]) -> Use:
     """Return what the charges of one instance use, with their GPUs."""
-    return use_of((charge.node_id, (*charge.holdings, *gpus.holdings_of(conn, charge))) for charge in charges)
+    return use_of((charge.node_id, (*charge.holdings, *gpus.holdings_of(conn, charge))) for charge in held)
 
 
 def release(conn: Connection, leaving: Sequence[Charge], staying: Sequence[Charge] = ()) -> None:
@@ -89,6 +90,29 @@ def release(conn: Connection, leaving: Sequence[Charge], staying: Sequence[Charg
     if leaving:
         kept = use_of((charge.node_id, charge.holdings) for charge in staying)
         give_back(conn, leaving[0].instance_uuid, use_by(conn, leaving) - kept)
+
+
+def follow_sharing(conn: Connection, node_id: int, changed: Sequence[Supply]) -> None:
+    """Move the holdings on a locked node to the counters that these of its supplies have now."""
+    counters = {supply.name: supply.shared for supply in changed}
+
+    def followed(charge: Charge) -> tuple[Holding, ...]:
+        if charge.node_id != node_id:
+            return charge.holdings
+        return tuple(holding._replace(shared=counters.get(holding.name, holding.shared)) for holding in charge.holdings)
+
+    outdated = [charge for charge in charges.with_holdings(conn, node_id) if followed(charge) != charge.holdings]
+    lock_shared(conn, {holding.shared for charge in outdated for holding in (*charge.holdings, *followed(charge))})
+    for charge in outdated:
+        uuid = charge.instance_uuid
+        held = charges.lock(conn, uuid)
+        before = use_of((own.node_id, own.holdings) for own in held)
+        after = use_of((own.node_id, followed(own)) for own in held)
+        for key, amount in (after - before).items():
+            TAKE_ANYWAY.run(conn, _values(key, amount, uuid))
+        give_back(conn, uuid, before - after)
+        SET_HOLDINGS.run(conn, id=charge.charge_id, holdings=charges.holdings_column(followed(charge)))
+        charges.TOUCH_INSTANCE.run(conn, uuid=uuid)
 
 
 def give_back(conn: Connection, holder: str, use: Use) -> None:

@@ -25,8 +25,6 @@ ARRIVE = Sql("""
 """)
 GROW = Sql(f"UPDATE instances SET {each('# = # + :#')} WHERE uuid = :uuid")
 DELETE = Sql("DELETE FROM charges WHERE id = :id")
-# Readers fetch only rows with a new updated_at, and a move changes the instance's nodes.
-TOUCH = Sql("UPDATE instances SET updated_at = {now} WHERE uuid = :uuid")
 REVISION = Sql("SELECT revision FROM instances WHERE uuid = :uuid")
 
 
@@ -46,7 +44,7 @@ def begin(conn: Connection, growth: ReserveCharge, seen: Sequence[Holding]) -> C
     else:
         if growth.paid != Amounts():
             PAY_AHEAD.run(conn, growth.paid.as_dict(), id=primary.charge_id)
-        TOUCH.run(conn, uuid=growth.instance_uuid)
+        charges.TOUCH_INSTANCE.run(conn, uuid=growth.instance_uuid)
         return primary
     raise Rollback(Refused(growth.node_id, Stage.NODE, ineligible=reason))
 
@@ -75,7 +73,7 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     exclusive = exclusive_of(stays.holdings)
     if exclusive != stays.exclusive:
         charges.SET_EXCLUSIVE.into(batch, exclusive.as_dict(), instance_uuid=uuid)
-    TOUCH.into(batch, uuid=uuid)
+    charges.TOUCH_INSTANCE.into(batch, uuid=uuid)
     required = plan_rows.into(batch, replace(plan, events=(*plan.events, *about_breaks)))
     if isinstance(wanted, SettleMove):
         ends = {"from_node_id": primary.node_id, "to_node_id": incoming.node_id}

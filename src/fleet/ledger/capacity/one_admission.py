@@ -150,7 +150,7 @@ class Admission:
         if not needs and not (self.before and (self.held or self.before.gpus.count)):
             return None
         stock = stocks.of_node(growth.node_id)
-        usable = self.held if in_place else only_shared(self.held)
+        usable = self.held if in_place else stock.reachable(self.held)
         is_guarded = self.guards is not None
         chooses_anew = isinstance(growth, ResizeCharge) and growth.chooses_anew
         chosen = stock.fit_anew(needs, usable) if chooses_anew else stock.fit(needs, usable)
@@ -160,7 +160,7 @@ class Admission:
             chosen = stock.overdraw(needs, usable)
         if refused := self._weigh_locked_memory(conn, chosen, usable):
             return refused
-        before = use_of([(growth.node_id, usable)])
+        before = use_of([(growth.node_id, self.held if in_place else only_shared(self.held))])
         if not stocks.take(growth.node_id, growth.instance_uuid, chosen, before, guarded=is_guarded):
             return self._short_of_supplies(stock, usable)
         locked_memory.lower_limit(conn, growth.node_id, self.lost.memory_mb, totals)

@@ -57,6 +57,25 @@ FEATURES: Final = (
         """),
         remedy="delete the instance, or stop it and resize it with --no-dedicated --huge-pages off",
     ),
+    _Feature(
+        since="r0021",
+        name="data disks",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.data_disks') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="save their data, and remove them with `fleet instance disk remove`",
+    ),
+    _Feature(
+        since="r0021",
+        name="snapshots of data disks",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM disk_snapshots WHERE state = 'ready' AND data_disks IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="export the snapshot's disks, and delete it",
+    ),
 )
 
 

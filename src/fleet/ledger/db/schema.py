@@ -291,6 +291,7 @@ table(
     column("shakenfist_request", JSON, null=True, since=17),  # as it was sent, if it was created through `/sf`
     column("descent", JSON, null=True, since=18),  # of its disk (`model/descent.py`); NULL: unknown
     column("descent_at", Moment, "0", since=18),  # `descent` includes the operations that were requested until then
+    column("unconfirmed_disks", JSON, null=True, since=21),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -360,6 +361,7 @@ table(
     column("taken_at", Moment, null=True),
     column("created_at", Moment),
     column("descent", JSON, null=True, since=18),  # of the disk that it was taken of; NULL: unknown
+    column("data_disks", JSON, null=True, since=21),
     index("namespace", "name"),
     index("instance_uuid", "created_at"),
     index("state", "created_at"),

@@ -7,7 +7,7 @@ of a sample is the database's time minus the sample's age. A node that is not re
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 
 from sqlalchemy import Connection
@@ -16,9 +16,9 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
-from fleet.ledger.nodes import gpu_refresh, node_rows, offered_hardware, returning, supplies
+from fleet.ledger.nodes import gpu_refresh, node_rows, offered_hardware, offered_pools, returning, supplies
 from fleet.ledger.records import events
-from fleet.model import capacity, custom_resources
+from fleet.model import capacity, custom_resources, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.figures import measured_of, real_or_none, whole_or_none
@@ -47,7 +47,9 @@ _HAS_DECLARED = f"""
     EXISTS (SELECT 1 FROM node_resources r WHERE r.node_id = nodes.id AND r.declared_by = '{Declarer.NODE}')
     AS has_declared"""
 LOCK_WITH_SAMPLE = WideSelect(  # the subqueries lock nothing
-    _NODE, "FROM nodes WHERE name = :name {for_update}", [*_LAST_SAMPLE, _HAS_DECLARED, *offered_hardware.COLUMNS]
+    _NODE,
+    "FROM nodes WHERE name = :name {for_update}",
+    [*_LAST_SAMPLE, _HAS_DECLARED, *offered_hardware.COLUMNS, offered_pools.COLUMN],
 )
 SET_NODE = Sql("UPDATE nodes SET state = :state, good_probes = :good_probes, updated_at = {now} WHERE id = :node_id")
 SET_SCHEDULING = Sql("UPDATE nodes SET scheduling = :scheduling, updated_at = {now} WHERE id = :node_id")
@@ -129,6 +131,8 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
     if left_out:
         all_problems = [*hardware_problems(sample.metrics), *left_out]
         sample = replace(sample, metrics={**sample.metrics, HARDWARE_PROBLEMS: all_problems})
+    if node["had_pools"] or sample.metrics.get(storage_pools.METRIC):
+        sample = _declare_pools(conn, node, sample, config)
     _record_new_problems(conn, node, sample)
     state, good_probes = _next_state(node, sample, config)
     is_closed = node["state"] in {NodeState.CREATED, NodeState.ERROR}
@@ -222,6 +226,16 @@ def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -
     return None
 
 
+def _declare_pools(conn: Connection, node: Record, sample: SampleIn, config: ClusterConfig) -> SampleIn:
+    """Return the sample with all pools of the node, also those that it no longer reports."""
+    reported = storage_pools.pools_in(sample.metrics)
+    why_absent = sample.failed.get(storage_pools.METRIC, offered_pools.REMOVED)
+    pools = offered_pools.declare(conn, node["id"], reported, config.disk_overcommit_ratio, why_absent)
+    offered_pools.record_changes(conn, node["name"], storage_pools.pools_in(json.loads(node["metrics"] or "{}")), pools)
+    stored = {name: asdict(pool) for name, pool in pools.items()}
+    return replace(sample, metrics={**sample.metrics, storage_pools.METRIC: stored})
+
+
 def _record_new_problems(conn: Connection, node: Record, sample: SampleIn) -> None:
     """Record the problems that the previous sample did not have."""
     warn = partial(events.record, conn, "node", node["name"], level="warning")
@@ -258,7 +272,11 @@ def recompute_limits(db: Database, dimension: str, load_config: Callable[[Connec
         locked_mb = supplies.locked_mb(conn, rows)
         for sample in STORED.all(conn, nodes=rows):
             row = rows[sample["node_id"]]
-            measured = measured_of(json.loads(sample["metrics"]), config, locked_mb.get(sample["node_id"], 0))
+            metrics = json.loads(sample["metrics"])
+            pools = storage_pools.pools_in(metrics)
+            if pools and dimension == "disk_gb":
+                offered_pools.declare(conn, sample["node_id"], pools, config.disk_overcommit_ratio)
+            measured = measured_of(metrics, config, locked_mb.get(sample["node_id"], 0))
             limit = _limits(measured, json.loads(sample["failed"]), config, None, row)[column]
             if limit != row[column]:
                 SET_LIMITS.into(batch, {**row, column: limit})

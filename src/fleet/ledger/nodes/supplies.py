@@ -124,7 +124,8 @@ def declare(
     if not changed:
         return
     batch = Batch(conn)
-    for name in sorted({supply.shared for supply in changed if supply.shared}):
+    new_counters = {supply.shared for supply in changed if supply.shared} - {supply.shared for supply in present}
+    for name in sorted(new_counters):
         DECLARE.into(batch, Supply(name, total=0, declared_by=Declarer.NOBODY)._asdict(), node_id=NO_NODE)
     for supply in changed:
         DECLARE.into(batch, supply._asdict(), node_id=node_id)

@@ -1,5 +1,6 @@
 """Stored instances. They are inserted and changed only as part of a plan."""
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Unpack
@@ -14,7 +15,9 @@ from fleet.ledger.records import addresses, descents, instance_search, snapshot_
 from fleet.ledger.records.descents import StoredDescent
 from fleet.ledger.records.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instance_states import IS_PAUSED, IS_SLEEPING, STATE
+from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
+from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
@@ -36,7 +39,7 @@ _COLUMNS = f"""
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
-_DOCUMENTS = ("i.request", "i.guest", "i.next_size")
+_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
 GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
 LIST = WideSelect(
@@ -52,7 +55,8 @@ GPUS = Sql("SELECT uuid, node_id, bound_to FROM node_gpus WHERE bound_to IN :ins
 GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
         {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
-        i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb,
+        i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb, i.unconfirmed_disks,
+        JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
         (SELECT c.holdings FROM charges c WHERE c.instance_uuid = i.uuid AND c.role = 'primary') AS holdings
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
@@ -79,14 +83,17 @@ SET_OPTIONS = Sql(f"""
 """)
 # MariaDB extracts a JSON null as a text. Within an array, it looks like a missing key in both databases.
 _PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
+_WITH_PIN = f"""CASE WHEN {_PIN_MOVES}
+    THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
+    ELSE request END"""
 # `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
 CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping, pause_reason = :pause_reason,
         panicked = :panicked,]
-        [revision = CASE WHEN {_PIN_MOVES} THEN {NEXT_REVISION} ELSE revision END,
-        request = CASE WHEN {_PIN_MOVES}
-            THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
-            ELSE request END, node_id = :node_id,]
+        [revision = CASE WHEN {_PIN_MOVES} THEN {NEXT_REVISION} ELSE revision END, request = {_WITH_PIN},
+        node_id = :node_id,]
+        [request = {{merge_patch}}(request, :disks_patch), revision = {NEXT_REVISION},]
+        [unconfirmed_disks = :unconfirmed_disks,]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
         [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
@@ -130,6 +137,7 @@ class InstanceView:
     revision: int = 0  # grows with each change of its name, request or protection
     protected: bool = False
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
+    unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
 
     @property
     def user_data_sha256(self) -> str | None:
@@ -176,6 +184,15 @@ class InstanceView:
     @property
     def custom_resources(self) -> Mapping[str, int]:
         return self.request.get("custom_resources") or {}
+
+    @property
+    def data_disks(self) -> tuple[Disk, ...]:
+        return disks_from_json(self.request.get("data_disks"))
+
+    @property
+    def disks(self) -> tuple[Disk, ...]:
+        """All its disks, in the sizes that it is charged for."""
+        return with_root(self.disk_gb, self.data_disks)
 
     @property
     def hardware_options(self) -> dict[str, Any]:
@@ -257,6 +274,8 @@ class InstanceChange:
     next_size: Mapping[str, Any] | None = None
     guest: Mapping[str, Any] | None = None
     descent: StoredDescent | None = None
+    data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
+    unconfirmed_disks: Collection[str] | None = None
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
@@ -309,8 +328,16 @@ def count_in_error(db: Database, namespace: str) -> int:
 
 def guests(db: Database, node: str) -> list[Guest]:
     """Return the running and stopped instances of a node, except external ones."""
-    rows = GUESTS.all(db, node=node)
-    return [from_row(Guest, row, hardware=Assignment.of(holdings_of(row["holdings"]))) for row in rows]
+    return [
+        from_row(
+            Guest,
+            row,
+            hardware=Assignment.of(holdings_of(row["holdings"])),
+            data_disks=disks_from_json(_items(row["data_disks"])),
+            unconfirmed_disks=_items(row["unconfirmed_disks"]),
+        )
+        for row in GUESTS.all(db, node=node)
+    ]
 
 
 def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, decision_id: str | None) -> None:
@@ -353,12 +380,24 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     disk: dict[str, Any] = {"descent": None}
     if wanted.descent is not None:
         disk = {"descent": descents.to_column(wanted.descent.descent), "descent_at": wanted.descent.as_of_us}
+    disk["disks_patch"] = None
+    if wanted.data_disks is not None:
+        assert wanted.node_id is None, "SQLite would keep only one of the two changes of the request"
+        disk["disks_patch"] = to_json({"data_disks": as_stored(wanted.data_disks) or None})
+    if wanted.unconfirmed_disks is not None:
+        disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
     error = wanted.error and wanted.error[:ERROR_CHARACTERS_MAX]
     CHANGE.into(target, vars(wanted), **size, **disk, guest=guest, error=error)
 
 
+def _items(json_array: str | None) -> tuple[Any, ...]:
+    return tuple(json.loads(json_array)) if json_array else ()
+
+
 def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:
-    views = {row["uuid"]: from_row(InstanceView, row) for row in rows}
+    views = {
+        row["uuid"]: from_row(InstanceView, row, unconfirmed_disks=_items(row["unconfirmed_disks"])) for row in rows
+    }
     if with_gpus := [uuid for uuid, view in views.items() if view.request.get("gpus")]:
         for gpu in GPUS.all(db, instances=with_gpus):
             view = views[gpu["bound_to"]]

@@ -1,0 +1,89 @@
+"""Storage pools as supplies (docs/adr/0041). The pool `default` is none: it has the node's disk counter."""
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any, Final
+
+from fleet.model import capacity
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.resources import POOL_PREFIX
+from fleet.model.spelling import did_you_mean, nearest
+from fleet.model.supply import Holding, Need, Supply
+
+METRIC: Final = "storage_pools"  # a `PoolSample` for each further pool, by name
+POOLS_MAX: Final = 16  # further pools of one node
+NAME_PATTERN: Final = "[a-z0-9][a-z0-9-]{0,31}"
+NAME_SYNTAX: Final = "1 to 32 of a-z, 0-9 and '-', starting with a letter or digit"
+_COUNTER_PREFIX: Final = "storage/"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolSample:
+    """What a node has measured of one pool. A figure that is None is unknown."""
+
+    storage: str = ""  # the name of a shared storage
+    offline: str = ""  # the cause
+    total_gb: int | None = None
+    free_gb: int | None = None
+    foreign_gb: int | None = None
+    reservation_gb: float = 0
+
+    @property
+    def counter(self) -> str:
+        """The `shared` of its supply."""
+        return self.storage and _COUNTER_PREFIX + self.storage
+
+    def limit_gb(self, ratio: Decimal) -> int | None:
+        if self.offline:
+            return 0
+        if self.total_gb is None or self.foreign_gb is None:
+            return None
+        return capacity.limit_disk_gb(self.total_gb, Decimal(f"{self.reservation_gb:.3f}"), self.foreign_gb, ratio)
+
+
+def pools_in(metrics: Mapping[str, Any]) -> dict[str, PoolSample]:
+    """Read the pools of a sample that the API has accepted. The fields of a newer release are left out."""
+    reported = metrics.get(METRIC)
+    if not isinstance(reported, Mapping):
+        return {}
+    return {
+        name: PoolSample(**{field: fields[field] for field in PoolSample.__slots__ if field in fields})
+        for name, fields in reported.items()
+    }
+
+
+def is_pool_name(text: str) -> bool:
+    return re.fullmatch(NAME_PATTERN, text) is not None
+
+
+def resource_name(pool: str) -> str:
+    return POOL_PREFIX + pool
+
+
+def pool_of(resource: str) -> str | None:
+    return resource.removeprefix(POOL_PREFIX) if resource.startswith(POOL_PREFIX) else None
+
+
+def storage_of(item: Supply | Holding) -> str:
+    return item.shared.removeprefix(_COUNTER_PREFIX)
+
+
+def needs_of(disks: Iterable[Disk]) -> tuple[Need, ...]:
+    sums = sorted(gb_by_pool(disks).items())
+    return tuple(Need(resource_name(pool), size_gb) for pool, size_gb in sums if pool != DEFAULT_POOL)
+
+
+def shared_pools(holdings: Iterable[Holding], elsewhere: Iterable[Supply | Holding]) -> frozenset[str]:
+    """Return the further pools of a charge that are the same storage on another node, online or not."""
+    there = {(item.name, item.shared) for item in elsewhere if item.shared}
+    pools = (pool_of(holding.name) for holding in holdings if (holding.name, holding.shared) in there)
+    return frozenset(filter(None, pools))
+
+
+def unknown_pool(pool: str, resources: Iterable[str]) -> str:
+    """`resources` are the names of all that nodes declare."""
+    known = [DEFAULT_POOL, *sorted(set(filter(None, map(pool_of, resources))))]
+    advice = did_you_mean(nearest(pool, known)) or f"; the pools are {', '.join(known)}"
+    return f"no node has a storage pool called {pool}{advice}"
