@@ -1,6 +1,7 @@
 """Reads what each node can do for a moving guest."""
 
 import json
+from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
@@ -8,6 +9,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.node import NodeAbilities
+from fleet.model.resources import POOL_PREFIX
+from fleet.model.supply import Declarer
 
 # compat(0.1.0): the reports of builds before it lack `resizes` and `evacuates`.
 NODES = Sql("""
@@ -17,6 +20,10 @@ NODES = Sql("""
         n.worker IS NULL OR JSON_EXTRACT(n.worker, '$.resizes') IS NOT NULL AS resizes,
         JSON_EXTRACT(n.worker, '$.evacuates') IS NOT NULL AS evacuates
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
+""")
+SHARED_POOLS = Sql(f"""
+    SELECT r.node_id, r.name, r.shared FROM nodes n JOIN node_resources r ON r.node_id = n.id
+    WHERE r.declared_by = '{Declarer.POOLS}' AND r.shared <> ''
 """)
 
 
@@ -33,6 +40,9 @@ def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def listing(db: Database) -> list[NodeAbilities]:
+    shared_pools = defaultdict(set)
+    for row in SHARED_POOLS.all(db):
+        shared_pools[row["node_id"]].add((row["name"].removeprefix(POOL_PREFIX), row["shared"]))
     nodes = []
     for row in NODES.all(db):
         landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
@@ -47,6 +57,7 @@ def listing(db: Database) -> list[NodeAbilities]:
             landing=MigrationEndpoint(**landing, **cpus) if landing else None,
             resizes=bool(row["resizes"]),
             evacuates=bool(row["evacuates"]),
+            shared_pools=frozenset(shared_pools[row["id"]]),
         )
         nodes.append(node)
     return nodes

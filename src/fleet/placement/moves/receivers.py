@@ -6,11 +6,15 @@
 | rebuild | gets a new disk                   | is simulated like the source, or has a worker that evacuates |
 | restart | boots from its disk               | could rebuild it, and uses the same shared storage           |
 | place   | is only placed; its owner runs it | has no worker, and is simulated only if the source is        |
+
+After a loss, a disk *survives* if another node has the shared storage of its pool, even offline. A guest restarts if
+all its disks survive. However it comes back, its receiver must reach every disk that survives.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.node import NodeAbilities
 
 
@@ -21,7 +25,9 @@ class Way(Enum):
     PLACE = auto()
 
 
-def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way) -> bool:
+def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way, surviving: Collection[str] = ()) -> bool:
+    if surviving and not reachable_pools(source, node).issuperset(surviving):
+        return False
     if way is Way.MIGRATE:
         group = migration_group(source)
         return group is not None and group == migration_group(node)
@@ -32,13 +38,16 @@ def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way) -> bool:
     return node.is_simulated if source.is_simulated else node.evacuates
 
 
-def receivers(source: NodeAbilities, nodes: Collection[NodeAbilities], way: Way) -> list[str]:
+def receivers(
+    source: NodeAbilities, nodes: Collection[NodeAbilities], way: Way, surviving: Collection[str] = ()
+) -> list[str]:
     """Return the names of the other nodes that can receive the guest, sorted."""
-    return sorted(node.name for node in nodes if node.node_id != source.node_id and can_receive(source, node, way))
+    others = (node for node in nodes if node.node_id != source.node_id)
+    return sorted(node.name for node in others if can_receive(source, node, way, surviving))
 
 
 def way_after_loss(source: NodeAbilities, *, is_shared: bool) -> Way:
-    """Return how the guests of a dead node get to another. `is_shared` is the result of `disk_survives`."""
+    """Return how a guest of a dead node gets to another. `is_shared`: all its disks survive."""
     if not source.has_worker and not source.is_simulated:
         return Way.PLACE
     return Way.RESTART if is_shared else Way.REBUILD
@@ -51,6 +60,22 @@ def migration_group(node: NodeAbilities) -> int | None:
 
 def shares_storage(source: NodeAbilities, node: NodeAbilities) -> bool:
     return bool(source.storage) and node.storage == source.storage
+
+
+def mounts_of(node: NodeAbilities) -> frozenset[tuple[str, str]]:
+    """Return the node's shared pools, `default` too. Two nodes with an equal entry see the same disks."""
+    return node.shared_pools | {(DEFAULT_POOL, node.storage)} if node.storage else node.shared_pools
+
+
+def reachable_pools(source: NodeAbilities, node: NodeAbilities) -> frozenset[str]:
+    """Return the pools of the source whose disks the node sees too."""
+    return frozenset(pool for pool, _ in mounts_of(source) & mounts_of(node))
+
+
+def surviving_pools(source: NodeAbilities, nodes: Iterable[NodeAbilities], pools: Iterable[str]) -> frozenset[str]:
+    """Return those of a guest's pools that some other node reaches."""
+    reached = (reachable_pools(source, node) for node in nodes if node.node_id != source.node_id)
+    return frozenset[str]().union(*reached).intersection(pools)
 
 
 def disk_survives(source: NodeAbilities, nodes: Collection[NodeAbilities]) -> bool:
