@@ -117,6 +117,44 @@ def test_guest_boots_with_its_seed_and_stops_at_power_button(
     wait_until(lambda: "tiny" not in libvirt_host.run(["virsh", "list", "--name"]).stdout, BOOT_SECONDS_MAX)
 
 
+def test_tiny_links_data_disks_by_serial_while_they_come_and_go(
+    libvirt_host: LibvirtHost, tiny_image: TinyImage, tmp_path: Path
+) -> None:
+    script = """#!/bin/sh
+    while sleep 0.2; do echo disks: $(for link in /dev/disk/by-id/*; do
+      echo "${link##*/}=$(($(blockdev --getsz $link) / 2048))"
+    done).; done
+    """
+    (tmp_path / "seed.iso").write_bytes(seed(uuid=UUID, name="db", ssh_keys=[], user_data=script, mac_addresses=[]))
+    libvirt_host.run(["qemu-img", "create", "-q", "-f", "qcow2", tmp_path / "disk.qcow2", "1G"])
+    longest = "logs-with-a-long-nam"
+    for name, size_mb in (("data", 2), (longest, 3)):
+        (tmp_path / name).write_bytes(bytes(size_mb * 2**20))
+    # The guest finds this disk before its root disk.
+    devices = f"""
+    <disk type='file'>
+      <source file='{tmp_path}/data'/><target dev='vdc'/><serial>data</serial><address type='pci' bus='1'/>
+    </disk>
+    <controller type='pci' model='pcie-root-port' index='6'/>
+    """
+    domain = TINY_GUEST.format(uuid=UUID, image=tiny_image, folder=tmp_path, ssh=free_port(), http=free_port())
+    (tmp_path / "guest.xml").write_text(domain.replace("<devices>", f"<devices>{devices}"))
+
+    def expect(links: str) -> None:
+        wait_until(lambda: f"disks: {links}." in (tmp_path / "console.log").read_text(), BOOT_SECONDS_MAX)
+
+    libvirt_host.run(["virsh", "create", tmp_path / "guest.xml"])
+    try:
+        expect("virtio-data=2")
+        libvirt_host.run(["virsh", "attach-disk", "tiny", tmp_path / longest, "vdd", "--serial", longest])
+        expect(f"virtio-data=2 virtio-{longest}=3")
+        libvirt_host.run(["virsh", "detach-disk", "tiny", "vdc"])
+        expect(f"virtio-{longest}=3")
+    finally:
+        libvirt_host.run(["virsh", "destroy", "tiny"])
+    assert not any((tmp_path / "data").read_bytes())
+
+
 def test_libvirtd_comes_back_after_crash_and_finds_its_guests(libvirt_host: LibvirtHost) -> None:
     start_paused_guest(libvirt_host)
 

@@ -1,8 +1,8 @@
 """The image `tiny`: the distribution's cloud kernel and an initramfs of busybox and dropbear.
 
 It boots in 96 MiB and prints `FLEET-UP`. It reads a cloud-init NoCloud seed, takes addresses by DHCP and serves SSH on
-port 22 and a page on port 80. The ACPI power button turns it off. The first disk is formatted if it is empty and is
-mounted at `/data`, where the SSH host key is kept too.
+port 22 and a page on port 80. The ACPI power button turns it off. The root disk is formatted if it is empty and is
+mounted at `/data`, where the SSH host key is kept too. Data disks are only linked, as `/dev/disk/by-id/virtio-NAME`.
 
 The serial port has a root shell, and `service ssh stop|start` switches the SSH server. User data that starts with `#!`
 runs at each boot until it has once reached its end.
@@ -46,10 +46,19 @@ exec </dev/ttyS0 >/dev/ttyS0 2>&1
 echo FLEET-UP
 for module in $(cat /modules/order); do insmod /modules/$module; done
 
+# Listen before the first look at the disks, so that none is missed.
+mkdir -p /dev/disk/by-id
+uevent /etc/hotplug &
+for try in $(seq 100); do grep -q " $! " /proc/net/netlink && break; done
+
 name=tiny
 uuid=
 data=
 for disk in /dev/vd? /dev/sr?; do
+  serial=
+  read -r serial 2>/dev/null <"/sys/block/${disk#/dev/}/serial"
+  [ -z "$serial" ] || ln -sf "../../${disk#/dev/}" "/dev/disk/by-id/virtio-$serial"
+  [ "${serial:-root}" = root ] || continue
   # the label of an ISO 9660 file system
   case $(dd if="$disk" bs=1 skip=32808 count=6 2>/dev/null) in
   cidata | CIDATA) mount -t iso9660 -o ro "$disk" /seed ;;
@@ -86,10 +95,8 @@ if [ "$(head -c 2 /seed/user-data 2>/dev/null)" = '#!' ] && [ ! -e "/data/.user-
   echo "::once:/etc/run-user-data $uuid" >>/etc/inittab
 fi
 
-# Use the vCPUs and the memory that a resize adds.
+# Use the memory that a resize adds.
 echo online >/sys/devices/system/memory/auto_online_blocks
-read -r empty_sockets </sys/devices/system/cpu/offline
-[ -z "$empty_sockets" ] || uevent sh -c '[ "$ACTION $SUBSYSTEM" != "add cpu" ] || echo 1 >"/sys$DEVPATH/online"' &
 
 ip link set lo up
 for interface in $(cd /sys/class/net && ls -d eth*); do
@@ -97,6 +104,20 @@ for interface in $(cd /sys/class/net && ls -d eth*); do
   udhcpc -f -S -i "$interface" -s /etc/lease -x "hostname:$name" -A 3 >/dev/null 2>&1 &
 done
 exec /bin/init
+"""
+HOTPLUG: Final = r"""#!/bin/sh
+case "$ACTION $SUBSYSTEM $DEVTYPE" in
+"add cpu ") echo 1 >"/sys$DEVPATH/online" ;;
+"add block disk")
+  read -r serial 2>/dev/null <"/sys$DEVPATH/serial"
+  [ -z "$serial" ] || ln -sf "../../$DEVNAME" "/dev/disk/by-id/virtio-$serial"
+  ;;
+"remove block disk")
+  for link in /dev/disk/by-id/*; do
+    [ "$(readlink "$link")" != "../../$DEVNAME" ] || rm "$link"
+  done
+  ;;
+esac
 """
 LEASE: Final = r"""#!/bin/sh
 listens() { netstat -ltn | grep -q ":$1 "; }
@@ -170,6 +191,7 @@ def build(kernel: Path, root: Path, target: Path) -> None:
     dropbear = program("sbin/dropbear")
     files: dict[str, tuple[int, bytes]] = {
         "init": (0o755, INIT.encode()),
+        "etc/hotplug": (0o755, HOTPLUG.encode()),
         "etc/lease": (0o755, LEASE.encode()),
         "etc/run-user-data": (0o755, RUN_USER_DATA.encode()),
         "etc/ssh-server": (0o755, SSH_SERVER.encode()),
