@@ -17,7 +17,8 @@ from fleet.model.supply import needs_keeping
 def plan_for(db: Source, instance: InstanceView, data_disks: Sequence[Disk], unconfirmed: Collection[str]) -> Plan:
     """Return a plan without guards, which is outdated if the instance has changed since it was read.
 
-    The charge of a moving instance cannot change, so the ledger then refuses the plan.
+    The charge of a moving instance cannot change, so the ledger then refuses the plan. `AlreadyPlaced` does not prove
+    that it was written: another change may have given the charge the same size.
     """
     change = InstanceChange(
         uuid=instance.uuid,

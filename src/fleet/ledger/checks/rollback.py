@@ -31,8 +31,9 @@ FEATURES: Final = (
         users=Sql("""
             SELECT namespace, name, uuid FROM instances i WHERE state <> 'deleted' AND (
                 JSON_EXTRACT(request, '$.custom_resources') IS NOT NULL
-                OR EXISTS (SELECT 1 FROM charges c
-                    WHERE c.instance_uuid = i.uuid AND c.role = 'incoming' AND c.holdings IS NOT NULL))
+                OR EXISTS (SELECT 1 FROM charges c JOIN charges own ON own.instance_uuid = c.instance_uuid
+                    WHERE c.instance_uuid = i.uuid AND c.role = 'incoming' AND c.holdings IS NOT NULL
+                        AND own.role = 'primary' AND COALESCE(own.holdings, '') <> c.holdings))
             ORDER BY namespace, name LIMIT :limit
         """),
         remedy="delete the instance, or resize it with --resource NAME=0",
@@ -71,7 +72,7 @@ FEATURES: Final = (
         since="r0021",
         name="snapshots of data disks",
         users=Sql("""
-            SELECT namespace, name, uuid FROM disk_snapshots WHERE state = 'ready' AND data_disks IS NOT NULL
+            SELECT namespace, name, uuid FROM disk_snapshots WHERE state = 'ready' AND INSTR(data_disks, 'sha256') > 0
             ORDER BY namespace, name LIMIT :limit
         """),
         remedy="export the snapshot's disks, and delete it",

@@ -1,16 +1,20 @@
 """`verify-ledger`: recomputes every counter from the charges and lists the differences. It takes no locks."""
 
+import json
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import storages
+from fleet.ledger.capacity import charges, storages
 from fleet.ledger.checks import expected_holdings, expected_totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
-from fleet.model.resources import DIMENSIONS
+from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
+from fleet.model.resources import DIMENSIONS, POOL_PREFIX
+from fleet.model.storage_pools import pool_of
 
 WITHOUT_INSTANCE = Sql("""
     SELECT ch.*, COALESCE(i.state, 'absent') AS problem
@@ -36,6 +40,14 @@ CHARGED_ELSEWHERE = Sql("""
     SELECT i.uuid, i.node_id, ch.node_id AS charged_node_id FROM instances i
     JOIN charges ch ON ch.instance_uuid = i.uuid AND ch.role = 'primary'
     WHERE i.state <> 'deleted' AND (i.node_id IS NULL OR i.node_id <> ch.node_id) ORDER BY i.uuid
+""")
+WITH_DATA_DISKS = Sql(f"""
+    SELECT i.uuid, i.disk_gb, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
+        ch.disk_gb AS charged_gb, ch.holdings
+    FROM charges ch JOIN instances i ON i.uuid = ch.instance_uuid
+    WHERE ch.role = 'primary'
+        AND (JSON_EXTRACT(i.request, '$.data_disks') IS NOT NULL OR INSTR(ch.holdings, '{POOL_PREFIX}') > 0)
+    ORDER BY i.uuid
 """)
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} ORDER BY n.id")
 SUPPLIES_OVER = Sql(f"""
@@ -103,6 +115,21 @@ def _differences(conn: Connection) -> Iterator[Difference]:
         yield Difference(f"instance {row.uuid}", "charge", "absent", f"node {row.node_id}")
     for row in CHARGED_ELSEWHERE.run(conn):
         yield Difference(f"instance {row.uuid}", "node_id", str(row.node_id), f"charged to {row.charged_node_id}")
+    yield from _disk_differences(conn)
+
+
+def _disk_differences(conn: Connection) -> Iterator[Difference]:
+    for row in WITH_DATA_DISKS.run(conn):
+        data_disks = disks_from_json(json.loads(row.data_disks or "[]"))
+        listed = gb_by_pool(with_root(row.disk_gb, data_disks))
+        charged = Counter({DEFAULT_POOL: row.charged_gb})
+        for holding in charges.holdings_of(row.holdings):
+            pool = pool_of(holding.name)
+            if pool is not None:
+                charged[pool] += holding.amount
+        for name in sorted({*listed, *charged}):
+            if listed[name] != charged[name]:
+                yield Difference(f"charge {row.uuid}", f"GiB in pool {name}", charged[name], listed[name])
 
 
 def _over_limit(conn: Connection) -> Iterator[OverLimit]:
