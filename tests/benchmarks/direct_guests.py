@@ -20,7 +20,8 @@ from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, domain_xml
-from fleet.hypervisor.guest_files import seed, write_empty_qcow2
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.guest_files import seed
 from fleet.hypervisor.host import Host, read_host
 from fleet.hypervisor.image_file import GIB
 from fleet.model.network import parse_networks

@@ -12,6 +12,7 @@ from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, Hypervisor,
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_file import GIB, read_facts
 from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.features import Feature
 from fleet.model.image import ImageFormat
@@ -52,14 +53,14 @@ def test_copy_is_a_whole_qcow2_until_it_is_discarded_or_its_domain_deleted(drive
 
     for remove in (driver.discard_copy, driver.delete):
         copy = driver.copy_out(UUID, no_progress, never)
-        with copy.disk.open("rb") as file:
-            facts = read_facts(file, "the copy", copy.disk.stat().st_size)
+        with copy.disks[ROOT].path.open("rb") as file:
+            facts = read_facts(file, "the copy", copy.disks[ROOT].path.stat().st_size)
         assert (facts.format, facts.disk_bytes) == (ImageFormat.QCOW2, 2 * GIB)
-        assert (copy.disk_gb, copy.variables, copy.frozen) == (2, None, False)
+        assert (copy.disks[ROOT].size_gb, copy.variables, copy.frozen) == (2, None, False)
         assert state(driver) == (DomainState.RUNNING, False)
         remove(UUID)
         remove(UUID)
-        assert not copy.disk.exists()
+        assert not copy.disks[ROOT].path.exists()
 
     with pytest.raises(HypervisorError) as caught:
         driver.copy_out(UUID, no_progress, never)
@@ -85,14 +86,16 @@ def test_copy_keeps_saved_memory_and_restore_discards_it(driver: Hypervisor) -> 
 
 
 def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_path: Path) -> None:
-    source = DiskSource(incoming(empty_disk(tmp_path)))
+    source = DiskSource({ROOT: incoming(empty_disk(tmp_path))})
     with pytest.raises(HypervisorError) as caught:
         driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
     assert caught.value.fault is Fault.NO_SUCH_DOMAIN
 
     driver.install_disk(RESTORED, source, no_progress, never)
     driver.create(RESTORED)
-    unread = DiskSource(replace(source.disk, chunks=lambda: pytest.fail("the domain has its disk already")))
+    unread = DiskSource(
+        {ROOT: replace(source.disks[ROOT], chunks=lambda: pytest.fail("the domain has its disk already"))}
+    )
     driver.install_disk(RESTORED, unread, no_progress, never)
     driver.create(RESTORED)
 
@@ -103,26 +106,26 @@ def test_create_from_a_smaller_snapshot_can_be_repeated(driver: Hypervisor, tmp_
 
 def test_disk_size_is_read_from_the_disk_in_every_state(driver: Hypervisor) -> None:
     driver.create(SPEC)
-    assert driver.disk_sizes()[UUID] == 2
+    assert driver.disk_sizes()[UUID][ROOT] == 2
     driver.resize(UUID, driver.sizes(UUID).current._replace(disk_gb=3))
-    assert driver.disk_sizes()[UUID] == 3
+    assert driver.disk_sizes()[UUID][ROOT] == 3
     driver.stop(UUID, force=True)
-    assert driver.disk_sizes()[UUID] == 3
+    assert driver.disk_sizes()[UUID][ROOT] == 3
 
 
 def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Path) -> None:
     good = incoming(empty_disk(tmp_path))
     content = content_of(good)
     problems = {
-        "is cut short": DiskSource(replace(good, chunks=lambda: [content[:-1]])),
-        "has more than": DiskSource(replace(good, chunks=lambda: [content, b"\0"])),
-        "its SHA-256 is": DiskSource(replace(good, chunks=lambda: [content[:-1], b"\1"])),
-        "has 3 of its 4 bytes": DiskSource(good, variables=replace(incoming(b"vars"), chunks=lambda: [b"var"])),
-        "is truncated": DiskSource(incoming(content[:100_000])),
-        "its backing file": DiskSource(incoming(empty_disk(tmp_path, base=tmp_path / "other.raw"))),
-        "keeps its data in another file": DiskSource(incoming(content[:79] + b"\4" + content[80:])),
-        "is not a qcow2 file": DiskSource(incoming(BOOT_SECTOR)),
-        "too small for the snapshot, which has 3 GiB": DiskSource(incoming(empty_disk(tmp_path, disk_gb=3))),
+        "is cut short": DiskSource({ROOT: replace(good, chunks=lambda: [content[:-1]])}),
+        "has more than": DiskSource({ROOT: replace(good, chunks=lambda: [content, b"\0"])}),
+        "its SHA-256 is": DiskSource({ROOT: replace(good, chunks=lambda: [content[:-1], b"\1"])}),
+        "has 3 of its 4 bytes": DiskSource({ROOT: good}, variables=replace(incoming(b"vars"), chunks=lambda: [b"var"])),
+        "is truncated": DiskSource({ROOT: incoming(content[:100_000])}),
+        "its backing file": DiskSource({ROOT: incoming(empty_disk(tmp_path, base=tmp_path / "other.raw"))}),
+        "keeps its data in another file": DiskSource({ROOT: incoming(content[:79] + b"\4" + content[80:])}),
+        "is not a qcow2 file": DiskSource({ROOT: incoming(BOOT_SECTOR)}),
+        "too small for the snapshot, which has 3 GiB": DiskSource({ROOT: incoming(empty_disk(tmp_path, disk_gb=3))}),
     }
     driver.create(SPEC)
     driver.save(UUID, no_progress, never)
@@ -133,7 +136,7 @@ def test_bad_snapshot_or_cancel_changes_nothing(driver: Hypervisor, tmp_path: Pa
             driver.install_disk(RESTORED, source, no_progress, never, replaces=True)
         assert (caught.value.by_request, caught.value.transient) == (True, False)
     with pytest.raises(HypervisorError, match="cancelled"):
-        driver.install_disk(RESTORED, DiskSource(good), no_progress, lambda: True, replaces=True)
+        driver.install_disk(RESTORED, DiskSource({ROOT: good}), no_progress, lambda: True, replaces=True)
 
     assert state(driver) == (DomainState.SHUT_OFF, True)
     assert Feature.SNAPSHOTS not in driver.guest(UUID).features

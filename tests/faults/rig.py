@@ -20,7 +20,8 @@ from fleet.agent.dispatch import carry_out
 from fleet.agent.drivers import simulated_drivers
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
-from fleet.hypervisor.simulated import FaultPlan, SimulatedHypervisor
+from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated_faults import FaultPlan
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql

@@ -12,8 +12,11 @@ from typing import Any
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.network import parse_networks
+from fleet.model.pool_setting import PoolLocation
+from fleet.pool_folders import PoolFolders, PoolMark
 from tests.hypervisor.conftest import TinyImage
 
 LIBRARIES = ("nl-", "ssh", "yajl", "tirpc", "numa", "virt")
@@ -33,19 +36,32 @@ def load_binding(packages: Path) -> Any:
 
 
 def open_driver(
-    uri: str, folder: Path, *, networks: str = "user=user", migration_uri: str = "", shared: Path | None = None
+    uri: str,
+    folder: Path,
+    *,
+    networks: str = "user=user",
+    migration_uri: str = "",
+    shared: Path | None = None,
+    **pools: PoolLocation,
 ) -> LibvirtHypervisor:
     """Return a driver that keeps guests and images in `folder`, which QEMU has to reach under the same path."""
     images = ImageCache(folder / "images", api_urls=(), token=str, reservation_bytes=0)
+    default = PoolLocation(str((shared or folder) / "guests"), "nfs" if shared else "")
     return LibvirtHypervisor(
         uri,
-        folder=(shared or folder) / "guests",
-        shares_folder=shared is not None,
+        pools=PoolFolders({DEFAULT_POOL: default, **pools}, notes=str(folder)),
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,
         firmware_descriptors=(folder / "firmware",),
     )
+
+
+def marked_pool(folder: Path, storage: str = "") -> PoolLocation:
+    """Make a further pool that has the name of its folder."""
+    folder.mkdir(parents=True, exist_ok=True)
+    PoolMark(folder.name, fixed_size_gb=100).write(folder)
+    return PoolLocation(str(folder), storage)
 
 
 def put_tiny(image: TinyImage, folder: Path) -> Image:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DiskSource, Hypervisor, IncomingFile, never, no_progress
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.disks import ROOT
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.image_files import digest
 
@@ -28,7 +29,7 @@ def incoming(content: bytes) -> IncomingFile:
 def take_snapshot(driver: Hypervisor, uuid: str) -> DiskSource:
     copy = driver.copy_out(uuid, no_progress, never)
     variables = None if copy.variables is None else incoming(copy.variables.read_bytes())
-    source = DiskSource(incoming(copy.disk.read_bytes()), variables)
+    source = DiskSource({ROOT: incoming(copy.disks[ROOT].path.read_bytes())}, variables)
     driver.discard_copy(uuid)
     return source
 

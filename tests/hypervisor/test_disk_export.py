@@ -15,6 +15,7 @@ from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress
 from fleet.hypervisor.disk_copy import DiskCopy
 from fleet.hypervisor.disk_export import DiskExport, sockets_folder
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
@@ -71,17 +72,21 @@ def test_copy_shows_the_moment_of_its_start_and_boots_alone(
 
     expected = tmp_path / "expected.raw"
     expected.write_bytes(IMAGE_CONTENT[:MIB] + b"\7" * MIB + b"\0" * MIB + IMAGE_CONTENT[3 * MIB :])
-    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disk, expected], check=True)
-    info = json.loads(subprocess.check_output(["qemu-img", "info", "-f", "qcow2", "--output=json", copy.disk]))
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disks[ROOT].path, expected], check=True)
+    info = json.loads(
+        subprocess.check_output(["qemu-img", "info", "-f", "qcow2", "--output=json", copy.disks[ROOT].path])
+    )
     assert ("backing-filename" in info, info["virtual-size"]) == (False, 2**30)
-    assert copy.disk.stat().st_size < MIB
-    assert copy.disk.stat().st_mode & 0o077 == 0
+    assert copy.disks[ROOT].path.stat().st_size < MIB
+    assert copy.disks[ROOT].path.stat().st_mode & 0o077 == 0
     assert leftovers(driver) == ["drafts"]
     libvirt_host.run(["qemu-io", "-rU", "-f", "qcow2", "-c", "read -P 9 1M 64k", driver.folder / UUID / "disk.qcow2"])
 
     serial = tmp_path / "serial"
     plain_qemu = ["qemu-system-x86_64", "-m", "16", "-nodefaults", "-display", "none", "-serial", f"file:{serial}"]
-    libvirt_host.run([*plain_qemu, "-drive", f"file={copy.disk},format=qcow2", "-daemonize", "-pidfile", "export.pid"])
+    libvirt_host.run(
+        [*plain_qemu, "-drive", f"file={copy.disks[ROOT].path},format=qcow2", "-daemonize", "-pidfile", "export.pid"]
+    )
     try:
         wait_until(lambda: serial.read_bytes() == b"U", seconds=BOOT_SECONDS_MAX, what="the boot of the copy")
     finally:

@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, never, no_progress
+from fleet.hypervisor.disk_files import OWN_DISK
 from fleet.hypervisor.disk_install import DiskInstall
 from fleet.hypervisor.firmware import VARIABLES
-from fleet.hypervisor.guest_files import OWN_DISK
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.features import Feature
 from fleet.model.image import Firmware
 from fleet.model.sizes import Size
@@ -39,7 +40,7 @@ def driver(libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path):
 def assert_guest_sees(driver: LibvirtHypervisor, uuid: str, expected: Path) -> None:
     """A snapshot reads through the guest's QEMU, so it would also show a base that only the domain names."""
     seen = expected.with_name("seen.qcow2")
-    seen.write_bytes(content_of(take_snapshot(driver, uuid).disk))
+    seen.write_bytes(content_of(take_snapshot(driver, uuid).disks[ROOT]))
     subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", seen, expected], check=True)
 
 
@@ -95,7 +96,7 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     second.delete(UUID, keep_disks=True)
     heir = open_driver(nodes[0].host.uri, nodes[0].folder, migration_uri=nodes[0].host.uri, shared=nodes[1].folder)
     outdated = replace(restored, own_disk=False, reuses_disk=True)
-    heir.receive(outdated, shared=True)
+    heir.receive(outdated, shared_pools=frozenset([DEFAULT_POOL]))
     heir.create(outdated)
     assert_guest_sees(heir, UUID, expected)
     assert Feature.SNAPSHOTS in heir.guest(UUID).features

@@ -14,6 +14,7 @@ from fleet.hypervisor import libvirt_driver
 from fleet.hypervisor.connection import import_libvirt, in_thread
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
 from fleet.hypervisor.domain_xml import domain_xml
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import Size
@@ -83,18 +84,24 @@ def test_move_that_is_cancelled_half_way_leaves_guest_serving(nodes: list[Node],
 def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[Node], booted: DomainSpec) -> None:
     a, b = nodes
     b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.host.uri, shared=a.folder))
-    b.driver.receive(booted, shared=True)
+    b.driver.receive(booted, shared_pools=frozenset([DEFAULT_POOL]))
     limit_speed(a, 1)
     updates: list[str] = []
 
     with pytest.raises(HypervisorError, match="cancelled"):
         a.driver.migrate(
-            MigrationSpec(UUID, b.landing, shared=True, progress=updates.append, cancelled=lambda: len(updates) > 2)
+            MigrationSpec(
+                UUID,
+                b.landing,
+                shared_pools=frozenset([DEFAULT_POOL]),
+                progress=updates.append,
+                cancelled=lambda: len(updates) > 2,
+            )
         )
     assert UUID in page_of(a.driver)
     assert not b.driver.has_own_copy(UUID)
     limit_speed(a, 1000)
-    a.driver.migrate(MigrationSpec(UUID, b.landing, shared=True))
+    a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=frozenset([DEFAULT_POOL])))
 
     assert UUID in page_of(b.driver)
     assert not a.driver.has_own_copy(UUID)

@@ -16,6 +16,7 @@ import pytest
 from fleet.hypervisor import pki
 from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of, wait_until_it_serves
@@ -121,7 +122,8 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
         monkeypatch.setattr(libvirt, "VIR_MIGRATE_LIVE", libvirt.VIR_MIGRATE_LIVE | libvirt.VIR_MIGRATE_UNSAFE)
     a.driver.create(spec)
     wait_until_it_serves(a.driver)
-    b.driver.receive(spec, shared=shared)
+    shared_pools = frozenset([DEFAULT_POOL] if shared else [])
+    b.driver.receive(spec, shared_pools=shared_pools)
     domain = libvirt.open(a.host.uri).lookupByUUIDString(UUID)
     sent = {"transferred": 0}
 
@@ -132,13 +134,13 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
 
     domain.migrateSetMaxSpeed(4)
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, b.landing, shared=shared, cancelled=is_well_under_way))
+        a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=shared_pools, cancelled=is_well_under_way))
 
     assert sent["multifd-bytes"] > 0.95 * sent["transferred"]
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
     domain.migrateSetMaxSpeed(1000)
-    a.driver.migrate(MigrationSpec(UUID, b.landing, shared=shared))
+    a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=shared_pools))
     assert UUID in page_of(b.driver)
 
 

@@ -17,6 +17,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.guest_files import host_name, seed, write_guest_files
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.network_config import seed_version
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.interfaces import interfaces_of, version_1_macs
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
@@ -93,7 +94,7 @@ def test_host_name_is_made_from_name(name: str, expected: str) -> None:
 def written(folder: Path, **changes: Any) -> bytes:
     spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, networks=("lan", "dmz"))
     spec = replace(spec, ssh_keys=("ssh-ed25519 AAAA me",), user_data="#!/bin/sh\n", **changes)
-    return write_guest_files(folder, spec, CachedFiles()).seed.read_bytes()
+    return write_guest_files({DEFAULT_POOL: folder}, spec, CachedFiles()).seed.read_bytes()
 
 
 @pytest.mark.parametrize("names", [{}, {"name": "renamed", "host_name": "web"}])

@@ -11,6 +11,7 @@ import pytest
 
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progress
 from fleet.ledger.records import operations
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
@@ -156,7 +157,7 @@ def test_sleeping_guest_and_its_fork_restart_on_image_of_another_node(uris: dict
     shutil.rmtree(tmp_path / "n1/images")
 
     for spec in (source, copy):
-        b.receive(spec, shared=True)
+        b.receive(spec, shared_pools=frozenset([DEFAULT_POOL]))
         b.create(replace(spec, reuses_disk=True, starts=spec is copy))
         a.delete(spec.uuid, keep_disks=True)
     for spec, new in zip((source, copy), later, strict=True):
@@ -178,8 +179,8 @@ def test_stopped_guest_moves_and_starts_on_image_of_its_new_node(uris: dict[str,
     assert abilities is not None
     assert abilities.landing is not None
 
-    b.receive(spec, shared=True)
-    a.migrate(MigrationSpec(UUID, abilities.landing, running=False, shared=True))
+    b.receive(spec, shared_pools=frozenset([DEFAULT_POOL]))
+    a.migrate(MigrationSpec(UUID, abilities.landing, running=False, shared_pools=frozenset([DEFAULT_POOL])))
 
     assert (a.has_own_copy(UUID), b.has_own_copy(UUID)) == (False, False)
     shutil.rmtree(tmp_path / "n1/images")

@@ -8,7 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from fleet.hypervisor.contract import never, no_progress
-from fleet.hypervisor.guest_files import OWN_DISK
+from fleet.hypervisor.disk_files import OWN_DISK
+from fleet.model.disks import ROOT
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, take_snapshot, write_as_guest
@@ -40,7 +41,7 @@ def main(uri: str, folder: Path) -> None:
     driver.save(UUID, no_progress, never)
 
     copy = driver.copy_out(UUID, no_progress, never)
-    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disk, expected], check=True)
+    subprocess.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", copy.disks[ROOT].path, expected], check=True)
     driver.start(UUID)
     driver.delete(UUID)
     assert list(driver.folder.iterdir()) == []

@@ -6,6 +6,7 @@ Faults hide where operations meet, so instances and nodes with open operations a
 from collections.abc import Callable, Sequence
 from string import ascii_lowercase
 
+from fleet.model.disks import ROOT
 from fleet.services.operations.kinds import KINDS
 from tests.overlap.daemons import ROUNDS
 from tests.overlap.world import RENAMED, World
@@ -47,7 +48,7 @@ def guests_with_false_size(world: World) -> list[str]:
         row["name"]
         for row in world.instances()
         for node in world.nodes.values()
-        if node.node_id == row["node_id"] and node.host.disk_sizes().get(row["uuid"], 0) > row["disk_gb"]
+        if node.node_id == row["node_id"] and node.host.disk_sizes().get(row["uuid"], {}).get(ROOT, 0) > row["disk_gb"]
     ]
 
 

@@ -21,6 +21,7 @@ from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
     Abilities,
     ConsolePart,
+    CopiedDisk,
     DiskCopyOut,
     DomainSpec,
     Fault,
@@ -34,6 +35,7 @@ from fleet.hypervisor.contract import (
     refused,
 )
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReason, StopCause
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment, HardwareOffer
@@ -293,7 +295,7 @@ class Host(Hypervisor):
         self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
         self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
-    def copy_out(self, uuid, progress, cancelled, check_size):
+    def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
         self._existing(uuid)
         self._require_lock(uuid)
         self.copies.add(uuid)
@@ -308,7 +310,7 @@ class Host(Hypervisor):
         except HypervisorError:
             self.discard_copy(uuid)
             raise
-        return DiskCopyOut(disk=path, variables=None, disk_gb=disk_gb, frozen=False)
+        return DiskCopyOut(disks={ROOT: CopiedDisk(path, disk_gb)}, variables=None, frozen=False)
 
     def discard_copy(self, uuid):
         self.copies.discard(uuid)
@@ -321,7 +323,7 @@ class Host(Hypervisor):
         if not replaces and uuid in self.guests:
             return
         draft = self.scratch / f"{next(self.numbers)}.qcow2"
-        receive_file(source.disk, draft, no_progress, never)  # it would call these two by the real clock
+        receive_file(source.disks[ROOT], draft, no_progress, never)  # it would call these two by the real clock
         check_disk(draft, spec.disk_gb)
         raise_if_cancelled(cancelled)
         self.poll("copying")
@@ -438,7 +440,7 @@ class Host(Hypervisor):
         return GuestSizes(Size(*guest.live, disk_gb), Size(*guest.defined, disk_gb))
 
     def disk_sizes(self):
-        return {uuid: disk_gb for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
+        return {uuid: {ROOT: disk_gb} for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
 
     def adopt(self, uuid, name, namespace):
         guest = self._existing(uuid)
@@ -453,23 +455,24 @@ class Host(Hypervisor):
         if uuid in self.guests:
             self.guests[uuid].spec = replace(self.guests[uuid].spec, **asdict(record))
 
-    def delete(self, uuid, *, keep_disks=False):
+    def delete(self, uuid, *, keep_disks=False, pools=(DEFAULT_POOL,)):
         self.halt(uuid, StopCause.FORCED)
         self.guests.pop(uuid, None)
         self.discard_copy(uuid)
-        if not keep_disks:
+        if not keep_disks and DEFAULT_POOL in pools:
             self.folders.pop(uuid, None)
 
-    def set_aside(self, uuid, suffix):
+    def set_aside(self, uuid, suffix, pool=DEFAULT_POOL):
         kept = f"{uuid}.{suffix}"
         if uuid in self.folders and kept not in self.folders:
             self.folders[kept] = self.folders.pop(uuid)
         return kept if kept in self.folders else None
 
-    def has_own_copy(self, uuid):
+    def has_own_copy(self, uuid, pool=DEFAULT_POOL):
         return uuid in self.folders and self.folders[uuid].mark == ("copy", self.name)
 
-    def receive(self, spec, progress=None, *, shared=False):
+    def receive(self, spec, progress=None, *, shared_pools=frozenset()):
+        shared = DEFAULT_POOL in shared_pools
         if spec.uuid in self.guests:
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         if shared and self.disk(spec.uuid) is None:
@@ -511,7 +514,7 @@ class Host(Hypervisor):
         original = self._existing(spec.uuid)
         arriving = hardware_rules.hardware_on_arrival(original.describe(), spec, is_saved=original.is_saved)
         hardware.require_present(destination.offer, arriving)
-        self._mark_sending(spec.uuid, destination.name, shared=spec.shared)
+        self._mark_sending(spec.uuid, destination.name, shared=DEFAULT_POOL in spec.shared_pools)
         if original.state is DomainState.CRASHED:
             if spec.running:
                 raise refused("the guest's kernel has just panicked")
@@ -534,9 +537,9 @@ class Host(Hypervisor):
         copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         copy.spec = replace(copy.spec, hardware=arriving)
         destination.guests[spec.uuid] = copy
-        if not spec.shared:
+        if DEFAULT_POOL not in spec.shared_pools:
             destination.folders[spec.uuid].disk = Disk(self.disk_gb(spec.uuid), (self._entry("partial"),))
-        self.transfers[spec.uuid] = Transfer(destination, original, copy, spec.shared)
+        self.transfers[spec.uuid] = Transfer(destination, original, copy, DEFAULT_POOL in spec.shared_pools)
 
     def _abort_transfer(self, uuid: str) -> None:
         transfer = self.transfers.pop(uuid)

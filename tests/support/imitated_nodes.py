@@ -24,8 +24,11 @@ from unittest import mock
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated_state import read_state
 from fleet.measure.facts import GIB_BYTES, CpuCounts, FilesystemFacts, MemoryFacts
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import Domain
+from fleet.pool_folders import PoolFolders
 
 
 class Machine:
@@ -61,7 +64,8 @@ class Machine:
 class Libvirt(SimulatedHypervisor):
     """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
 
-    def __init__(self, node: str, *, folder: Path, **_options: object) -> None:
+    def __init__(self, node: str, *, pools: PoolFolders, **_options: object) -> None:
+        folder = pools.path_of(DEFAULT_POOL)
         (folder / "simulated-domains").mkdir(exist_ok=True)
         super().__init__(folder / "simulated-domains" / f"{node}.json")
 
@@ -88,22 +92,21 @@ class Libvirt(SimulatedHypervisor):
 
 def parse_domains_once() -> None:
     """The simulated driver parses its whole file in each call, which would be most of an idle node's work."""
-    read = SimulatedHypervisor._read
     parsed = {}
 
-    def read_if_changed(driver: SimulatedHypervisor):
+    def read_if_changed(path: Path):
         with suppress(FileNotFoundError):
-            content = driver.path.read_bytes()
-            known_content, state = parsed.get(driver.path, (None, None))
+            content = path.read_bytes()
+            known_content, state = parsed.get(path, (None, None))
             if content != known_content:
-                state = read(driver)
-                if driver.path.read_bytes() != content:
+                state = read_state(path)
+                if path.read_bytes() != content:
                     return state
-                parsed[driver.path] = (content, state)
+                parsed[path] = (content, state)
             return type(state)(*(copy(getattr(state, field.name)) for field in dataclasses.fields(state)))
-        return read(driver)
+        return read_state(path)
 
-    mock.patch.object(SimulatedHypervisor, "_read", read_if_changed).start()
+    mock.patch("fleet.hypervisor.simulated.read_state", read_if_changed).start()
 
 
 def do_nothing(*_arguments: object) -> None:

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec
-from fleet.hypervisor.simulated import FaultPlan, SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.simulated_faults import FaultPlan
 from fleet.model.config_value import ConfigError
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, sum_domains
 

@@ -8,6 +8,7 @@ from typing import Final
 
 from fleet.agent import update
 from fleet.hypervisor.contract import Hypervisor
+from fleet.model.disks import ROOT
 from fleet.model.domain import ComparedNode, Domain
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
@@ -23,10 +24,15 @@ _log = get_logger(__name__)
 def measured_domains(driver: Hypervisor) -> list[Domain]:
     """List the domains with the real size of their disks. The rest of a comparison does not depend on those."""
     domains = driver.domains()
-    sizes: Mapping[str, int] = {}
+    sizes: Mapping[str, Mapping[str, int]] = {}
     with logged_errors(_log, "disks.not_measured"):
         sizes = driver.disk_sizes() if domains else {}
-    return [replace(domain, real_disk_gb=sizes.get(domain.uuid)) for domain in domains]
+    measured = []
+    for domain in domains:
+        sizes_gb = dict(sizes.get(domain.uuid, {}))
+        root_gb = sizes_gb.pop(ROOT, None)
+        measured.append(replace(domain, real_disk_gb=root_gb, real_data_disks_gb=sizes_gb))
+    return measured
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from fleet.hypervisor.simulated import MAX_VCPUS, simulated_hypervisor
 from fleet.measure import SimulatedNode
 from fleet.measure.facts import Reservations
 from fleet.model.network import parse_networks
+from fleet.pool_folders import PoolFolders
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.telemetry import get_logger, logged_errors
 
@@ -54,11 +55,10 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
     try:
         driver = LibvirtHypervisor(
             settings.libvirt_uri,
-            folder=Path(settings.instances_path),
+            pools=PoolFolders.of(settings),
             networks=parse_networks(settings.node_networks),
             images=image_cache_of(settings),
             migration_uri=migration_uri_of(settings),
-            shares_folder=bool(settings.node_storage),
             dedicated_cpus=settings.node_dedicated_cpus,
         )
         driver.abilities()

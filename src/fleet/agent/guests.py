@@ -11,6 +11,7 @@ from fleet.agent import panics, resize, update
 from fleet.agent.attempt import guest_info
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.model.disks import ROOT
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
@@ -117,7 +118,7 @@ class GuestWatcher:
         """Whether no guest of the last poll has a disk of another size than the ledger says."""
         charged = {guest.uuid: guest.disk_gb for guest in self.report.guests if guest.disk_gb and not guest.adopted}
         real = self.driver.disk_sizes() if charged else {}
-        return all(real[uuid] == charged[uuid] for uuid in real.keys() & charged.keys())
+        return all(real[uuid].get(ROOT, charged[uuid]) == charged[uuid] for uuid in real.keys() & charged.keys())
 
     def expect_change(self) -> bool:
         """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""

@@ -7,6 +7,7 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never
 from fleet.model.disk_snapshot import DiskSnapshot, Part
+from fleet.model.disks import ROOT
 from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.services.operations import restore
 from fleet.telemetry import get_logger, logged_errors
@@ -71,4 +72,4 @@ def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Calla
     if content := snapshot.contents.get(Part.VARIABLES):
         download = partial(attempt.store.download, attempt.leased, Part.VARIABLES)
         variables = IncomingFile(content.size_bytes, content.sha256, download)
-    return DiskSource(IncomingFile(snapshot.size_bytes, snapshot.sha256, disk), variables)
+    return DiskSource({ROOT: IncomingFile(snapshot.size_bytes, snapshot.sha256, disk)}, variables)

@@ -11,6 +11,7 @@ from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskCopyOut, HypervisorError, SizeCheck, file_errors, raise_if_cancelled
 from fleet.model.disk_snapshot import Part
+from fleet.model.disks import ROOT
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
@@ -76,14 +77,14 @@ def _discard(attempt: OperationAttempt) -> None:
 def _send(attempt: OperationAttempt, copy: DiskCopyOut) -> tuple[str, str]:
     """Return the SHA-256 of the disk and of the UEFI variables, which is empty without them."""
     with file_errors("the copy cannot be read", transient=True):
-        size_bytes = copy.disk.stat().st_size
+        size_bytes = copy.disks[ROOT].path.stat().st_size
         variables_size_bytes = copy.variables.stat().st_size if copy.variables else 0
     with transfer_errors():
         attempt.call(snapshot.reserve, size_bytes, variables_size_bytes)
     variables_sha256 = ""
     if copy.variables and variables_size_bytes:
         variables_sha256 = _upload(attempt, Part.VARIABLES, copy.variables, variables_size_bytes)
-    return _upload(attempt, Part.DISK, copy.disk, size_bytes), variables_sha256
+    return _upload(attempt, Part.DISK, copy.disks[ROOT].path, size_bytes), variables_sha256
 
 
 def _upload(attempt: OperationAttempt, part: Part, path: Path, size_bytes: int) -> str:

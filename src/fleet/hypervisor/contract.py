@@ -5,16 +5,18 @@ raises HypervisorError; it never reports "no domains".
 
 A method that waits for a guest, a download or a copy takes `cancelled`, and asks it about once a second or more often
 while it waits. After True it stops waiting and raises `Fault.CANCELLED`, unless its docstring says otherwise.
+
+A method that needs a further storage pool raises StorageOffline while that is offline, before it changes a file.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
-from fleet.model.disks import Disk, gb_by_pool, with_root
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.hardware import NO_HARDWARE, Assignment
@@ -51,6 +53,7 @@ class Fault(StrEnum):
     DOMAIN_DIFFERS = "domain_differs"
     STATE_UNREADABLE = "state_unreadable"
     DISK_LOCKED = "disk_locked"  # by another process, or by a dead host until its lease on the storage ends
+    DISK_IN_USE = "disk_in_use"  # the guest has not released it
     HARDWARE_CHANGED = "hardware_changed"  # the host lacks the guest's cores or pages; others may do
     DEVICE_MISSING = "device_missing"  # its address is empty, or holds another kind of device
     CANCELLED = "cancelled"
@@ -77,6 +80,14 @@ def refused(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail)
 
 
+def asleep() -> HypervisorError:
+    return refused("the guest is asleep; start it first")
+
+
+def disk_in_use(name: str, cause: str) -> HypervisorError:
+    return HypervisorError(Fault.DISK_IN_USE, f"the guest has not released disk {name}: {cause}", by_request=True)
+
+
 def unfit_request(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail, by_request=True)
 
@@ -101,7 +112,9 @@ class DomainSpec:
     name: str
     cpus: int
     memory_mb: int
-    disk_gb: int
+    disk_gb: int  # of the root disk
+    data_disks: tuple[Disk, ...] = ()
+    unconfirmed_disks: tuple[str, ...] = ()  # their files may be missing or smaller, because a change was cut short
     image: str = ""
     gpus: int = 0
     gpu_profile: str = ""
@@ -111,7 +124,8 @@ class DomainSpec:
     hardware: Assignment = NO_HARDWARE
     namespace: str = ""
     starts: bool = True  # False: `create` only defines the domain
-    reuses_disk: bool = False  # the disk holds data already, so a failed `create` keeps it
+    reuses_disk: bool = False  # all its disks hold data already
+    reused_disks: tuple[str, ...] = ()  # these do
     boot: Image | None = None  # None: an empty disk, unless it has `own_disk`
     own_disk: bool = False  # the disk comes from a snapshot and has no base; `boot` matters only if it is a kernel
     own_firmware: Firmware = Firmware.BIOS  # what boots such a disk
@@ -131,11 +145,15 @@ class DomainSpec:
 
     @property
     def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb)
+        return with_root(self.disk_gb, self.data_disks)
 
     @property
     def pools(self) -> tuple[str, ...]:
         return tuple(gb_by_pool(self.disks))
+
+    @property
+    def disks_with_data(self) -> tuple[Disk, ...]:
+        return tuple(disk for disk in self.disks if self.reuses_disk or disk.name in self.reused_disks)
 
     @property
     def record(self) -> DomainRecord:
@@ -171,6 +189,8 @@ class DomainSpec:
         if actual != wanted or not domain.owned or domain.adopted:
             text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {}; asked for {}, {}, {}, {}"
             raise HypervisorError(Fault.DOMAIN_DIFFERS, text.format(self.uuid, *actual, *wanted))
+        if set(domain.data_disks) != set(self.data_disks):
+            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {self.uuid} exists with other data disks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,20 +198,25 @@ class MigrationSpec:
     uuid: str
     landing: MigrationEndpoint
     running: bool = True  # False: the guest arrives paused, and the destination must stop it
-    shared: bool = False  # both nodes use the same storage, so no disk is copied
+    shared_pools: frozenset[str] = frozenset()  # the same storage on both nodes, so their disks are not copied
     progress: Progress = no_progress
     cancelled: Cancelled = never
     uefi_code: str = ""  # of the destination; see `Abilities`
     hardware: Assignment = NO_HARDWARE  # on the destination
 
 
+@dataclass(frozen=True, slots=True)
+class CopiedDisk:
+    path: Path  # a compressed qcow2 that names no other file
+    size_gb: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskCopyOut:
     """The files of a snapshot on its node. The worker can read them until `discard_copy`."""
 
-    disk: Path  # a compressed qcow2 that names no other file
+    disks: Mapping[str, CopiedDisk]  # by name
     variables: Path | None  # of UEFI; None: the guest has none
-    disk_gb: int
     frozen: bool  # the guest's agent had frozen the file systems at the moment of the copy
 
 
@@ -206,7 +231,7 @@ class IncomingFile:
 class DiskSource:
     """The files of a snapshot on their way to a node."""
 
-    disk: IncomingFile
+    disks: Mapping[str, IncomingFile]  # by name
     variables: IncomingFile | None = None
 
 
@@ -270,19 +295,29 @@ class Hypervisor(Protocol):
         """Return the vCPU limit of one domain; None: unknown."""
 
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
-        """Create and start the domain. An existing domain of the same size keeps its state."""
+        """Create and start the domain. An existing domain of the same size keeps its state.
+
+        A disk without a file starts blank, but REFUSED if it is confirmed and should hold data. A failure keeps the
+        folders of `disks_with_data`.
+        """
 
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Cancelled) -> None:
-        """Give a future domain a crash-consistent copy of the source's disk. `create` uses it; `delete` removes it."""
+        """Give a future domain the source's disks as of one moment. `create` uses them; `delete` removes them."""
 
     def copy_out(
-        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+        self,
+        uuid: str,
+        progress: Progress,
+        cancelled: Cancelled,
+        check_size: SizeCheck = any_size,
+        *,
+        names: Sequence[str] = (ROOT,),
     ) -> DiskCopyOut:
-        """Copy the disk as it is at one moment. Each call begins anew, and a failed one leaves nothing behind.
+        """Copy these disks as they are at one moment. Each call begins anew, and a failed one leaves nothing behind.
 
         The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for at most
         10 s. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
-        `check_size` is called as the copy grows, and with its final size.
+        `check_size` is called with the sum of the copies as they grow, and at the end.
         """
 
     def discard_copy(self, uuid: str) -> None:
@@ -294,7 +329,7 @@ class Hypervisor(Protocol):
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
     ) -> None:
-        """Make a snapshot the disk of `spec`, which has `own_disk`, and grow it to `spec.disk_gb`.
+        """Install the disks of a snapshot, all or none, at their sizes in `spec`. The other disks stay as they are.
 
         | the domain | without `replaces` (create, evacuation) | with `replaces` (restore) |
         |---|---|---|
@@ -302,8 +337,8 @@ class Hypervisor(Protocol):
         | is off or saved | nothing happens: an earlier attempt created it | it gets the disk and loses saved memory |
         | has a process | likewise | REFUSED |
 
-        Nothing changes before the files have their size and SHA-256 and the disk is a qcow2 that names no other file
-        and fits `spec.disk_gb`; otherwise REFUSED with `by_request`. A kill leaves the old disk or the new one.
+        Nothing changes before the files have their size and SHA-256 and each disk is a qcow2 that names no other file
+        and fits its size; otherwise REFUSED with `by_request`. A disk that the domain lacks is added to it.
         """
 
     def activity(self) -> Mapping[str, Activity]:
@@ -352,9 +387,30 @@ class Hypervisor(Protocol):
     def sizes(self, uuid: str) -> GuestSizes:
         """Read the domain's size now and after its next start."""
 
-    def disk_sizes(self) -> Mapping[str, int]:
-        """Read the size in GiB from each domain's first disk, by uuid. One that cannot be read now is left out."""
+    def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
+        """Read the size in GiB from each disk, by uuid and name. One that cannot be read now is left out."""
         return {}
+
+    def add_disk(self, uuid: str, disk: Disk) -> bool:
+        """Give the domain a data disk, blank unless its file exists. False: the guest gets it at its next start.
+
+        Like the next three methods, it is REFUSED if it would change a saved guest, whose memory has the old devices.
+        """
+
+    def grow_disk(self, uuid: str, name: str, size_gb: int) -> None:
+        """A disk never shrinks."""
+
+    def release_disk(self, uuid: str, name: str, cancelled: Cancelled = never) -> None:
+        """Ask a running guest to give up a data disk, and wait for that. The file and the stored definition stay.
+
+        DISK_IN_USE if the guest does not in time. It may still do so later; see `attach_disks`.
+        """
+
+    def delete_disk(self, uuid: str, disk: Disk) -> None:
+        """Remove a data disk and its file; DISK_IN_USE if the guest has it. A missing disk or domain is no error."""
+
+    def attach_disks(self, uuid: str) -> tuple[str, ...]:
+        """Plug in the domain's `detached_disks`. Return the names of those for which it has no port."""
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         """Mark a foreign domain as fleet's without interrupting its guest."""
@@ -362,14 +418,16 @@ class Hypervisor(Protocol):
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         """Replace the domain's record without disturbing its guest. A missing domain is no error."""
 
-    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
-        """Remove the domain and the disks that fleet created. A missing domain is no error."""
+    def delete(self, uuid: str, *, keep_disks: bool = False, pools: Collection[str] = (DEFAULT_POOL,)) -> None:
+        """Remove the domain, and its folders in exactly these pools. A missing domain is no error."""
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
-        """Prepare the image and files for an incoming migration; REFUSED if `shared` is wrong about the storage."""
+    def receive(
+        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
+    ) -> None:
+        """Prepare the image and files for an incoming migration; REFUSED if `shared_pools` is wrong."""
 
-    def has_own_copy(self, uuid: str) -> bool:
-        """Whether a migration proved that no other node uses the domain's files here. True permits their deletion."""
+    def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
+        """Whether a migration proved that no other node uses the domain's folder. True permits its deletion."""
 
     def migrate(self, spec: MigrationSpec) -> None:
         """Send the domain to a node that has called `receive`.
@@ -405,9 +463,16 @@ class Hypervisor(Protocol):
         """Whether this process has seen the guest reboot, and has not resumed a panic of it since."""
         return False
 
-    def set_aside(self, uuid: str, suffix: str) -> str | None:
+    def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
         """Rename the folder of a deleted domain, so that fleet never reuses or deletes it. Return its new path."""
         return None
+
+    def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
+        """Likewise move single disks of a guest that has no domain here. Return their new paths by name.
+
+        A repeat with the same suffix leaves the disks that have replaced them.
+        """
+        return {}
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""

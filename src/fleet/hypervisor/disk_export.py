@@ -26,6 +26,7 @@ from fleet.hypervisor import firmware, qemu_img
 from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import (
     Cancelled,
+    CopiedDisk,
     DiskCopyOut,
     Fault,
     HypervisorError,
@@ -42,6 +43,7 @@ from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.guest_freeze import GuestFreeze
 from fleet.hypervisor.image_file import read_facts
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
+from fleet.model.disks import ROOT
 from fleet.model.progress import ProgressReport
 from fleet.telemetry import get_logger, logged_errors
 
@@ -102,7 +104,7 @@ class DiskExport:
             with suppress(HypervisorError):  # the drafts stay, so the next attempt or worker tries again
                 self.discard()
             raise
-        return DiskCopyOut(disk=disk, variables=variables, disk_gb=facts.min_disk_gb, frozen=job.frozen)
+        return DiskCopyOut(disks={ROOT: CopiedDisk(disk, facts.min_disk_gb)}, variables=variables, frozen=job.frozen)
 
     def discard(self) -> None:
         self.thaw()

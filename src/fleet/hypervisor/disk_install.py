@@ -35,16 +35,18 @@ from fleet.hypervisor.contract import (
     refused,
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
+from fleet.hypervisor.disk_files import IMAGE_DISKS, OWN_DISK
 from fleet.hypervisor.disk_reader import DISK_ELEMENT
 from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
-from fleet.hypervisor.guest_files import IMAGE_DISKS, OWN_DISK, SEED_FILE, require_room
+from fleet.hypervisor.guest_files import SEED_FILE, require_room
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
 from fleet.hypervisor.xml_parts import NAMESPACE
+from fleet.model.disks import ROOT
 
 _MARKS_ELEMENT: Final = f"metadata/{{{NAMESPACE}}}instance"
 _DISK_MARKS: Final = ("disk_gb", "image_sha256", "own_disk")
@@ -99,7 +101,7 @@ class DiskInstall:
             self.link.call(action, CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
 
     def _receive(self, progress: Progress, cancelled: Cancelled) -> _Received:
-        require_room(self.drafts.folder, self.source.disk.size_bytes, self.reserved_bytes, "the snapshot")
+        require_room(self.drafts.folder, self.source.disks[ROOT].size_bytes, self.reserved_bytes, "the snapshot")
         with file_errors("the snapshot cannot be written"):
             self.drafts.begin()
             disk = self.drafts.new_file(".qcow2")
@@ -107,7 +109,7 @@ class DiskInstall:
             receive_file(self.source.variables, self.drafts.folder / VARIABLES, no_progress, cancelled)
         host = self.link.call(self.link.host, CALL_SECONDS)
         uefi = prepare_uefi(self.drafts.folder, self.spec, host, self.firmware_descriptors)
-        receive_file(self.source.disk, disk, progress, cancelled)
+        receive_file(self.source.disks[ROOT], disk, progress, cancelled)
         size_bytes = self.spec.disk_gb * GIB
         if check_disk(disk, self.spec.disk_gb) < size_bytes:
             qemu_img.grow(disk, size_bytes, lambda _percent: raise_if_cancelled(cancelled))

@@ -1,15 +1,22 @@
-"""The disks of fleet's guests in libvirt's domain XML."""
+"""The disks of fleet's guests in libvirt's domain XML.
 
-from dataclasses import dataclass
+The metadata lists each disk with its size and pool. A data disk's element has its name as the serial.
+"""
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from string import ascii_lowercase
 from typing import Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.xml_parts import add
-from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.hypervisor.xml_parts import add, marks_of
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json, with_root
 
 ROOT_TARGET: Final = "vda"
 SEED_TARGET: Final = "vdb"
+DATA_TARGETS: Final = tuple(f"vd{letter}" for letter in ascii_lowercase[2:])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +49,8 @@ def disk_element(file: DiskFile) -> ET.Element:
     elif file.format == "qcow2":
         add(disk, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
     add(disk, "target", dev=file.target, bus="virtio")
+    if file.name != ROOT:
+        add(disk, "serial", text=file.name)
     return disk
 
 
@@ -54,14 +63,14 @@ def element_of(domain: ET.Element, name: str) -> ET.Element | None:
 def disk_files_in(domain: ET.Element) -> tuple[DiskFile, ...]:
     """A live definition lacks the disks that its guest has released or not yet got."""
     files = []
-    for name, pool in {ROOT: DEFAULT_POOL}.items():
-        element = element_of(domain, name)
+    for disk in listed_disks(marks_of(domain)):
+        element = element_of(domain, disk.name)
         if element is None:
             continue
         base = _attribute(element, "backingStore/source", "file")
         file = DiskFile(
-            name=name,
-            pool=pool,
+            name=disk.name,
+            pool=disk.pool,
             path=Path(_attribute(element, "source", "file")),
             target=_attribute(element, "target", "dev"),
             base=Path(base) if base else None,
@@ -69,6 +78,40 @@ def disk_files_in(domain: ET.Element) -> tuple[DiskFile, ...]:
         )
         files.append(file)
     return tuple(files)
+
+
+def listed_disks(marks: Mapping[str, str]) -> tuple[Disk, ...]:
+    return with_root(int(marks.get("disk_gb", 0)), disks_from_json(json.loads(marks.get("data_disks", "[]"))))
+
+
+def list_disks(marks: dict[str, str], disks: Iterable[Disk]) -> None:
+    root, *data_disks = disks
+    marks["disk_gb"] = str(root.size_gb)
+    marks.pop("data_disks", None)
+    if data_disks:
+        marks["data_disks"] = json.dumps([asdict(disk) for disk in data_disks])
+
+
+def put_disk(domain: ET.Element, disk: Disk, path: Path, *, direct_io: bool = True) -> None:
+    """Add a data disk to a stored definition, or record the new size of a disk that it has."""
+    marks = marks_of(domain)
+    disks = {listed.name: listed for listed in listed_disks(marks)} | {disk.name: disk}
+    list_disks(marks, disks.values())
+    if element_of(domain, disk.name) is None:
+        taken = {target.get("dev") for target in domain.iterfind("devices/disk/target")}
+        free = next(target for target in DATA_TARGETS if target not in taken)
+        file = DiskFile(name=disk.name, pool=disk.pool, path=path, target=free, direct_io=direct_io)
+        [devices] = domain.findall("devices")
+        devices.append(disk_element(file))
+
+
+def drop_disk(domain: ET.Element, name: str) -> None:
+    marks = marks_of(domain)
+    list_disks(marks, [disk for disk in listed_disks(marks) if disk.name != name])
+    element = element_of(domain, name)
+    if element is not None:
+        [devices] = domain.findall("devices")
+        devices.remove(element)
 
 
 def _attribute(parent: ET.Element, path: str, name: str) -> str:

@@ -9,7 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import hardware_xml
 from fleet.hypervisor.contract import DomainSpec, refused
-from fleet.hypervisor.disk_xml import SEED_TARGET, DiskFile, disk_element, disk_files_in
+from fleet.hypervisor.disk_xml import SEED_TARGET, DiskFile, disk_element, disk_files_in, list_disks, listed_disks
 from fleet.hypervisor.hardware_xml import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.host import AARCH64, Host
 from fleet.hypervisor.network_config import macs_of, seed_version
@@ -72,13 +72,13 @@ def domain_xml(
         f"{{{NAMESPACE}}}instance",
         uuid=spec.uuid,
         namespace=spec.namespace,
-        disk_gb=str(spec.disk_gb),
         image_sha256=spec.needed_image.file.sha256 if spec.needed_image else "",
         gpu_uuids=" ".join(spec.gpu_uuids),
         forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
         seed_version=str(seed_version(spec)),
         **record_marks(spec.record),
     )
+    list_disks(marks.attrib, spec.disks)
     if spec.own_disk:
         marks.set("own_disk", "yes")
     system = add(domain, "os")
@@ -225,6 +225,9 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
     request["memory_mb"] = max(memory_mb, int(marks.get("next_memory_mb", 0)))
     if next_cpus := int(marks.get("next_cpus", 0)):
         request["cpus"] = next_cpus
+    root, *data_disks = listed_disks(marks)
+    disk_files = disk_files_in(domain)
+    attached = {file.name for file in disk_files}
     defined = Domain(
         uuid=domain.findtext("uuid", ""),
         name=marks.get("name", domain.findtext("name", "")),
@@ -233,7 +236,9 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         adopted="adopted" in marks,
         vcpus=vcpus,
         memory_mb=memory_mb,
-        disk_gb=int(marks.get("disk_gb", 0)),
+        disk_gb=root.size_gb,
+        data_disks=tuple(data_disks),
+        detached_disks=tuple(disk.name for disk in data_disks if disk.name not in attached),
         gpu_uuids=tuple(marks.get("gpu_uuids", "").split()),
         free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
         request={**request, "namespace": marks.get("namespace", "")},
@@ -261,7 +266,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         ),
         forwarded_from=marks.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
-        disks=disk_files_in(domain),
+        disks=disk_files,
         disk_sources=tuple(
             source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
             for disk in domain.iterfind("devices/disk[@device='disk']")

@@ -26,6 +26,7 @@ from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.hardware_xml import SharedCpus
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
+from fleet.model.disks import ROOT
 
 
 class GuestCopies(Hypervisor):
@@ -54,7 +55,13 @@ class GuestCopies(Hypervisor):
             firmware.write_variables(self._folders.of(spec.uuid), variables, replace=False)
 
     def copy_out(
-        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+        self,
+        uuid: str,
+        progress: Progress,
+        cancelled: Cancelled,
+        check_size: SizeCheck = any_size,
+        *,
+        names: Sequence[str] = (ROOT,),
     ) -> DiskCopyOut:
         export = replace(self._export(uuid), reader_cpus=self._shared_cpus().cpus)
         return export.run(self.images.reservation_bytes, progress, cancelled, check_size)

@@ -4,14 +4,13 @@ import io
 import os
 import re
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
-from uuid import uuid4
 
 import pycdlib.headervd
 import pycdlib.pycdlib
@@ -19,21 +18,25 @@ import yaml
 
 from fleet.hypervisor.console_log import CONSOLE_LOG
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused, unfit_request
-from fleet.hypervisor.disk_xml import DiskFile
+from fleet.hypervisor.disk_files import (
+    OWN_DISK,
+    allows_direct_io,
+    files_of,
+    path_for,
+    virtual_bytes,
+    write_blank,
+    write_once,
+)
+from fleet.hypervisor.disk_xml import DATA_TARGETS, ROOT_TARGET, DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.network_config import interface_settings, macs_of
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.interfaces import Interface
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
 SEED_FILE: Final = "seed.iso"
-OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
-_OVERLAY: Final = "disk.qcow2"
-_EMPTY_DISK: Final = "disk.raw"
-IMAGE_DISKS: Final = (_OVERLAY, _EMPTY_DISK)
 _yaml: Callable[..., Any] = partial(yaml.safe_dump, sort_keys=False, width=float("inf"), encoding="utf-8")
 
 # pycdlib writes timestamps, but a seed must be byte-identical on every node.
@@ -41,11 +44,10 @@ for _module in (pycdlib.headervd, pycdlib.pycdlib):
     vars(_module)["time"] = SimpleNamespace(time=lambda: 0.0)
 
 
-def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> GuestFiles:
-    """Write the disk and the seed. Files of an earlier attempt stay, because its guest may be running."""
-    size = spec.disk_gb * GIB
-    base = image.disk
-    disk = folder / _disk_name(spec, base)
+def write_guest_files(folders: Mapping[str, Path], spec: DomainSpec, image: CachedFiles) -> GuestFiles:
+    """Write the disks and the seed. `folders` are the guest's, by pool. Files of an earlier attempt stay."""
+    disks = write_disks(folders, spec, image)
+    folder = folders[DEFAULT_POOL]
     console = folder / CONSOLE_LOG
     content = seed(
         uuid=spec.uuid,
@@ -57,29 +59,11 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
         gateway_routes=spec.gateway_routes,
     )
     with file_errors(f"the disks of {spec.name} cannot be written"):
-        folder.mkdir(parents=True, exist_ok=True)
-        folder.chmod(0o711)  # QEMU runs as another user
-        if base is not None:
-            with base.open("rb") as file:
-                header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-            image_gb = (header.disk_bytes if header.magic == QCOW2_MAGIC else base.stat().st_size) / GIB
-            if spec.disk_gb < image_gb:
-                problem = f"a disk of {spec.disk_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
-                raise unfit_request(problem)
-        if disk.name == _EMPTY_DISK:
-            _write_once(disk, lambda path: os.truncate(path, size))
-        else:
-            _write_once(disk, lambda path: write_empty_qcow2(path, size, base))
-        _write_once(folder / SEED_FILE, lambda path: path.write_bytes(content))
+        write_once(folder / SEED_FILE, lambda path: path.write_bytes(content))
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             console.touch(exist_ok=False)
-    direct_io = False
-    with suppress(OSError):  # tmpfs may not support it
-        for path in filter(None, (console, base)):  # a disk that was in use may belong to QEMU or root
-            os.close(os.open(path, os.O_RDONLY | os.O_DIRECT))
-        direct_io = True
     return GuestFiles(
-        disks=(DiskFile(path=disk, base=base, direct_io=direct_io),),
+        disks=disks,
         seed=folder / SEED_FILE,
         console=console,
         kernel=image.kernel,
@@ -87,10 +71,25 @@ def write_guest_files(folder: Path, spec: DomainSpec, image: CachedFiles) -> Gue
     )
 
 
-def _disk_name(spec: DomainSpec, base: Path | None) -> str:
-    if spec.own_disk:
-        return OWN_DISK
-    return _EMPTY_DISK if base is None else _OVERLAY
+def write_disks(folders: Mapping[str, Path], spec: DomainSpec, image: CachedFiles) -> tuple[DiskFile, ...]:
+    """Give each disk in these pools a blank file, unless it has one."""
+    files = []
+    with file_errors(f"the disks of {spec.name} cannot be written"):
+        for disk, target in zip(spec.disks, (ROOT_TARGET, *DATA_TARGETS), strict=False):
+            if disk.pool not in folders:
+                continue
+            base = image.disk if disk.name == ROOT else None
+            image_gb = 0 if base is None else virtual_bytes(base) / GIB
+            if disk.size_gb < image_gb:
+                problem = f"a disk of {disk.size_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
+                raise unfit_request(problem)
+            path = path_for(folders[disk.pool], disk.name, own_disk=spec.own_disk, base=base)
+            write_blank(path, disk.size_gb, base)
+            direct_io = all(map(allows_direct_io, filter(None, (path, base))))
+            files.append(
+                DiskFile(name=disk.name, pool=disk.pool, path=path, target=target, base=base, direct_io=direct_io)
+            )
+    return tuple(files)
 
 
 def for_present_disk(folder: Path, spec: DomainSpec) -> DomainSpec:
@@ -99,7 +98,7 @@ def for_present_disk(folder: Path, spec: DomainSpec) -> DomainSpec:
     Only a restore that was killed leaves both kinds of disk. The ledger then knows which of them the guest has used.
     """
     with file_errors("the guest's folder cannot be used"):
-        names = {path.name for path in files_in(folder, "disk.*")}
+        names = {path.name for path in files_of(folder, ROOT)}
     if spec.own_disk and OWN_DISK not in names:
         raise refused(f"the disk of {spec.name} comes from a snapshot and is not on this node")
     if names == {OWN_DISK}:
@@ -107,33 +106,11 @@ def for_present_disk(folder: Path, spec: DomainSpec) -> DomainSpec:
     return spec
 
 
-def remove_outdated_disks(folder: Path, spec: DomainSpec) -> None:
-    """Prepare for a copy of the guest. A copy skips what the source has never written, so it needs an empty target.
-
-    An old overlay of the same image may stay: all that it holds, the source has written too.
-    """
-    names = (OWN_DISK, *IMAGE_DISKS) if spec.own_disk else (OWN_DISK,)
-    with file_errors("the guest's folder cannot be used"):
-        for name in names:
-            (folder / name).unlink(missing_ok=True)
-
-
 def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: str) -> None:
     """Refuse a file that would use the reserved disk space. The folder may be missing, or closed to this user."""
     visible = next(path for path in (folder, *folder.parents) if os.access(path, os.F_OK))
     if shutil.disk_usage(visible).free - reserved_bytes < size_bytes:
         raise refused(f"the node's disk has no room for {content} ({-(-size_bytes // 2**20)} MiB)")
-
-
-def _write_once(path: Path, write: Callable[[Path], object]) -> None:
-    """Create a file atomically, unless it exists."""
-    if not is_present(path):
-        draft = path.with_name(f"{uuid4()}.new")
-        draft.touch()
-        write(draft)
-        with suppress(FileExistsError):
-            os.link(draft, path)
-        draft.unlink()
 
 
 def seed(

@@ -44,6 +44,7 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.cpu import CpuFeatures
+from fleet.hypervisor.disk_files import remove_outdated_disks
 from fleet.hypervisor.domain_list import read_domains
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition
 from fleet.hypervisor.file_presence import is_present
@@ -52,7 +53,6 @@ from fleet.hypervisor.guest_copies import GuestCopies
 from fleet.hypervisor.guest_files import (
     SEED_FILE,
     for_present_disk,
-    remove_outdated_disks,
     write_guest_files,
 )
 from fleet.hypervisor.guest_folders import GuestFolders
@@ -73,6 +73,7 @@ from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
+from fleet.pool_folders import PoolFolders
 from fleet.storage_folder import ANSWER_SECONDS
 from fleet.time_limit import TimeLimit
 
@@ -82,21 +83,21 @@ T = TypeVar("T")
 @dataclass(eq=False)
 class LibvirtHypervisor(GuestCopies):
     uri: str
-    folder: Path  # has one subfolder per guest
+    pools: PoolFolders
     networks: Sequence[NodeNetwork]
     images: ImageCache
     migration_uri: str = ""  # where other hosts reach this one; empty: no migrations
-    shares_folder: bool = False
     firmware_descriptors: Sequence[Path] = firmware.DESCRIPTOR_FOLDERS
     dedicated_cpus: frozenset[int] = frozenset()
 
     def __post_init__(self) -> None:
+        self.folder = self.pools.path_of(DEFAULT_POOL)
         self.images.in_use = self.files_in_use
         self._listed: tuple[int, frozenset[str]] | None = None
         self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
-        self._folders = GuestFolders(default=self.folder, shares_default=self.shares_folder, node=self.migration_uri)
+        self._folders = GuestFolders(self.pools, self.migration_uri)
         self._cpu_features = CpuFeatures(self._link)
         self._confinement = Confinement(self._link, self.dedicated_cpus)
         self._hardware = GuestHardware(self._link, self._confinement)
@@ -219,10 +220,10 @@ class LibvirtHypervisor(GuestCopies):
             shared = self._shared_cpus(spec.hardware.cell)
             xml = ""
             try:
-                files = write_guest_files(folder, spec, image)
+                files = write_guest_files(self._folders.online(spec.uuid, spec.pools), spec, image)
                 files = replace(files, uefi=firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
-                if self.shares_folder:
+                if self.pools.is_shared(DEFAULT_POOL):
                     xml = shared_files.keep_owners(xml, folder, host)
                 self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
@@ -232,7 +233,9 @@ class LibvirtHypervisor(GuestCopies):
                         self._link, host, spec, attached, folder, self.firmware_descriptors, shared=shared
                     )
                 with suppress(HypervisorError):  # without an answer, the domain may exist and need its files
-                    is_own = not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid))
+                    is_own = not spec.reuses_disk and (
+                        not self.pools.is_shared(DEFAULT_POOL) or self.has_own_copy(spec.uuid)
+                    )
                     if is_own and not self._exists(spec.uuid):
                         shutil.rmtree(folder, ignore_errors=True)
                 raise
@@ -314,7 +317,7 @@ class LibvirtHypervisor(GuestCopies):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return sizes
 
-    def disk_sizes(self) -> Mapping[str, int]:
+    def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
         self._require_answer()
         return self._link.call(partial(resizing.read_disk_sizes, self._link))
 
@@ -335,7 +338,7 @@ class LibvirtHypervisor(GuestCopies):
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         return self._link.on_domain(uuid, partial(adoption.delete_disks, self._libvirt), DESTROY_SECONDS) or {}
 
-    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
+    def delete(self, uuid: str, *, keep_disks: bool = False, pools: Collection[str] = (DEFAULT_POOL,)) -> None:
         def remove(connection: Any) -> None:
             lib = self._libvirt
             flags = (
@@ -363,20 +366,23 @@ class LibvirtHypervisor(GuestCopies):
         self._link.changed(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
             self.discard_copy(uuid)
-            if not keep_disks:
+            if not keep_disks and DEFAULT_POOL in pools:
                 with suppress(FileNotFoundError):
                     self._abandon_fork(uuid, [DEFAULT_POOL])
                     shutil.rmtree(self._folders.of(uuid))
         self._confinement.follow()
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
+    def receive(
+        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
+    ) -> None:
         if self._exists(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         with self.images.holding(spec.needed_image, progress) as image:
+            shared = DEFAULT_POOL in shared_pools
             self._folders.marks(spec.uuid).receiving(shared=shared)
             if not shared:
-                remove_outdated_disks(self._folders.of(spec.uuid), spec)
-                write_guest_files(self._folders.of(spec.uuid), spec, image)
+                remove_outdated_disks(self._folders.of(spec.uuid), own_disk=spec.own_disk)
+                write_guest_files(self._folders.online(spec.uuid, spec.pools), spec, image)
             firmware.prepare_uefi(self._folders.of(spec.uuid), spec, self._host(), self.firmware_descriptors)
 
     def hand_out_variables(self, uuid: str) -> bytes:
@@ -387,7 +393,7 @@ class LibvirtHypervisor(GuestCopies):
             uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
             travelling_variables.take_in(self._folders.of(uuid), packed, uefi)
 
-    def set_aside(self, uuid: str, suffix: str) -> str | None:
+    def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
         folder = self._folders.of(uuid)
         kept = folder.with_name(f"{folder.name}.{suffix}")
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
@@ -395,18 +401,18 @@ class LibvirtHypervisor(GuestCopies):
                 folder.rename(kept)
             return str(kept) if is_present(kept) else None
 
-    def has_own_copy(self, uuid: str) -> bool:
+    def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
         return self._folders.marks(uuid).is_own_copy()
 
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             folders = {self.folder: spec.landing.guests, self.images.folder: spec.landing.images}
-            if not spec.shared:
+            if not spec.shared_pools:
                 xml = shared_files.without_labels(xml, self._folders.of(spec.uuid))
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
-        if self.shares_folder:  # a stopped guest is started for the move
+        if self.pools.is_shared(DEFAULT_POOL):  # a stopped guest is started for the move
             self._link.on_domain(spec.uuid, self._renew_labels)
         OutgoingMigration(self._link, spec, self._folders.marks(spec.uuid), rewrite, self._confinement).run()
         self._link.changed(spec.uuid)
@@ -477,7 +483,7 @@ class LibvirtHypervisor(GuestCopies):
         self._renew_labels(domain)
 
     def _renew_labels(self, domain: Any) -> None:
-        if self.shares_folder:
+        if self.pools.is_shared(DEFAULT_POOL):
             host = self._link.host(domain.connect())
             shared_files.renew_labels(self._libvirt, domain, self._folders.of(domain.UUIDString()), host)
 

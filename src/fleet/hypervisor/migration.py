@@ -66,7 +66,7 @@ class OutgoingMigration:
         definition = link.on_domain(uuid, link.definition)
         if definition is None:
             return
-        gib = definition.domain.memory_mb / 1024 + (0 if self.spec.shared else definition.domain.disk_gb)
+        gib = definition.domain.memory_mb / 1024 + (0 if self.spec.shared_pools else definition.domain.disk_gb)
         began = time.monotonic()
         limit = SECONDS_PER_GIB * max(1.0, gib)
         call: Future[None] | None = None
@@ -136,7 +136,7 @@ class OutgoingMigration:
         lib = self.link.libvirt
         is_saved = not domain.isActive() and bool(domain.hasManagedSaveImage())
         hardware = hardware_on_arrival(self.link.definition(domain).domain, self.spec, is_saved=is_saved)
-        self.marks.sending(self.spec.landing.uri, shared=self.spec.shared)
+        self.marks.sending(self.spec.landing.uri, shared=bool(self.spec.shared_pools))
         state = domain.state()[0]
         if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
             domain.pMWakeup()
@@ -146,7 +146,7 @@ class OutgoingMigration:
             domain.destroy()
         if not domain.isActive() and self.spec.running:
             raise refused("the guest has just stopped")
-        if not self.spec.shared and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+        if not self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
             require_sent(self.marks.folder)
         if not domain.isActive():
             # This definition holds only until the guest stops again.
@@ -160,7 +160,7 @@ class OutgoingMigration:
             | lib.VIR_MIGRATE_UNDEFINE_SOURCE
             | lib.VIR_MIGRATE_AUTO_CONVERGE
         )
-        if not self.spec.shared:
+        if not self.spec.shared_pools:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
@@ -187,14 +187,14 @@ class OutgoingMigration:
             # The path of a socket has at most 107 bytes.
             socket = Path(libvirtd).with_name(urlsafe_b64encode(domain.UUID()).decode().rstrip("="))
             parameters[lib.VIR_MIGRATE_PARAM_URI] = f"unix://{socket}"
-            if self.spec.shared:
+            if self.spec.shared_pools:
                 # libvirt never treats a local folder as shared. This is safe because both hosts use one page cache.
                 flags |= lib.VIR_MIGRATE_UNSAFE
             else:
                 parameters[lib.VIR_MIGRATE_PARAM_DISKS_URI] = f"unix://{socket}.d"
         # Holding the guest's writes to the speed of the copy lets the copy of a busy disk end.
         synchronous = newer_flag(lib, domain.connect(), "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES")
-        if synchronous and not self.spec.shared:
+        if synchronous and not self.spec.shared_pools:
             try:
                 domain.migrateToURI3(self.spec.landing.uri, parameters, flags | synchronous)
                 return

@@ -20,6 +20,7 @@ from fleet.hypervisor.guest_files import write_guest_files
 from fleet.hypervisor.hardware_xml import SharedCpus
 from fleet.hypervisor.host import Host
 from fleet.hypervisor.image_cache import CachedFiles
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.network import NodeNetwork
 
 PROBE_PREFIX: Final = "fleet-probe-"  # such domains are not listed
@@ -45,6 +46,7 @@ def starts_plain_guest(
         cpus=1,
         memory_mb=max(MEMORY_MB, failed.hardware.page_size_mb),
         disk_gb=1,
+        data_disks=(),
         boot=None,
         own_disk=False,
         interfaces=(),
@@ -59,7 +61,7 @@ def starts_plain_guest(
         connection.createXML(ET.tostring(domain, encoding="unicode"), flags).destroy()
 
     try:
-        files = write_guest_files(folder, plain, CachedFiles())
+        files = write_guest_files({DEFAULT_POOL: folder}, plain, CachedFiles())
         files = replace(files, uefi=prepare_uefi(folder, plain, host, descriptors))
         domain = ET.fromstring(domain_xml(plain, host, files, networks, shared))  # noqa: S314 - fleet wrote it
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]

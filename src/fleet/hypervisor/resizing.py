@@ -19,6 +19,7 @@ from fleet.hypervisor.hardware_rules import require_threads
 from fleet.hypervisor.hardware_xml import SharedCpus, carrier_xml, gpus_in, put_hardware
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.xml_parts import NAMESPACE, marks_of
+from fleet.model.disks import ROOT
 from fleet.model.sizes import GuestSizes, Size, live_size
 from fleet.telemetry import get_logger
 
@@ -44,7 +45,7 @@ def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
     return GuestSizes(size(current), size(domain.XMLDesc(link.libvirt.VIR_DOMAIN_XML_INACTIVE)))
 
 
-def read_disk_sizes(link: LibvirtConnection, connection: Any) -> dict[str, int]:
+def read_disk_sizes(link: LibvirtConnection, connection: Any) -> dict[str, dict[str, int]]:
     lib = link.libvirt
     # With NOWAIT, a busy or hanging guest lacks its figures instead of blocking the others.
     flags = link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
@@ -53,7 +54,7 @@ def read_disk_sizes(link: LibvirtConnection, connection: Any) -> dict[str, int]:
         for number in range(stats.get("block.count", 0)):
             size_bytes = stats.get(f"block.{number}.capacity")
             if size_bytes and stats.get(f"block.{number}.name") == DISK:
-                sizes[domain.UUIDString()] = _whole_gb(size_bytes)
+                sizes[domain.UUIDString()] = {ROOT: _whole_gb(size_bytes)}
     return sizes
 
 

@@ -1,21 +1,19 @@
 """The simulated hypervisor: domain states in one JSON file per node, with optional faults and delays."""
 
 import fcntl
-import json
-import random
+import shutil
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field, fields, replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal, Self
+from typing import Any, Final
 from urllib.parse import quote
-
-from pydantic import BaseModel, Field, StrictBool, ValidationError
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
     Cancelled,
+    CopiedDisk,
     DiskCopyOut,
     DiskSource,
     DomainSpec,
@@ -27,6 +25,7 @@ from fleet.hypervisor.contract import (
     Progress,
     SizeCheck,
     any_size,
+    disk_in_use,
     file_errors,
     never,
     no_progress,
@@ -37,119 +36,17 @@ from fleet.hypervisor.contract import (
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
-from fleet.model.config_value import ConfigError, ConfigProblem
+from fleet.hypervisor.simulated_faults import Call, FaultPlan, Wait
+from fleet.hypervisor.simulated_state import SimulatedState, read_state, write_state
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
 from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
-from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.progress import ProgressReport
-from fleet.model.sizes import GuestSizes, Size, live_size
+from fleet.model.sizes import GuestSizes, Size
 
-FORMAT: Final = 1
 MIGRATION_POLL_SECONDS: Final = 0.1
 MAX_VCPUS: Final = 255  # the limit of QEMU without a special interrupt controller
-# compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
-_FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-# compat(0.1.0): it would likewise reject these in the details. No simulated domain is transient or has a network.
-_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
-_UNUSED: Final = ("is_defined", "macs", "own_disk", "has_uefi", "seed_version", "real_disk_gb")
-_HARDWARE: Final = ("hardware", "allowed_cpus")  # compat(0.2.0): it would reject these in the records too
-_DETAILS: Final = tuple(
-    known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, *_UNUSED, *_HARDWARE}
-)
-
-Call = Literal[
-    "domains",
-    "create",
-    "copy_disk",
-    "save",
-    "start",
-    "assign",
-    "stop",
-    "delete",
-    "receive",
-    "migrate",
-    "resize",
-    "copy_out",
-    "install_disk",
-]
-Wait = Literal[
-    "fetch_image", "shutdown"
-]  # these can only be delayed; `shutdown` is the guest's part of a stop or reboot
-
-
-class CallFailure(BaseModel, extra="forbid"):
-    fault: Fault = Fault.UNREACHABLE
-    effect: Literal["none", "done"] = "none"  # done: the call takes effect, and only its answer is lost
-    transient: StrictBool | None = None
-
-
-class RandomFailure(CallFailure):
-    probability: float = Field(ge=0, le=1, strict=True)
-
-
-class ScriptedFailure(CallFailure):
-    call: Call
-    nth: int = Field(ge=1, strict=True)  # counted per node, across processes and restarts
-
-
-class FaultPlan(BaseModel, extra="forbid"):
-    delays: dict[Literal[Call, Wait], Annotated[float, Field(ge=0, le=3600, strict=True)]] = {}  # seconds
-    failures: dict[Call, RandomFailure] = {}
-    script: list[ScriptedFailure] = []
-
-    @classmethod
-    def parse(cls, content: object, *, where: str = "") -> Self:
-        try:
-            return cls.model_validate(content)
-        except ValidationError as error:
-            problems = []
-            for one in error.errors():
-                path = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in one["loc"])
-                key = path[1:].removesuffix(".[key]") or "faults"
-                problems.append(ConfigProblem(key=key, where=where, reason=one["msg"]))
-            raise ConfigError(problems) from None
-
-    def may_fail(self, call: Call) -> bool:
-        return call in self.failures or any(one.call == call for one in self.script)
-
-    def failure(self, node: str, call: Call, nth: int) -> CallFailure | None:
-        if scripted := [one for one in self.script if (one.call, one.nth) == (call, nth)]:
-            return scripted[-1]
-        # Seeding with the stored count makes runs repeatable, and gives forked processes different draws.
-        draw = random.Random(f"{node}:{call}:{nth}").random()
-        failure = self.failures.get(call)
-        return failure if failure and draw < failure.probability else None
-
-
-@dataclass(slots=True)
-class SimulatedState:
-    domains: dict[str, Domain] = field(default_factory=dict)
-    calls: dict[str, int] = field(default_factory=dict)
-    own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
-
-    def get(self, uuid: str) -> Domain:
-        if uuid not in self.domains:
-            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        return self.domains[uuid]
-
-    def sizes(self, uuid: str) -> GuestSizes:
-        domain = self.get(uuid)
-        current = Size(domain.vcpus, domain.memory_mb, domain.disk_gb)
-        return GuestSizes(current, Size(*map(domain.request.get, Size._fields, current)))
-
-    def resize(self, uuid: str, target: Size) -> None:
-        """The domain's request keeps the amounts that wait for the next start."""
-        domain = self.get(uuid)
-        current = self.sizes(uuid).current
-        size = target = target._replace(disk_gb=max(target.disk_gb, current.disk_gb))
-        if domain.state.holds_capacity:
-            size = live_size(current, target, domain.request, simulated=True)
-        request = {name: value for name, value in domain.request.items() if name not in Size._fields}
-        request |= {} if size == target else target._asdict()
-        self.domains[uuid] = replace(
-            domain, vcpus=size.cpus, memory_mb=size.memory_mb, disk_gb=size.disk_gb, request=request
-        )
 
 
 @dataclass(eq=False)
@@ -166,7 +63,7 @@ class SimulatedHypervisor(Hypervisor):
         if "domains" in self.plan.delays or self.plan.may_fail("domains"):
             with self._call("domains") as state:
                 return list(state.domains.values())
-        return list(self._read().domains.values())
+        return list(read_state(self.path).domains.values())
 
     def max_vcpus(self) -> int | None:
         return self.vcpu_limit
@@ -185,7 +82,8 @@ class SimulatedHypervisor(Hypervisor):
             memory_mb=spec.memory_mb,
             disk_gb=spec.disk_gb,
             owned=True,
-            disk_occupied_mb=spec.disk_gb * 1024 if self.occupies_disk else 0,
+            data_disks=spec.data_disks,
+            disk_occupied_mb=self._occupied_mb(spec.disks),
             gpu_uuids=spec.gpu_uuids,
             hardware=spec.hardware,
             request={**spec.request, "namespace": spec.namespace},
@@ -195,6 +93,7 @@ class SimulatedHypervisor(Hypervisor):
         )
         with self._call("create") as state:
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
+            state.write_files(spec.uuid, spec.disks)
             if spec.own_disk:
                 state.own_disks.add(spec.uuid)
 
@@ -203,42 +102,59 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("copy_disk", delayed=False) as state:
             if not state.domains.keys() & {source, spec.uuid}:
                 raise refused("the source's domain is no longer on this node")
+            state.write_files(spec.uuid, spec.disks)
 
     def copy_out(
-        self, uuid: str, progress: Progress, cancelled: Cancelled, check_size: SizeCheck = any_size
+        self,
+        uuid: str,
+        progress: Progress,
+        cancelled: Cancelled,
+        check_size: SizeCheck = any_size,
+        *,
+        names: Sequence[str] = (ROOT,),
     ) -> DiskCopyOut:
-        """The copy is an empty disk."""
+        """The copies are empty disks."""
         self._wait("copy_out", "copying the disk", progress, cancelled)
         with self._call("copy_out", delayed=False) as state:
             domain = state.get(uuid)
             if not domain.owned or domain.adopted or not domain.disk_gb:
                 raise unfit_request(f"{domain.name} has no disk that fleet created")
+            sizes_gb = state.disk_sizes(uuid)
+            if missing := sorted(set(names) - sizes_gb.keys()):
+                raise unfit_request(f"{domain.name} has no disk {', '.join(missing)}")
+        copies = {name: CopiedDisk(self._copies_of(uuid) / f"{name}.qcow2", sizes_gb[name]) for name in names}
         with file_errors("the disk cannot be copied"):
-            write_empty_qcow2(self._copy_of(uuid), domain.disk_gb * GIB)
+            self._copies_of(uuid).mkdir(exist_ok=True)
             try:
-                check_size(self._copy_of(uuid).stat().st_size)
+                for copy in copies.values():
+                    write_empty_qcow2(copy.path, copy.size_gb * GIB)
+                check_size(sum(copy.path.stat().st_size for copy in copies.values()))
             except BaseException:
                 self.discard_copy(uuid)
                 raise
-        return DiskCopyOut(disk=self._copy_of(uuid), variables=None, disk_gb=domain.disk_gb, frozen=False)
+        return DiskCopyOut(disks=copies, variables=None, frozen=False)
 
     def discard_copy(self, uuid: str) -> None:
-        with file_errors("the copy of the disk cannot be removed", transient=True):
-            self._copy_of(uuid).unlink(missing_ok=True)
+        with file_errors("the copy of the disk cannot be removed", transient=True), suppress(FileNotFoundError):
+            shutil.rmtree(self._copies_of(uuid))
 
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
     ) -> None:
         """The files are received and checked, and then dropped."""
-        if not replaces and spec.uuid in self._read().domains:
+        if not replaces and spec.uuid in read_state(self.path).domains:
             return
         self._wait("install_disk", "downloading the snapshot", progress, cancelled)
-        draft = self._copy_of(spec.uuid)
+        disks = [disk for disk in spec.disks if disk.name in source.disks]
+        draft = self._copies_of(spec.uuid) / "incoming.qcow2"
+        with file_errors("the snapshot cannot be written"):
+            draft.parent.mkdir(exist_ok=True)
         try:
             if source.variables is not None:
                 receive_file(source.variables, draft, no_progress, cancelled)
-            receive_file(source.disk, draft, progress, cancelled)
-            check_disk(draft, spec.disk_gb)
+            for disk in disks:
+                receive_file(source.disks[disk.name], draft, progress, cancelled)
+                check_disk(draft, disk.size_gb)
         finally:
             self.discard_copy(spec.uuid)
         with self._call("install_disk", delayed=False) as state:
@@ -247,19 +163,28 @@ class SimulatedHypervisor(Hypervisor):
                     raise refused(f"{spec.name} is running; stop it first")
                 state.domains[spec.uuid] = replace(state.get(spec.uuid), stopped_by=None)
                 state.own_disks.add(spec.uuid)
+                for disk in disks:
+                    state.define_disk(spec.uuid, disk)
+                self._count_occupied(state, spec.uuid)
+            state.write_files(spec.uuid, disks)
 
-    def _copy_of(self, uuid: str) -> Path:
-        return self.path.with_name(f"{self.path.stem}.{uuid}.qcow2")
+    def _copies_of(self, uuid: str) -> Path:
+        return self.path.with_name(f"{self.path.stem}.{uuid}.copies")
 
     def guest(self, uuid: str) -> GuestInfo:
-        return GuestInfo(features=(Feature.SNAPSHOTS,) if uuid in self._read().own_disks else ())
+        state = read_state(self.path)
+        if uuid not in state.domains:
+            return GuestInfo()
+        return GuestInfo(features=replace(state.get(uuid), own_disk=uuid in state.own_disks).features)
 
     def activity(self) -> Mapping[str, Activity]:
         """Simulated guests do no work."""
-        return {uuid: Activity() for uuid, one in self._read().domains.items() if one.state is DomainState.RUNNING}
+        return {
+            uuid: Activity() for uuid, one in read_state(self.path).domains.items() if one.state is DomainState.RUNNING
+        }
 
     def save(self, uuid: str, progress: Progress, cancelled: Cancelled) -> None:
-        if self._read().get(uuid).stopped_by == StopCause.SAVED:
+        if read_state(self.path).get(uuid).stopped_by == StopCause.SAVED:
             return
         self._wait("save", "saving its memory", progress, cancelled)
         with self._call("save", delayed=False) as state:
@@ -296,7 +221,7 @@ class SimulatedHypervisor(Hypervisor):
                 state.resize(spec.uuid, Size(spec.cpus, spec.memory_mb, domain.disk_gb))
 
     def resume(self, uuid: str) -> None:
-        domain = self._read().domains.get(uuid)
+        domain = read_state(self.path).domains.get(uuid)
         if domain is not None and domain.paused_by:
             self.start(uuid)
 
@@ -312,12 +237,12 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("stop") as state:
             if uuid in state.domains:
                 state.domains[uuid] = replace(
-                    state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=None, paused_by=None
+                    state.get(uuid), state=DomainState.SHUT_OFF, stopped_by=None, paused_by=None, detached_disks=()
                 )
                 state.resize(uuid, state.sizes(uuid).target)
 
     def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
-        domain = self._read().domains.get(uuid)
+        domain = read_state(self.path).domains.get(uuid)
         if domain is None or not domain.state.holds_capacity:
             raise refused(f"domain {uuid} does not run")
         self._await_shutdown(cancelled)
@@ -326,14 +251,72 @@ class SimulatedHypervisor(Hypervisor):
         with self._call("resize") as state:
             hardware_rules.require_threads(state.get(uuid), target.cpus)
             state.resize(uuid, target)
-            if self.occupies_disk:
-                state.domains[uuid] = replace(state.get(uuid), disk_occupied_mb=state.get(uuid).disk_gb * 1024)
+            self._count_occupied(state, uuid)
 
     def sizes(self, uuid: str) -> GuestSizes:
-        return self._read().sizes(uuid)
+        return read_state(self.path).sizes(uuid)
 
-    def disk_sizes(self) -> Mapping[str, int]:
-        return {uuid: domain.disk_gb for uuid, domain in self._read().domains.items() if domain.disk_gb}
+    def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
+        state = read_state(self.path)
+        return {uuid: sizes for uuid in state.domains if (sizes := state.disk_sizes(uuid))}
+
+    def add_disk(self, uuid: str, disk: Disk) -> bool:
+        with self._call("add_disk") as state:
+            if state.get(uuid).disk_named(disk.name) is None:
+                state.require_awake(uuid)
+                state.define_disk(uuid, disk)
+                self._count_occupied(state, uuid)
+        return disk.name not in self.attach_disks(uuid)
+
+    def grow_disk(self, uuid: str, name: str, size_gb: int) -> None:
+        with self._call("grow_disk") as state:
+            disk = state.get(uuid).disk_named(name)
+            if disk is None:
+                raise refused(f"the guest has no disk {name}")
+            if size_gb > state.disk_sizes(uuid).get(name, 0):
+                state.require_awake(uuid)
+                state.define_disk(uuid, replace(disk, size_gb=size_gb))
+                self._count_occupied(state, uuid)
+
+    def release_disk(self, uuid: str, name: str, cancelled: Cancelled = never) -> None:
+        self._wait("release_disk", "waiting for the guest", no_progress, cancelled)
+        with self._call("release_disk", delayed=False) as state:
+            domain = state.domains.get(uuid)
+            if domain is None or domain.disk_named(name) is None or name in domain.detached_disks:
+                return
+            state.require_awake(uuid)
+            if domain.state is DomainState.RUNNING:
+                state.domains[uuid] = replace(domain, detached_disks=(*domain.detached_disks, name))
+            elif domain.state.holds_capacity:
+                raise disk_in_use(name, "it is paused; start or stop it first")
+
+    def delete_disk(self, uuid: str, disk: Disk) -> None:
+        with self._call("delete_disk") as state:
+            domain = state.domains.get(uuid)
+            if domain is not None and domain.disk_named(disk.name) is not None:
+                state.require_awake(uuid)
+                if domain.state.holds_capacity and disk.name not in domain.detached_disks:
+                    raise disk_in_use(disk.name, "it is still attached")
+                state.domains[uuid] = replace(
+                    domain,
+                    data_disks=tuple(kept for kept in domain.data_disks if kept.name != disk.name),
+                    detached_disks=tuple(name for name in domain.detached_disks if name != disk.name),
+                )
+                self._count_occupied(state, uuid)
+            state.data_files.get(uuid, {}).pop(disk.name, None)
+
+    def attach_disks(self, uuid: str) -> tuple[str, ...]:
+        with self._locked() as state:
+            if uuid in state.domains:
+                state.domains[uuid] = replace(state.get(uuid), detached_disks=())
+        return ()
+
+    def _count_occupied(self, state: SimulatedState, uuid: str) -> None:
+        domain = state.get(uuid)
+        state.domains[uuid] = replace(domain, disk_occupied_mb=self._occupied_mb(domain.disks))
+
+    def _occupied_mb(self, disks: Iterable[Disk]) -> int:
+        return gb_by_pool(disks)[DEFAULT_POOL] * 1024 if self.occupies_disk else 0
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         with self._locked() as state:
@@ -346,7 +329,7 @@ class SimulatedHypervisor(Hypervisor):
                     name=name,
                     hypervisor_name=domain.name,
                     request={"namespace": namespace},
-                    disk_occupied_mb=domain.disk_gb * 1024 if self.occupies_disk else 0,
+                    disk_occupied_mb=self._occupied_mb(domain.disks),
                 )
 
     def write_record(self, uuid: str, record: DomainRecord) -> None:
@@ -366,17 +349,28 @@ class SimulatedHypervisor(Hypervisor):
                 user_data_sha256=record.user_data_sha256,
             )
 
-    def delete(self, uuid: str, *, keep_disks: bool = False) -> None:
+    def delete(self, uuid: str, *, keep_disks: bool = False, pools: Collection[str] = (DEFAULT_POOL,)) -> None:
         self.discard_copy(uuid)
         with self._call("delete") as state:
             state.domains.pop(uuid, None)
+            if not keep_disks:
+                state.remove_files(uuid, pools)
 
-    def receive(self, spec: DomainSpec, progress: Progress = no_progress, *, shared: bool = False) -> None:
+    def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
+        """A simulated disk has no content to keep."""
+        with self._locked() as state:
+            state.remove_files(uuid, [pool])
+        return None
+
+    def receive(
+        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
+    ) -> None:
         with self._call("receive") as state:
             if spec.uuid in state.domains:
                 raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
+            state.write_files(spec.uuid, [disk for disk in spec.disks if disk.pool not in shared_pools])
 
-    def has_own_copy(self, uuid: str) -> bool:
+    def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
         return True
 
     def migrate(self, spec: MigrationSpec) -> None:
@@ -388,7 +382,7 @@ class SimulatedHypervisor(Hypervisor):
                 self.sleep(
                     min(MIGRATION_POLL_SECONDS, max(0, began + poll * MIGRATION_POLL_SECONDS - time.monotonic()))
                 )
-            domains = self._read().domains
+            domains = read_state(self.path).domains
             if spec.uuid not in domains:
                 return
             spec.progress(ProgressReport("copying", poll * 100 // polls))
@@ -398,14 +392,17 @@ class SimulatedHypervisor(Hypervisor):
         hardware = hardware_rules.hardware_on_arrival(domain, spec, is_saved=domain.stopped_by == StopCause.SAVED)
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.
         simulated_hypervisor(self.path.parent, spec.landing.uri).put(
-            replace(domain, hardware=hardware, gpu_uuids=()), own_disk=spec.uuid in self._read().own_disks
+            replace(domain, hardware=hardware, gpu_uuids=(), detached_disks=()),
+            own_disk=spec.uuid in read_state(self.path).own_disks,
         )
         with self._call("migrate", delayed=False) as state:
             state.domains.pop(spec.uuid, None)
+            state.remove_files(spec.uuid, spec.shared_pools)  # only the node of the guest lists a shared file
 
     def put(self, domain: Domain, *, own_disk: bool = False) -> None:
         with self._locked() as state:
             state.domains[domain.uuid] = domain
+            state.write_files(domain.uuid, domain.disks)
             if own_disk:
                 state.own_disks.add(domain.uuid)
 
@@ -432,46 +429,11 @@ class SimulatedHypervisor(Hypervisor):
             Path(f"{self.path}.lock").open("ab") as lock,
         ):
             fcntl.flock(lock, fcntl.LOCK_EX)
-            state = self._read()
+            state = read_state(self.path)
             try:
                 yield state
             finally:  # a refused call is counted too
-                domains = [{name: getattr(domain, name) for name in _FIELDS} for domain in state.domains.values()]
-                details = {uuid: {name: getattr(one, name) for name in _DETAILS} for uuid, one in state.domains.items()}
-                content = {"format": FORMAT, "calls": state.calls, "domains": domains, "details": details}
-                content["records"] = {
-                    uuid: {name: getattr(domain, name) for name in _RECORD} for uuid, domain in state.domains.items()
-                }
-                content["hardware"] = {
-                    uuid: {"hardware": asdict(domain.hardware), "allowed_cpus": domain.allowed_cpus}
-                    for uuid, domain in state.domains.items()
-                    if domain.hardware or domain.allowed_cpus
-                }
-                content["own_disks"] = sorted(state.own_disks & state.domains.keys())
-                draft = Path(f"{self.path}.next")
-                draft.write_bytes(json.dumps(content).encode())
-                draft.replace(self.path)
-
-    def _read(self) -> SimulatedState:
-        """An unreadable file or a missing folder is an error, never an empty hypervisor."""
-        with file_errors("the state cannot be read", Fault.UNREACHABLE):
-            try:
-                content = json.loads(self.path.read_bytes())
-                if content["format"] == FORMAT:
-                    entries = content["domains"]
-                    for section in ("details", "records", "hardware"):
-                        additions = dict(content.get(section, {}))
-                        entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
-                    domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
-                    return SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
-                problem = f"format {content['format']!r}, expected {FORMAT}"
-            except FileNotFoundError:
-                self.path.parent.stat()  # raises if the folder is missing too
-                return SimulatedState()
-            except (ValueError, KeyError, TypeError) as error:
-                problem = str(error)
-        detail = f"{self.path} does not hold a hypervisor's state ({problem}); move it away to start empty"
-        raise HypervisorError(Fault.STATE_UNREADABLE, detail)
+                write_state(self.path, state)
 
 
 def simulated_hypervisor(

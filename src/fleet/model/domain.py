@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Self
 
+from fleet.model.disks import Disk, disks_from_json, gb_by_pool, with_root
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
@@ -74,8 +75,12 @@ class Domain:
     memory_mb: int  # the balloon size
     disk_gb: int  # as requested
     owned: bool  # managed by fleet
-    disk_occupied_mb: int | None = None  # None: unknown
+    data_disks: tuple[Disk, ...] = ()  # in its stored definition
+    detached_disks: tuple[str, ...] = ()  # those that its running guest has released, or has no port for
+    has_free_port: bool = field(default=True, compare=False)  # its running guest can take one more disk
+    disk_occupied_mb: int | None = None  # in the default pool; None: unknown
     real_disk_gb: int | None = None  # read from the disk, and only for a comparison; None: unknown
+    real_data_disks_gb: Mapping[str, int] = field(default_factory=dict, hash=False)  # likewise, by name
     gpu_uuids: tuple[str, ...] = ()
     rss_kb: int | None = None
     free_page_reporting: bool | None = None  # False: memory that the guest frees is not returned to the host
@@ -98,6 +103,14 @@ class Domain:
     allowed_cpus: str = field(default="", compare=False)  # the CPU list on which any of its threads may run; empty: all
 
     @property
+    def disks(self) -> tuple[Disk, ...]:
+        return with_root(self.disk_gb, self.data_disks)
+
+    @property
+    def pools(self) -> tuple[str, ...]:
+        return tuple(gb_by_pool(self.disks))
+
+    @property
     def restarts(self) -> bool:
         """Whether its record has the policy `on-failure`."""
         return bool(self.request.get("restart") == RestartPolicy.ON_FAILURE)
@@ -115,6 +128,9 @@ class Domain:
         """Whether all its memory is set aside for it, so that it has none to share or to give back."""
         return bool(self.hardware or self.pci_addresses)
 
+    def disk_named(self, name: str) -> Disk | None:
+        return next((disk for disk in self.disks if disk.name == name), None)
+
     def contradicts(self, held: Assignment) -> bool:
         """Whether it has other hardware than its charge. A stopped guest may have none, as after a move."""
         return self.hardware != held and (bool(self.hardware) or self.state is DomainState.RUNNING)
@@ -127,12 +143,14 @@ class Domain:
             Feature.ADDRESSES: self.seed_version >= 2,
             Feature.GATEWAY_ROUTES: self.seed_version >= 3,
             Feature.SNAPSHOTS: self.own_disk,
+            Feature.DATA_DISKS: bool(self.data_disks),
         }
         return tuple(feature.value for feature in is_needed if is_needed[feature])
 
     @classmethod
     def from_json(cls, entry: Mapping[str, Any]) -> Self:
-        lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses", "macs")}
+        lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses", "macs", "detached_disks")}
+        lists["data_disks"] = disks_from_json(entry.get("data_disks"))
         hardware = Assignment.from_json(entry.get("hardware", {}))
         return cls(**{**entry, **lists, "hardware": hardware, "state": DomainState(entry["state"])})
 
@@ -175,6 +193,7 @@ class MigrationEndpoint:
     uri: str
     guests: str = ""  # a directory there, like `images`
     images: str = ""
+    pools: Mapping[str, str] = field(default_factory=dict)  # the directory of each further storage pool
     networks: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # name: (kind, source), default first
     shared_cpus: str = ""  # the CPU list for guests without dedicated cores; empty: all
     unshared_cells: tuple[int, ...] = ()  # the NUMA cells that have none of these CPUs

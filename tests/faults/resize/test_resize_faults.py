@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor import simulated
+from fleet.hypervisor import simulated_state
 from fleet.hypervisor.contract import refused
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples
@@ -85,7 +85,7 @@ def test_shrink_releases_capacity_on_any_node_but_never_shrinks_a_disk(rig, uuid
 
 
 def test_guest_that_cannot_shrink_live_is_charged_until_it_powers_off(rig, uuid, monkeypatch):
-    monkeypatch.setattr(simulated, "live_size", lambda *sizes, **_: live_size(*sizes))
+    monkeypatch.setattr(simulated_state, "live_size", lambda *sizes, **_: live_size(*sizes))
     rig.carry_out(resize(rig, uuid, memory_mb=256).operation_id)
     assert_sizes(rig, uuid, OLD, Size(2, 256, 1))
 
@@ -96,7 +96,7 @@ def test_guest_that_cannot_shrink_live_is_charged_until_it_powers_off(rig, uuid,
 
 
 def test_vcpus_that_a_guest_keeps_are_released_and_must_fit_again(rig, uuid, monkeypatch):
-    monkeypatch.setattr(simulated, "live_size", lambda *sizes, **_: live_size(*sizes))
+    monkeypatch.setattr(simulated_state, "live_size", lambda *sizes, **_: live_size(*sizes))
     accepted = resize(rig, uuid, cpus=1)
     assert rig.instance(uuid).cpus == 2
     rig.carry_out(accepted.operation_id)

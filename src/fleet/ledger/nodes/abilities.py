@@ -17,6 +17,7 @@ NODES = Sql("""
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,
         COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,
         JSON_EXTRACT(n.worker, '$.landing_cpus') AS landing_cpus,
+        JSON_EXTRACT(n.worker, '$.landing_pools') AS landing_pools,
         n.worker IS NULL OR JSON_EXTRACT(n.worker, '$.resizes') IS NOT NULL AS resizes,
         JSON_EXTRACT(n.worker, '$.evacuates') IS NOT NULL AS evacuates
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
@@ -28,12 +29,15 @@ SHARED_POOLS = Sql(f"""
 
 
 def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
-    """compat(0.2.0): it fails on an unknown field in `landing`, so the CPUs are stored beside it."""
+    """compat(0.2.0): it fails on an unknown field in `landing`, so the CPUs and pools are stored beside it."""
     stored = dict(abilities)
     if abilities.get("landing"):
         landing = dict(abilities["landing"])
         cpus = {name: landing.pop(name) for name in ("shared_cpus", "unshared_cells") if name in landing}
+        pools = landing.pop("pools", None)
         stored["landing"] = landing
+        if pools:
+            stored["landing_pools"] = pools
         if any(cpus.values()):
             stored["landing_cpus"] = cpus
     return stored
@@ -48,13 +52,14 @@ def listing(db: Database) -> list[NodeAbilities]:
         landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
         cpus = json.loads(row["landing_cpus"] or "{}")
         cpus["unshared_cells"] = tuple(cpus.get("unshared_cells", ()))
+        pools = json.loads(row["landing_pools"] or "{}")
         node = NodeAbilities(
             node_id=row["id"],
             name=row["name"],
             is_simulated=bool(row["simulated"]),
             has_worker=bool(row["has_worker"]),
             storage=row["storage"],
-            landing=MigrationEndpoint(**landing, **cpus) if landing else None,
+            landing=MigrationEndpoint(**landing, **cpus, pools=pools) if landing else None,
             resizes=bool(row["resizes"]),
             evacuates=bool(row["evacuates"]),
             shared_pools=frozenset(shared_pools[row["id"]]),

@@ -1,0 +1,100 @@
+"""The files of a guest's disks: their names, and blank ones.
+
+A data disk is always a qcow2 file without a base, so a restore or a move never changes its name or format.
+"""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+from fleet.hypervisor.contract import file_errors
+from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.file_presence import files_in, is_present
+from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.model.disks import ROOT
+
+OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
+_OVERLAY: Final = "disk.qcow2"
+_EMPTY_DISK: Final = "disk.raw"
+IMAGE_DISKS: Final = (_OVERLAY, _EMPTY_DISK)
+
+
+def data_path(folder: Path, name: str) -> Path:
+    return folder / f"data.{name}.qcow2"
+
+
+def path_for(folder: Path, name: str, *, own_disk: bool, base: Path | None) -> Path:
+    if name != ROOT:
+        return data_path(folder, name)
+    if own_disk:
+        return folder / OWN_DISK
+    return folder / (_EMPTY_DISK if base is None else _OVERLAY)
+
+
+def files_of(folder: Path, name: str) -> list[Path]:
+    """Return the present files of a disk. A restore that was killed can leave two of the root disk."""
+    return files_in(folder, "disk.*" if name == ROOT else data_path(folder, name).name)
+
+
+def all_disk_files(folder: Path) -> list[Path]:
+    return [*files_of(folder, ROOT), *files_of(folder, "*")]
+
+
+def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
+    """A file of an earlier attempt stays, because its guest may be running."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.parent.chmod(0o711)  # QEMU runs as another user
+    if path.name == _EMPTY_DISK:
+        write_once(path, lambda draft: os.truncate(draft, size_gb * GIB))
+    else:
+        write_once(path, lambda draft: write_empty_qcow2(draft, size_gb * GIB, base))
+
+
+def is_blank(path: Path) -> bool:
+    """Whether a data disk that is not in use has never been written. One that libvirt has taken over may have been."""
+    with suppress(PermissionError), path.open("rb") as file:
+        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+        file.seek(header.l1_offset)
+        return header.magic == QCOW2_MAGIC and not any(file.read(header.l1_entries * 8))
+    return False
+
+
+def virtual_bytes(path: Path) -> int:
+    """Return the size that a guest sees. Not for a raw disk, whose first bytes a guest controls."""
+    with path.open("rb") as file:
+        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+    return header.disk_bytes if header.magic == QCOW2_MAGIC else path.stat().st_size
+
+
+def allows_direct_io(path: Path) -> bool:
+    """tmpfs may not. A disk that was in use may belong to QEMU or root, and then tells nothing."""
+    try:
+        os.close(os.open(path, os.O_RDONLY | os.O_DIRECT))
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return True
+
+
+def remove_outdated_disks(folder: Path, *, own_disk: bool) -> None:
+    """Prepare for a copy of the guest. A copy skips what the source has never written, so it needs an empty target.
+
+    An old overlay of the same image may stay: all that it holds, the source has written too.
+    """
+    with file_errors("the guest's folder cannot be used"):
+        for path in all_disk_files(folder):
+            if own_disk or path.name not in IMAGE_DISKS:
+                path.unlink(missing_ok=True)
+
+
+def write_once(path: Path, write: Callable[[Path], object]) -> None:
+    """Create a file atomically, unless it exists."""
+    if not is_present(path):
+        draft = path.with_name(f"{uuid4()}.new")
+        draft.touch()
+        write(draft)
+        with suppress(FileExistsError):
+            os.link(draft, path)
+        draft.unlink()
