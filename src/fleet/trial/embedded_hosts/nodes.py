@@ -7,12 +7,15 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config.shell_file import write_shell_file
+from fleet.pool_folders import PoolMark
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import CannotRunHosts
 
 NAMES: Final = ("host-a", "host-b")
 DAEMONS: Final = ("sf-worker", "sf-resources")
 SHARED: Final = "shared"  # if this folder exists beside the hosts' folders, both keep their guests' disks in it
+BULK: Final = "bulk"  # each host's second pool, which is always local
+BULK_GB: Final = 200
 POWERED_OFF: Final = "powered-off"  # a host is off while its folder has this file
 SETTINGS: Final = {
     "NODE_BACKEND": "libvirt",
@@ -44,12 +47,19 @@ def check_folders(*paths: Path) -> None:
             raise CannotRunHosts(f"{folder} is closed to other users; start this as its owner, not as root")
 
 
+def make_pool(name: str, folder: Path, size_gb: int = BULK_GB) -> None:
+    """A host cannot mount a file system for a pool, so the pool gets a fixed size."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    PoolMark(name, fixed_size_gb=size_gb).write(folder)
+
+
 def command(
     packages: Path, folder: Path, logs: Path, shared: Mapping[str, str], token: str, programs: Sequence[str]
 ) -> list[str]:
     """Configure the host in `folder`, named after its node, and return its command. `programs` are its daemons."""
     for name in ("instances", "blobs"):
         (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_pool(BULK, folder / BULK)
     own = {
         "NODE_NAME": folder.name,
         "LIBVIRT_URI": machine.uri(folder.name),
@@ -57,6 +67,8 @@ def command(
         "NODE_TOKEN_FILE": str(folder / "token"),
         "INSTANCES_PATH": str(folder / "instances"),
         "BLOBS_PATH": str(folder / "blobs"),
+        # The state folder's own path may have a comma, which the setting cannot hold.
+        "NODE_STORAGE_POOLS": f"{BULK}={machine.HOSTS / folder.name / BULK}",
     }
     storage = folder.with_name(SHARED)
     if storage.exists():
