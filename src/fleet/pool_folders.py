@@ -132,7 +132,7 @@ class PoolFolders:
         for other in self.names:
             with suppress(OSError):  # then the other pool is offline, and counts no space
                 if other != mark.pool and self._compare_limits[other].run(partial(self._precedes, other, mark, device)):
-                    raise self.offline(mark.pool, f"shares the file system of pool {other}; give it one of its own")
+                    raise self.offline(mark.pool, f"shares the file system of pool {other}; mount one of its own there")
 
     def offline(self, name: str, cause: str) -> StorageOffline:
         return StorageOffline(f"pool {name} at {self.path_of(name)} {cause}")

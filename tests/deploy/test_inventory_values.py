@@ -67,6 +67,7 @@ BAD: list[tuple[str, Any]] = [
     *(("sf_gpu_inventory", value) for value in NO_MAPPINGS),
     ("sf_gpu_inventory", {"gpus": [{"uuid": "GPU-1", "memory_mb": "lots"}]}),
     *(("sf_instances_path", value) for value in ("instances", '/srv/a"b')),
+    *(("sf_node_storage_pools", {"bulk": path}) for path in ("bulk", "/home/bulk", "/var/lib/sf/instances/bulk")),
     ("sf_node_dedicated_cpus", "31-8"),
     ("sf_node_huge_pages", {"4M": 1}),
     ("sf_node_devices", {"nvme": {"addresses": ["0000:3b:00.0", "3b:00.0"]}}),

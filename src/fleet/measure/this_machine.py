@@ -13,6 +13,7 @@ from fleet.measure.facts import MIB_BYTES, CpuCounts, FilesystemFacts, HugePages
 from fleet.sysfs.mounts import device_of
 
 CPUS_MAX = 65_536
+GUEST_FOLDER = "????????-????-????-????-????????????"
 
 
 @dataclass
@@ -93,7 +94,7 @@ def guests_occupied_mb(folder: str) -> int:
     """Return the space that all guests' files in a folder occupy, whichever node runs them."""
     blocks = 0
     # Not `glob`, which may take a storage that fails for an empty one.
-    guests = [path for path in Path(folder).iterdir() if path.match("????????-????-????-????-????????????")]
+    guests = [path for path in Path(folder).iterdir() if path.match(GUEST_FOLDER)]
     for guest in guests:
         with suppress(FileNotFoundError, NotADirectoryError):  # the guest was deleted meanwhile, or it is none
             for file in guest.iterdir():

@@ -207,6 +207,34 @@ def check(cli: CliContext, config: Config = None) -> None:
 
 
 @app.command()
+def mark_pool(
+    cli: CliContext,
+    pool: Annotated[str, Argument(help="A name from NODE_STORAGE_POOLS")],
+    any_file_system: Annotated[
+        bool, Option("--any-file-system", help="Accept the root file system, and a local one for a shared pool")
+    ] = False,
+    again: Annotated[bool, Option("--again", help="The pool had a mark, and its disk was replaced")] = False,
+    config: Config = None,
+) -> None:
+    """Mark the mounted folder of a storage pool, which puts it online. Run it as root on the node; it needs no API."""
+    from fleet.agent import pool_marking
+
+    settings = settings_of(config)
+    pools = settings.node_storage_pools
+    if pool not in pools:
+        raise Misused(f"{pool} is not in NODE_STORAGE_POOLS of {settings.path}, which has {', '.join(pools) or 'none'}")
+    try:
+        is_changed = pool_marking.mark_pool(settings, pool, any_file_system=any_file_system, again=again)
+    except pool_marking.NotMarked as refusal:
+        print_error(str(refusal))
+        raise Exit(REFUSED) from None
+    if cli.output.is_human:
+        cli.output.text(f"pool {pool} at {pools[pool].path} is marked {'now' if is_changed else 'already'}")
+    else:
+        cli.output.record({"pool": pool, "path": pools[pool].path, "changed": is_changed})
+
+
+@app.command()
 def register(
     cli: CliContext,
     options: NodeOptions,

@@ -50,7 +50,7 @@
     shell: /usr/sbin/nologin
   vars:
     # On shared storage, the worker opens guests' files to QEMU's group, so that libvirt need not change their owner.
-    sf_libvirt_groups: "{{ ['libvirt', 'libvirt-qemu'] if sf_node_storage | default('') else ['libvirt'] }}"
+    sf_libvirt_groups: "{{ ['libvirt', 'libvirt-qemu'] if sf_shares_storage else ['libvirt'] }}"
 
 # The next task would give missing parents the mode of the folder itself.
 - name: Make the parents of the instance and blob paths

@@ -30,6 +30,10 @@ sf_default_reservations:
   NODE_CPU_RESERVATION_THREADS: "{{ (1 + (1 if sf_is_infra else 0)) * 2 }}"
   NODE_DISK_RESERVATION_GB: 20
 
+sf_pool_storages: "{{ sf_node_storage_pools | sf_storages_by_pool if 'hypervisors' in group_names else {} }}"
+sf_pool_names: "{{ sf_pool_storages | list }}"
+sf_shares_storage: "{{ sf_node_storage | default('') != '' or sf_pool_storages.values() is any }}"
+
 sf_host_setup: /opt/sf/venvs/{{ sf_release }}/bin/python -I -m fleet.host_setup
 sf_wants_setup: "{{ 'hypervisors' in group_names and (sf_node_huge_pages | length > 0 or sf_node_devices_file != '') }}"
 sf_needs_setup: "{{ sf_wants_setup or 'hardware' in sf_found.stdout_lines }}"

@@ -41,6 +41,10 @@ sf_node_networks: >-
 sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_tokens | bool and sf_node_daemons else '' }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
+# Further folders for data disks, see docs/operator/storage-pools.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2}.
+sf_node_storage_pools: {}
+# The pools that are marked even on the root file system or, if shared, on one that looks local.
+sf_pools_on_any_file_system: []
 # The GPUs of a host whose driver does not report them, see docs/operator/gpus.md; written to /etc/sf/gpus.json.
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"

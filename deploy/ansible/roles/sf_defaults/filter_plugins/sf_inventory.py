@@ -23,6 +23,7 @@ from fleet.model.device_file import parse_device_file
 from fleet.model.fence_devices import parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.page_reservation import parse_reservation
+from fleet.model.pool_setting import PoolLocation, overlap_with_default, parse_pools
 from fleet.model.spelling import suggestion
 
 
@@ -49,7 +50,15 @@ KINDS = {
 }
 # config.j2 rewrites these, so the daemons never see the inventory's text.
 REWRITTEN_KINDS = {"number", "whole", "flag"}
-LISTS = ("sf_user_groups", "sf_supported_releases", "sf_own_variables", "sf_own_strategies")
+LISTS = (
+    "sf_user_groups",
+    "sf_supported_releases",
+    "sf_own_variables",
+    "sf_own_strategies",
+    "sf_pools_on_any_file_system",
+)
+# The daemons' sandbox hides these folders, or makes them read-only.
+SANDBOXED = re.compile(r"/(boot|dev|efi|etc|home|opt/sf|root|run/user|tmp|usr|var/tmp)(?=/|$)")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
 # Fencing one of these hosts can take down the service that would restart its guests.
 NEVER_FENCED_AUTOMATICALLY = ("control", "mariadb", "redis", "database_nodes")
@@ -97,6 +106,7 @@ def host_faults(context: Context, given: Sequence[str]) -> list[str]:
         *_key_faults(variables, set(given)),
         *_gpu_faults(variables["sf_gpu_inventory"]),
         *_hardware_faults(variables),
+        *_pool_faults(variables),
         *(_refusal(name, variables[name], "a list") for name in LISTS if not isinstance(variables[name], Sequence)),
         *_cluster_faults(variables["sf_cluster_config"], _listed(variables["sf_own_strategies"])),
         *_file_faults(variables),
@@ -197,6 +207,10 @@ def fence_document(hostvars: Mapping[str, Mapping[str, Any]], groups: Mapping[st
     return {"nodes": entries}
 
 
+def storages_by_pool(pools: object) -> dict[str, str]:
+    return {name: location.storage for name, location in parse_pools(plain(pools)).items()}
+
+
 def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
     present = [[row["key"], row["value"]] for row in stored if row["is_set"]]
     wanted = [_normalized(name, value) for name, value in settings.items()]
@@ -294,6 +308,19 @@ def _hardware_faults(variables: Variables) -> Iterator[str]:
     except ConfigError as error:
         for problem in error.problems:
             yield f"sf_node_devices has {problem.key}: {problem.reason}"
+
+
+def _pool_faults(variables: Variables) -> Iterator[str]:
+    try:
+        pools = parse_pools(plain(variables.get("sf_node_storage_pools", "")))
+    except ValueError:
+        return  # `_key_faults` reports it
+    default = PoolLocation(str(variables.get("sf_instances_path", "")), str(variables.get("sf_node_storage", "")))
+    if overlap := overlap_with_default(pools, default):
+        yield f"sf_node_storage_pools {overlap}"
+    for name, location in pools.items():
+        if closed := SANDBOXED.match(location.path):
+            yield f"sf_node_storage_pools has {name} in {closed[0]}, where the daemons cannot write; mount it in /srv"
 
 
 def _cluster_faults(settings: object, own_strategies: Iterable[str]) -> Iterator[str]:
@@ -415,6 +442,7 @@ class FilterModule:
             server_faults,
             preflight_faults,
             changed_settings,
+            storages_by_pool,
             any_fenced,
             fence_document,
         )
