@@ -12,7 +12,6 @@ from fleet.agent.sleep import IdleWatcher
 from fleet.ledger import updates
 from fleet.ledger.nodes import fencings
 from fleet.ledger.records import cluster_config, disk_snapshots, operations, tasks
-from fleet.model.disk_snapshot import Part
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.features import Feature
 from fleet.model.node import Scheduling
@@ -420,7 +419,7 @@ class Snapshot(Scenario):
         (snapshot,) = disk_snapshots.listing(self.rig.db, None, 9, instance=self.uuid)
         store = DiskSnapshotStore(self.rig.context.settings)
         assert (snapshot.state, store.manifest(snapshot.uuid).snapshot.sha256) == ("ready", snapshot.sha256)
-        with store.open(snapshot, Part.DISK) as file:
+        with store.open(snapshot, snapshot.part_of("root")) as file:
             assert hashlib.file_digest(file, "sha256").hexdigest() == snapshot.sha256
         self.cluster.request("DELETE", f"/snapshots/{snapshot.uuid}")
         catalogue.tidy(self.rig.context)

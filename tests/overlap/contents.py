@@ -5,10 +5,9 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
-from fleet.model.disk_snapshot import Part
 from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
-from fleet.services.disk_snapshots.store import FILE_NAMES, DiskSnapshotStore
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
 from fleet.services.tasks.evacuate import UNKNOWN_DESCENT
 from tests.overlap.disks import History, descends, installed, read_file
 from tests.overlap.ledger import Row
@@ -44,7 +43,7 @@ class Contents:
         world = self._world
         store = DiskSnapshotStore(world.ctx.settings)
         uuid = snapshot["instance_uuid"]
-        copy = read_file(store.folder / snapshot["uuid"] / FILE_NAMES[Part.DISK])
+        copy = read_file(store.folder / snapshot["uuid"] / file_name("disk"))
         instance = next(name for name, known in world.uuids.items() if known == uuid)
         self._counts[instance] += 1
         name = f"{instance}.{self._counts[instance]}"

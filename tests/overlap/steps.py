@@ -12,7 +12,6 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import cluster_config, disk_snapshots, instances, operations
 from fleet.model.backtest import BacktestRequest
-from fleet.model.disk_snapshot import Part
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
@@ -23,7 +22,7 @@ from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.backtest.comparison import compare
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.disk_snapshots.store import FILE_NAMES, DiskSnapshotStore
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
 from fleet.services.inventory import nodes
 from fleet.services.operations import snapshot_schedule
 from fleet.services.operations.cancel import cancel as cancel_operation
@@ -275,7 +274,7 @@ def delete_snapshot(world, source):
 @step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
 def damage(world, source, how):
     """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
-    path = DiskSnapshotStore(world.ctx.settings).folder / _snapshot(world, source).uuid / FILE_NAMES[Part.DISK]
+    path = DiskSnapshotStore(world.ctx.settings).folder / _snapshot(world, source).uuid / file_name("disk")
     require(path.exists())
     content = path.read_bytes()
     if how == "altered":

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from fleet.config import load_settings
-from fleet.model.disk_snapshot import Part
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.images.image_store import ImageStore
 
@@ -76,10 +75,10 @@ def test_new_mark_is_found(store: DiskSnapshotStore) -> None:
 
 
 def test_new_upload_is_found(store: DiskSnapshotStore) -> None:
-    path = store.upload_path(UUID, Part.DISK, SHA256)
+    path = store.upload_path(UUID, "disk", SHA256)
     assert not path.exists()
     add_on_another_host(path)
-    assert store.upload_path(UUID, Part.DISK, SHA256).exists()
+    assert store.upload_path(UUID, "disk", SHA256).exists()
 
 
 def test_new_image_file_is_found(tmp_path: Path) -> None:

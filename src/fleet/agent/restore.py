@@ -1,4 +1,4 @@
-"""Giving a guest the disk of a snapshot: in place of its own, or before it is created or evacuated."""
+"""Giving a guest the disks of a snapshot: in place of its own, or before it is created or evacuated."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -6,8 +6,7 @@ from functools import partial
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never
-from fleet.model.disk_snapshot import DiskSnapshot, Part
-from fleet.model.disks import ROOT
+from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
 from fleet.model.operation import REPLACING_STEP, WorkResult
 from fleet.services.operations import restore
 from fleet.telemetry import get_logger, logged_errors
@@ -45,7 +44,7 @@ def _mark_replacing(attempt: OperationAttempt) -> None:
 
 
 def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: DiskSnapshot | None) -> None:
-    """Download the disk of a future domain, if it has a snapshot. The operation has no slot meanwhile."""
+    """Download the disks of a future domain, if it has a snapshot. The operation has no slot meanwhile."""
     if snapshot is None:
         return
     attempt.worker.free_slot()
@@ -57,19 +56,24 @@ def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: Di
 
 
 def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Callable[[], None]) -> DiskSource:
-    """`before_end` runs before the driver gets the end of the disk. Until then, it cannot have changed anything."""
+    """`before_end` runs before the driver gets the end of the last disk. Until then, it has changed nothing."""
+    missing_bytes = sum(content.size_bytes for content in snapshot.disk_contents.values())
 
-    def disk() -> Iterator[bytes]:
-        received_bytes = 0
-        for piece in attempt.store.download(attempt.leased, Part.DISK):
-            received_bytes += len(piece)
-            if received_bytes >= snapshot.size_bytes:
+    def pieces_of(disk_name: str) -> Iterator[bytes]:
+        nonlocal missing_bytes
+        for piece in attempt.store.download(attempt.leased, snapshot.part_of(disk_name)):
+            missing_bytes -= len(piece)
+            if missing_bytes <= 0:
                 with transfer_errors():
                     before_end()
             yield piece
 
+    disks = {
+        name: IncomingFile(content.size_bytes, content.sha256, partial(pieces_of, name))
+        for name, content in snapshot.disk_contents.items()
+    }
     variables = None
-    if content := snapshot.contents.get(Part.VARIABLES):
-        download = partial(attempt.store.download, attempt.leased, Part.VARIABLES)
+    if content := snapshot.contents.get(VARIABLES):
+        download = partial(attempt.store.download, attempt.leased, VARIABLES)
         variables = IncomingFile(content.size_bytes, content.sha256, download)
-    return DiskSource({ROOT: IncomingFile(snapshot.size_bytes, snapshot.sha256, disk)}, variables)
+    return DiskSource(disks, variables)

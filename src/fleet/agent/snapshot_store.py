@@ -8,7 +8,6 @@ from typing import Protocol
 from fleet.agent.api_client import NodeApiClient, is_http_url
 from fleet.config import Settings
 from fleet.hypervisor.contract import Fault, HypervisorError, unfit_request
-from fleet.model.disk_snapshot import Part
 from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope
@@ -21,9 +20,9 @@ class StoreAccess(Protocol):
     def control(self) -> ControlPlane:
         """Runs node calls in a process that has the store."""
 
-    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None: ...
+    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None: ...
 
-    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]: ...
+    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]: ...
 
 
 @contextmanager
@@ -41,16 +40,16 @@ def transfer_errors() -> Iterator[None]:
 class StoreOverApi:
     control: NodeApiClient
 
-    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None:
+    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
         with transfer_errors(), self.control.transfer("PUT", _path(leased, part), pieces, size_bytes):
             pass
 
-    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]:
+    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
         with transfer_errors(), self.control.transfer("GET", _path(leased, part)) as pieces:
             yield from pieces
 
 
-def _path(leased: LeasedOperation, part: Part) -> str:
+def _path(leased: LeasedOperation, part: str) -> str:
     return f"operations/{leased.uuid}/snapshot/{part}?lease={leased.number}"
 
 
@@ -60,13 +59,13 @@ class StoreOnThisHost:
 
     control: NodeScope
 
-    def upload(self, leased: LeasedOperation, part: Part, size_bytes: int, pieces: Iterable[bytes]) -> None:
+    def upload(self, leased: LeasedOperation, part: str, size_bytes: int, pieces: Iterable[bytes]) -> None:
         with transfer_errors(), closing(LeasedUpload(self.control, Lease(leased.uuid, leased.number), part)) as upload:
             for piece in pieces:
                 upload.write(piece)
             upload.finish()
 
-    def download(self, leased: LeasedOperation, part: Part) -> Iterator[bytes]:
+    def download(self, leased: LeasedOperation, part: str) -> Iterator[bytes]:
         with transfer_errors(), closing(open_download(self.control, Lease(leased.uuid, leased.number), part)) as file:
             yield from file
 

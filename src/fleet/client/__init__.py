@@ -51,6 +51,7 @@ if TYPE_CHECKING:
         Node,
         Operation,
         Snapshot,
+        SnapshotDisk,
         Task,
         UpdatedInstance,
     )
@@ -102,6 +103,7 @@ __all__ = [
     "Response",
     "ServerError",
     "Snapshot",
+    "SnapshotDisk",
     "Task",
     "Unauthenticated",
     "Unavailable",

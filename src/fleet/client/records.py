@@ -190,6 +190,15 @@ class Image(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class SnapshotDisk(Record):
+    name: str
+    size_gb: int
+    pool: str
+    size_bytes: int  # of its qcow2 file; 0 if the snapshot leaves it out
+    sha256: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Snapshot(Record):
     uuid: str
     name: str
@@ -204,6 +213,10 @@ class Snapshot(Record):
     firmware: str
     size_bytes: int
     sha256: str | None
+    stored_bytes: int
+    disks: list[SnapshotDisk]
+    left_out: list[SnapshotDisk]
+    imported: bool
     frozen: bool
     scheduled: bool
     rotating: bool

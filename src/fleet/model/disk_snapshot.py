@@ -1,36 +1,39 @@
-"""A disk snapshot: a complete copy of an instance's disk on the control plane.
+"""A disk snapshot: a complete copy of an instance's disks on the control plane.
 
 Users call it a snapshot. In the code that word alone means the scheduler's cached view of the nodes.
 """
 
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import Final
+from typing import Final, Self
 
+from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.descent import Descent
+from fleet.model.disks import ROOT, Disk, with_root
+from fleet.model.errors import Conflict
 from fleet.model.image import Firmware
 
 EVERY_SECONDS_MIN: Final = 60
 EVERY_SECONDS_MAX: Final = 366 * 86_400
 KEEP_DEFAULT: Final = 7
 KEEP_MAX: Final = 1000
+IMPORT_IDLE_SECONDS_MAX: Final = 900  # then an unfinished import is abandoned
+
+# A part is one file of a snapshot: a disk (`DiskSnapshot.part_of`), or the variables of UEFI.
+VARIABLES: Final = "variables"
 
 
 class DiskSnapshotState(StrEnum):
-    CREATING = "creating"  # it counts only while its operation is unfinished
+    CREATING = "creating"  # it counts only while its operation is unfinished, or its import receives data
     READY = "ready"
     DELETED = "deleted"  # the row stays until the files are gone
 
 
-class Part(StrEnum):
-    DISK = "disk"
-    VARIABLES = "variables"  # of UEFI
-
-
 @dataclass(frozen=True, slots=True)
 class Content:
-    size_bytes: int
-    sha256: str
+    size_bytes: int = 0
+    sha256: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,9 +41,9 @@ class DiskSnapshot:
     uuid: str
     name: str
     namespace: str
-    instance_uuid: str
+    instance_uuid: str  # an import has its own uuid here, so that a descent can name it
     instance_name: str
-    operation_uuid: str  # that takes it
+    operation_uuid: str  # that takes it; empty for an import
     cpus: int
     memory_mb: int
     disk_gb: int
@@ -51,21 +54,88 @@ class DiskSnapshot:
     rotating: bool  # a later scheduled snapshot may replace it
     state: DiskSnapshotState = DiskSnapshotState.CREATING
     frozen: bool = False  # a guest agent had frozen the file systems
-    size_bytes: int = 0  # while it is being created: what its upload has reserved
+    size_bytes: int = 0  # of the root disk; while it is being created: what its upload has reserved
     sha256: str = ""
     variables_size_bytes: int = 0
     variables_sha256: str = ""
     created_at_us: int = 0
-    taken_at_us: int | None = None  # when the copy began
+    taken_at_us: int | None = None  # when the copy began, or the import last received data
     descent: Descent = ()  # of the disk at that time; empty: unknown
+    data_disks: tuple[Disk, ...] = ()  # of the instance at that time, including those that are left out
+    data_contents: Mapping[str, Content] = field(default_factory=dict)  # by the name of the disk
 
     @property
-    def contents(self) -> dict[Part, Content]:
-        contents = {Part.DISK: Content(self.size_bytes, self.sha256)}
+    def is_imported(self) -> bool:
+        return not self.operation_uuid
+
+    @property
+    def disks(self) -> tuple[Disk, ...]:
+        """The disks that it holds."""
+        return with_root(self.disk_gb, (disk for disk in self.data_disks if disk.snapshot))
+
+    @property
+    def left_out(self) -> tuple[Disk, ...]:
+        return tuple(disk for disk in self.data_disks if not disk.snapshot)
+
+    @property
+    def holds_data_disks(self) -> bool:
+        return len(self.disks) > 1
+
+    @property
+    def disk_contents(self) -> dict[str, Content]:
+        """By the name of the disk."""
+        known = {**self.data_contents, ROOT: Content(self.size_bytes, self.sha256)}
+        return {disk.name: known.get(disk.name, Content()) for disk in self.disks}
+
+    @property
+    def contents(self) -> dict[str, Content]:
+        """By part."""
+        contents = {self.part_of(name): content for name, content in self.disk_contents.items()}
         if self.variables_size_bytes:
-            contents[Part.VARIABLES] = Content(self.variables_size_bytes, self.variables_sha256)
+            contents[VARIABLES] = Content(self.variables_size_bytes, self.variables_sha256)
         return contents
 
     @property
     def stored_bytes(self) -> int:
-        return self.size_bytes + self.variables_size_bytes
+        return sum(content.size_bytes for content in self.contents.values())
+
+    def part_of(self, disk_name: str) -> str:
+        return disk_part(disk_name, len(self.disks))
+
+    def with_contents(self, by_disk: Mapping[str, Content]) -> Self:
+        data_contents = dict(by_disk)
+        root = data_contents.pop(ROOT)
+        return replace(self, size_bytes=root.size_bytes, sha256=root.sha256, data_contents=data_contents)
+
+    def with_sizes(self, gb_by_disk: Mapping[str, int]) -> Self:
+        data_disks = tuple(replace(disk, size_gb=gb_by_disk.get(disk.name, disk.size_gb)) for disk in self.data_disks)
+        return replace(self, disk_gb=gb_by_disk[ROOT], data_disks=data_disks)
+
+    def lacks(self, disks: Iterable[Disk]) -> tuple[Disk, ...]:
+        """Return those of an instance's disks that a restore leaves as they are."""
+        return tuple(disk for disk in disks if disk.name not in self.disk_contents)
+
+    def fits(self, data_disks: Iterable[Disk]) -> bool:
+        """Whether an instance with these data disks needs no further or larger one for a restore."""
+        sizes_gb = {disk.name: disk.size_gb for disk in data_disks}
+        return all(held.size_gb <= sizes_gb.get(held.name, 0) for held in self.disks[1:])
+
+    def merged_with(self, data_disks: Iterable[Disk]) -> tuple[Disk, ...]:
+        """Return the data disks that an instance has after a restore. Raise Conflict if they are too many.
+
+        A present disk keeps its pool, its options and a larger size. One that was removed comes back as it was.
+        """
+        merged = {disk.name: disk for disk in data_disks}
+        for held in self.disks[1:]:
+            present = merged.get(held.name, held)
+            merged[held.name] = replace(present, size_gb=max(present.size_gb, held.size_gb))
+        if len(merged) > DATA_DISKS_MAX:
+            problem = f"with those of snapshot {self.name}, the instance would have {len(merged)} data disks"
+            remedy = "remove one that the snapshot lacks, or create a new instance from the snapshot"
+            raise Conflict(f"{problem}, and at most {DATA_DISKS_MAX} are allowed; {remedy}")
+        return tuple(merged.values())
+
+
+def disk_part(disk_name: str, disk_count: int) -> str:
+    """compat(0.2.0): it takes the part `disk` for the whole snapshot, so one with several disks has no such part."""
+    return "disk" if disk_count == 1 else f"disk-{disk_name}"

@@ -1,8 +1,7 @@
 """`/snapshots`, and the routes that take a snapshot of an instance and restore one."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import closing
+from dataclasses import asdict
 from functools import partial
 from typing import Annotated, Final
 from uuid import UUID
@@ -11,7 +10,7 @@ from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from fastapi import Path, Query
 from pydantic import AfterValidator, Field
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import Response
 
 from fleet.api.dependencies import (
     CallerDep,
@@ -27,10 +26,13 @@ from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.api.snapshot_streams import FILE_CONTENT, streamed
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots
 from fleet.model.body_problems import StrictModel
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
+from fleet.model.data_disks import NAME_PATTERN
+from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import ROOT
 from fleet.model.errors import NoSuch
 from fleet.model.image import Firmware
 from fleet.model.request import Name
@@ -46,8 +48,6 @@ from fleet.services.operations.snapshot_transfers import Download
 from fleet.telemetry import get_logger, logged_errors
 
 router = make_router("snapshots")
-BINARY: Final = "application/octet-stream"
-_FILE: Final = {"content": {BINARY: {"schema": {"type": "string", "format": "binary"}}}}
 # The store may be a slow network file system, so nothing that touches it uses the threads of the other routes.
 _requests: Final = CapacityLimiter(2)
 _exports: Final = CapacityLimiter(2)
@@ -63,13 +63,13 @@ def _not_a_uuid(name: str) -> str:
 
 
 Reference = Annotated[Name, Path(description="the snapshot's uuid or name")]
+NewName = Annotated[Name, AfterValidator(_not_a_uuid)]
+HeldDiskName = Annotated[str, Query(pattern=f"^{NAME_PATTERN}$", description="`root`, or the name of a data disk")]
 InNamespace = Annotated[Name | None, Query(description="for the admin, if several namespaces use the name")]
 
 
 class SnapshotBody(StrictModel):
-    name: Annotated[Name, AfterValidator(_not_a_uuid)] | None = Field(
-        None, description="Unique in the namespace; default: the instance's name and the time"
-    )
+    name: NewName | None = Field(None, description="Unique in the namespace; default: the instance's name and the time")
 
 
 class RestoreBody(StrictModel):
@@ -89,6 +89,17 @@ class SnapshotAccepted(ResponseModel):
     operation_id: str
 
 
+class SnapshotDisk(ResponseModel):
+    name: str
+    size_gb: int
+    pool: str
+
+
+class HeldDisk(SnapshotDisk):
+    size_bytes: int = Field(description="Of the qcow2 file; 0 until its upload begins")
+    sha256: NullIfEmpty
+
+
 class SnapshotAnswer(ResponseModel):
     uuid: str
     name: str
@@ -101,14 +112,24 @@ class SnapshotAnswer(ResponseModel):
     disk_gb: int
     image: str
     firmware: Firmware
-    size_bytes: int = Field(description="Of the qcow2 file; 0 until its upload begins")
+    size_bytes: int = Field(description="Of the root disk's qcow2 file; 0 until its upload begins")
     sha256: NullIfEmpty
+    stored_bytes: int = Field(description="Of all its files")
+    disks: list[HeldDisk] = Field(description="The disks that it holds; the root disk is first")
+    left_out: list[SnapshotDisk] = Field(description="The instance's disks that have `snapshot: false`")
+    imported: bool = Field(description="Then `instance_uuid` is its own uuid, and it has no instance or operation")
     frozen: bool = Field(description="A guest agent had frozen the file systems")
     scheduled: bool
     rotating: bool = Field(description="A later scheduled snapshot will replace it")
     operation_id: str = source("operation_uuid")
     created_at: Timestamp
     taken_at: Timestamp | None = Field(description="When the copy began")
+
+
+def answer_of(snapshot: DiskSnapshot) -> SnapshotAnswer:
+    contents = snapshot.disk_contents
+    disks = [HeldDisk.of(disk, **asdict(contents[disk.name])) for disk in snapshot.disks]
+    return SnapshotAnswer.of(snapshot, disks=disks, imported=snapshot.is_imported)
 
 
 UNNAMED: Final = SnapshotBody()
@@ -153,7 +174,7 @@ async def take(
     response: Response,
     body: SnapshotBody = UNNAMED,
 ) -> SnapshotAccepted:
-    """Copy an instance's disk to the control plane. The guest keeps running. The body is optional."""
+    """Copy an instance's disks to the control plane. The guest keeps running. The body is optional."""
     request = partial(take_snapshot, ctx, uuid, caller.scope, body.name, key, by=caller.by)
     accepted = await run_sync(request, limiter=_requests)
     response.headers["Location"] = f"/operations/{accepted.operation_id}"
@@ -170,7 +191,7 @@ async def take(
 def restore(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RestoreBody, response: Response
 ) -> AcceptedAnswer:
-    """Replace the disk of a stopped instance with a snapshot, and discard its saved memory. It stays stopped."""
+    """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
     accepted = restore_instance(ctx, uuid, caller.scope, body.snapshot, by=caller.by)
     response.headers["Location"] = f"/operations/{accepted.operation_id}"
     return AcceptedAnswer.of(accepted)
@@ -186,7 +207,7 @@ def list_snapshots(
     scope = _scope(ctx, caller, query.namespace)
     instances = None if query.instance is None else _instances_meant(db, caller, query.instance, scope)
     found = disk_snapshots.listing(db, scope, query.limit + 1, instances=instances, before=query.position())
-    return query.page(found, SnapshotAnswer.of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
+    return query.page(found, answer_of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
 
 
 @router.get("/snapshots/{snapshot}", operation_id="snapshot_show", responses=errors(404, 409))
@@ -195,7 +216,7 @@ def show_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> SnapshotAnswer:
     """Show a snapshot."""
-    return SnapshotAnswer.of(_find(ctx, caller, snapshot, namespace))
+    return answer_of(_find(ctx, caller, snapshot, namespace))
 
 
 @router.delete(
@@ -208,7 +229,7 @@ def show_snapshot(
 async def delete_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> None:
-    """Delete a snapshot. Disks that were made from it do not need it. It is refused while one is being made."""
+    """Delete a snapshot, or cancel its import. It is refused while a disk is being made from it."""
     found = await run_sync(_find, ctx, caller, snapshot, namespace)
     await run_sync(partial(catalogue.delete, ctx, found, by=caller.by), limiter=_requests)
 
@@ -217,24 +238,17 @@ async def delete_snapshot(
     "/snapshots/{snapshot}/disk",
     operation_id="snapshot_export",
     response_class=Response,
-    responses={200: _FILE, **errors(404, 409)},
+    responses={200: FILE_CONTENT, **errors(404, 409)},
 )
 async def export_snapshot(
-    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
+    ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
 ) -> Response:
-    """Download a snapshot as a qcow2 file. Compare it with the snapshot's `sha256`."""
+    """Download one disk of a snapshot as a qcow2 file. Compare it with that disk's `sha256`."""
     found = await run_sync(_find, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
-    file = await run_sync(DiskSnapshotStore(ctx.settings).open, found, Part.DISK, limiter=_exports)
-    response = streamed(Download(file, found.size_bytes), _exports)
-    response.headers["Content-Disposition"] = f'attachment; filename="{found.name}.qcow2"'
+    content = catalogue.content_of(found, disk)
+    file = await run_sync(DiskSnapshotStore(ctx.settings).open, found, found.part_of(disk), limiter=_exports)
+    response = streamed(Download(file, content.size_bytes), _exports)
+    stem = f"{found.name}-{disk}" if found.holds_data_disks else found.name
+    response.headers["Content-Disposition"] = f'attachment; filename="{stem}.qcow2"'
     return response
-
-
-def streamed(download: Download, threads: CapacityLimiter) -> Response:
-    async def pieces() -> AsyncIterator[bytes]:
-        with closing(download):
-            while piece := await run_sync(download.read, limiter=threads):
-                yield piece
-
-    return StreamingResponse(pieces(), headers={"Content-Length": str(download.size_bytes)}, media_type=BINARY)

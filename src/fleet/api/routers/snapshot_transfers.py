@@ -4,22 +4,19 @@ from typing import Annotated, Final
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import Query
-from starlette.requests import ClientDisconnect, Request
+from fastapi import Path, Query
+from starlette.requests import Request
 from starlette.responses import Response
 
 from fleet.api.dependencies import ContextDep, NodeOrAdminDep
-from fleet.api.protocol import UPLOAD
-from fleet.api.routers.disk_snapshots import streamed
 from fleet.api.routing import make_router
-from fleet.model.disk_snapshot import Part
+from fleet.api.snapshot_streams import receive, streamed
 from fleet.model.errors import Forbidden
-from fleet.model.input_errors import invalid
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
 from fleet.services.operations.held_operation import Lease
-from fleet.services.operations.snapshot_transfers import PIECE_BYTES, LeasedUpload, open_download
+from fleet.services.operations.snapshot_transfers import LeasedUpload, open_download
 
 router = make_router("nodes", "/nodes/{name}/operations/{uuid}/snapshot")
 _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports use them
@@ -31,6 +28,7 @@ def _scope(ctx: Context, caller: Caller) -> NodeScope:
     return NodeScope(ctx.database, ctx, caller.node, caller.node_id)
 
 
+Part = Annotated[str, Path(pattern="^[a-z0-9-]{1,32}$")]
 LeaseNumber = Annotated[int, Query(ge=0, le=2**62)]
 
 
@@ -39,19 +37,7 @@ async def upload_part(
     request: Request, ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, part: Part, lease: LeaseNumber
 ) -> Response:
     upload = await run_sync(LeasedUpload, _scope(ctx, caller), Lease(uuid, lease), part, limiter=_threads)
-    request.scope[UPLOAD] = True
-    buffer = bytearray()
-    try:
-        async for chunk in Request(request.scope, request.receive).stream():  # without the size limit of JSON
-            buffer += chunk
-            if len(buffer) >= PIECE_BYTES or not chunk:
-                await run_sync(upload.write, bytes(buffer), limiter=_threads)
-                buffer.clear()
-        await run_sync(upload.finish, limiter=_threads)
-    except ClientDisconnect:
-        raise invalid("body", "ended early") from None
-    finally:
-        await run_sync(upload.close, limiter=_threads)
+    await receive(request, upload, _threads)
     return Response(status_code=204)
 
 

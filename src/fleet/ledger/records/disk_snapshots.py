@@ -1,7 +1,9 @@
 """The rows of disk snapshots. Their files are in `services/disk_snapshots/store.py`.
 
 An operation can end in many ways, and none of them has to update the snapshot: a row in state `creating` is ignored
-once its operation has ended.
+once its operation has ended. An import has no operation, and is ignored once it has received nothing for a while.
+
+The column `size_bytes` has the sum of all disks, so that the limits need not read JSON.
 
 | lock                       | excludes                                                               |
 |----------------------------|------------------------------------------------------------------------|
@@ -9,6 +11,7 @@ once its operation has ended.
 | the snapshot's row         | a plan that begins to read it, while it is deleted                     |
 """
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -16,18 +19,23 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Source, Sql, each, from_row
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.records import descents, events, namespaces, snapshot_schedules
 from fleet.model.descent import Span
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import disks_from_json
 from fleet.model.errors import Conflict
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
 
-_IS_BEING_TAKEN = "EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)"
+_IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
+_IS_BEING_TAKEN = f"""(
+    EXISTS (SELECT 1 FROM operations o WHERE o.uuid = s.operation_uuid AND o.finished_at IS NULL)
+    OR (s.operation_uuid = '' AND s.{_IS_RECEIVING}))"""
 _EXISTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
 _PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid, cpus, memory_mb, disk_gb, image,
-    image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256"""
+    image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256,
+    data_disks"""
 _VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
 _SELECT = f"""
     SELECT {_PLAIN}, created_at, taken_at, descent,
@@ -88,9 +96,9 @@ INSERT = Sql(f"""
         SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {_EXISTS})
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
-_SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes"
+_SIZES = "size_bytes = :size_bytes, variables_size_bytes = :variables_size_bytes, data_disks = :data_disks"
 BEGIN = Sql(f"""
-    UPDATE disk_snapshots SET taken_at = {{now}}, {each("# = :#")}, descent = :descent,
+    UPDATE disk_snapshots SET taken_at = {{now}}, {each("# = :#")}, descent = :descent, data_disks = :data_disks,
         size_bytes = 0, variables_size_bytes = 0
     {_UNFINISHED}
 """)
@@ -100,6 +108,11 @@ COMPLETE = Sql(f"""
         disk_gb = :disk_gb, frozen = :frozen, taken_at = :taken_at_us
     {_UNFINISHED}
 """)
+OPEN_IMPORTS = Sql(f"""
+    SELECT COUNT(*) FROM disk_snapshots
+    WHERE state = 'creating' AND namespace = :namespace AND uuid <> :but AND operation_uuid = '' AND {_IS_RECEIVING}
+""")
+RENEW_IMPORT = Sql(f"UPDATE disk_snapshots SET taken_at = {{now}} {_UNFINISHED} AND {_IS_RECEIVING}")
 ABANDON = Sql(f"UPDATE disk_snapshots SET state = 'deleted' {_UNFINISHED}")
 LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 [AND instance_uuid = :instance]")
 DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
@@ -147,7 +160,7 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
             if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
                 snapshot_schedules.note_attempt(batch, snapshot.instance_uuid)
         case Completing(snapshot):
-            COMPLETE.into(batch, asdict(snapshot))
+            COMPLETE.into(batch, _row(snapshot))
             snapshot_schedules.forget_need(batch, snapshot.instance_uuid)
             if snapshot.scheduled:
                 snapshot_schedules.note_success(batch, snapshot.instance_uuid)
@@ -235,14 +248,40 @@ def reserve(db: Database, sized: DiskSnapshot, limit_bytes: int | None) -> int |
             used = bytes_beside(conn, sized)
             if used + sized.stored_bytes > limit_bytes:
                 return used
-        RESERVE.run(conn, asdict(sized))
+        RESERVE.run(conn, _row(sized))
         return None
 
     return db.unit(work)
 
 
+def imports_beside(db: Database, new: DiskSnapshot) -> int:
+    """Count the other unfinished imports of its namespace."""
+    return int(OPEN_IMPORTS.scalar(db, namespace=new.namespace, but=new.uuid))
+
+
+def renew_import(db: Database, uuid: str) -> bool:
+    """False: the import has ended. An abandoned one never resumes, because others may have its name and its space."""
+    return db.unit(lambda conn: RENEW_IMPORT.run(conn, uuid=uuid).rowcount == 1)
+
+
+def complete_import(db: Database, snapshot: DiskSnapshot, *, by: str) -> None:
+    """Make it ready. If it has expired or its namespace is deleted, have its files removed instead."""
+
+    def work(conn: Connection) -> None:
+        has_namespace = namespaces.TOUCH.run(conn, name=snapshot.namespace).rowcount == 1
+        is_open = RENEW_IMPORT.run(conn, uuid=snapshot.uuid).rowcount == 1
+        if not has_namespace or not is_open:
+            ABANDON.run(conn, uuid=snapshot.uuid)
+            return
+        COMPLETE.run(conn, _row(snapshot))
+        payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "size_bytes": snapshot.stored_bytes}
+        events.record(conn, "namespace", snapshot.namespace, "snapshot imported", payload, by=by)
+
+    db.unit(work)
+
+
 def abandon(db: Database, uuid: str) -> None:
-    """Have the files of a snapshot removed whose operation ended just before it could complete."""
+    """Have the files of an unfinished snapshot removed. A complete one stays."""
     db.unit(lambda conn: ABANDON.run(conn, uuid=uuid))
 
 
@@ -286,12 +325,30 @@ def forget(db: Database, uuids: Collection[str], state: DiskSnapshotState) -> No
 
 
 def _load(statement: Sql, source: Source, **values: Any) -> list[DiskSnapshot]:
-    rows = statement.all(source, **values)
-    return [from_row(DiskSnapshot, row, descent=descents.from_column(row["descent"])) for row in rows]
+    return [_from_row(row) for row in statement.all(source, **values)]
+
+
+def _from_row(row: Record) -> DiskSnapshot:
+    stored = json.loads(row["data_disks"] or "{}")
+    contents = {name: Content(**content) for name, content in stored.get("contents", {}).items()}
+    return from_row(
+        DiskSnapshot,
+        row,
+        descent=descents.from_column(row["descent"]),
+        size_bytes=row["size_bytes"] - sum(content.size_bytes for content in contents.values()),
+        data_disks=disks_from_json(stored.get("disks")),
+        data_contents=contents,
+    )
 
 
 def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
-    return {**asdict(snapshot), "descent": descents.to_column(snapshot.descent)}
+    row = asdict(snapshot)
+    stored = {"disks": row["data_disks"], "contents": row.pop("data_contents")}
+    return row | {
+        "descent": descents.to_column(snapshot.descent),
+        "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),
+        "data_disks": to_json(stored) if snapshot.data_disks else None,
+    }
 
 
 def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: str) -> None:

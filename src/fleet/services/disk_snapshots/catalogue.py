@@ -1,16 +1,19 @@
 """Finding and deleting disk snapshots."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots, images, snapshot_hosts
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
+from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_requested
+from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
 from fleet.model.request import InstanceRequest
+from fleet.model.spelling import suggestion
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import sharing
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
@@ -36,9 +39,23 @@ def find(db: Database, reference: str, namespace: str | None) -> DiskSnapshot:
 
 
 def require_ready(snapshot: DiskSnapshot) -> None:
-    if snapshot.state is not DiskSnapshotState.READY:
-        remedy = f"wait for that, or stop it with `fleet operation cancel {snapshot.operation_uuid}`"
-        raise Conflict(f"snapshot {snapshot.name} is still being taken; {remedy}", state=str(snapshot.state))
+    if snapshot.state is DiskSnapshotState.READY:
+        return
+    activity = "taken"
+    cancel = f"fleet operation cancel {snapshot.operation_uuid}"
+    if snapshot.is_imported:
+        activity = "imported"
+        cancel = f"fleet snapshot delete {snapshot.name}"
+    problem = f"snapshot {snapshot.name} is still being {activity}"
+    raise Conflict(f"{problem}; wait for that, or stop it with `{cancel}`", state=str(snapshot.state))
+
+
+def content_of(snapshot: DiskSnapshot, disk_name: str) -> Content:
+    contents = snapshot.disk_contents
+    if disk_name not in contents:
+        problem = f"snapshot {snapshot.name} does not hold a disk {shown(disk_name)}"
+        raise NotFound(f"{problem}; it holds {', '.join(contents)}", missing="disk")
+    return contents[disk_name]
 
 
 def source_for(db: Database, reference: str, namespace: str) -> DiskSnapshot:
@@ -64,15 +81,44 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
         raise invalid("image", "cannot be combined with snapshot, which has the whole disk")
     if 0 < request.disk_gb < snapshot.disk_gb:
         raise invalid("disk_gb", f"must be at least {snapshot.disk_gb}, the size of snapshot {snapshot.name}")
-    values = {"snapshot": snapshot.uuid, "image": snapshot.image, "disk_gb": request.disk_gb or snapshot.disk_gb}
+    values = {
+        "snapshot": snapshot.uuid,
+        "image": snapshot.image,
+        "disk_gb": request.disk_gb or snapshot.disk_gb,
+        "data_disks": _completed_disks(snapshot, request.data_disks),
+    }
     image = image_of(db, snapshot)
     if image is not None:
         image = replace(image, min_disk_gb=snapshot.disk_gb, firmware=snapshot.firmware)
     return request.model_copy(update=values), image
 
 
+def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk]) -> list[DataDisk]:
+    """Return the snapshot's data disks with the options that the request gives them, and then its further disks."""
+    disks = {disk.name: disk for disk in as_requested(snapshot.data_disks)}
+    for index, given in enumerate(requested):
+        original = disks.get(given.name, given)
+        size_gb = given.size_gb or original.size_gb
+        field = f"data_disks[{index}].size_gb"
+        if not size_gb:
+            hint = suggestion(given.name, disks)
+            raise invalid(field, f"is required, because snapshot {snapshot.name} has no disk {given.name}{hint}")
+        if given.name in snapshot.disk_contents and size_gb < original.size_gb:
+            origin = f"the size of disk {given.name} in snapshot {snapshot.name}"
+            raise invalid(field, f"must be at least {original.size_gb}, {origin}")
+        options = {name: getattr(given, name) for name in given.model_fields_set}
+        disks[given.name] = original.model_copy(update=options | {"size_gb": size_gb})
+    if len(disks) > DATA_DISKS_MAX:
+        problem = f"are {len(disks)} with those of snapshot {snapshot.name}"
+        raise invalid("data_disks", f"{problem}; at most {DATA_DISKS_MAX} are allowed")
+    return list(disks.values())
+
+
 def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
-    require_ready(snapshot)
+    if snapshot.is_imported:
+        disk_snapshots.abandon(ctx.database, snapshot.uuid)  # an unfinished one has no operation to cancel
+    else:
+        require_ready(snapshot)
     disk_snapshots.delete(ctx.database, snapshot, reason="requested", by=by)
     remove_files(ctx, snapshot.uuid)
 

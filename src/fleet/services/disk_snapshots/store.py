@@ -2,9 +2,10 @@
 
 | path                         | holds                                                                       |
 |------------------------------|-----------------------------------------------------------------------------|
-| `UUID/`                      | a complete snapshot: `disk.qcow2`, `manifest.json` and maybe `variables.fd` |
+| `UUID/`                      | a complete snapshot: `manifest.json`, and a file for each part              |
 | `incoming/UUID.PART.SHA256`  | a finished upload                                                           |
-| `incoming/UUID.RANDOM`       | an unfinished upload, or a folder that is being completed or removed        |
+| `incoming/UUID.RANDOM.PART`  | an unfinished upload                                                        |
+| `incoming/UUID.RANDOM`       | a folder that is being completed or removed                                 |
 | `hosts/MARK`                 | an empty file of each control host (`sharing.py`)                           |
 
 A snapshot's folder appears and disappears with one rename, so no crash leaves half of one outside `incoming`.
@@ -21,7 +22,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Final, Literal
+from typing import BinaryIO, Final, Literal, Self
 
 from pydantic import BaseModel, ValidationError
 
@@ -29,11 +30,10 @@ from fleet.config import Settings
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.image_file import GIB, MIB
 from fleet.hypervisor.shared_folders import fresh
-from fleet.model.disk_snapshot import Content, DiskSnapshot, Part
+from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
 
-FILE_NAMES: Final = {Part.DISK: "disk.qcow2", Part.VARIABLES: "variables.fd"}
 MANIFEST: Final = "manifest.json"
 SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes
 _UUID: Final = re.compile(r"[0-9a-f-]{36}")
@@ -42,9 +42,18 @@ _UUID: Final = re.compile(r"[0-9a-f-]{36}")
 class Manifest(BaseModel):
     """Enough to put a snapshot into an empty ledger. Every later release must be able to read it."""
 
-    format: Literal[1] = 1
+    format: Literal[1, 2] = 1
     snapshot: DiskSnapshot
     image: Image | None
+
+    @classmethod
+    def of(cls, snapshot: DiskSnapshot, image: Image | None) -> Self:
+        """compat(0.2.0): it reads only format 1, and would overlook data disks in it."""
+        return cls(format=2 if snapshot.holds_data_disks else 1, snapshot=snapshot, image=image)
+
+
+def file_name(part: str) -> str:
+    return f"{part}.fd" if part == VARIABLES else f"{part}.qcow2"
 
 
 @contextmanager
@@ -117,9 +126,9 @@ class DiskSnapshotStore:
         return manifest
 
     @store_errors()
-    def open(self, snapshot: DiskSnapshot, part: Part) -> BinaryIO:
+    def open(self, snapshot: DiskSnapshot, part: str) -> BinaryIO:
         """Only the size is checked here. The node or client that receives the file compares its SHA-256."""
-        name = FILE_NAMES[part]
+        name = file_name(part)
         try:
             file = (self._folder_of(snapshot.uuid) / name).open("rb")
         except FileNotFoundError:
@@ -133,7 +142,7 @@ class DiskSnapshotStore:
             raise Conflict(problem, state="damaged")
         return file
 
-    def upload_path(self, uuid: str, part: Part, sha256: str) -> Path:
+    def upload_path(self, uuid: str, part: str, sha256: str) -> Path:
         return fresh(self._incoming / f"{uuid}.{part}.{sha256}")
 
     def temporary_path(self, uuid: str) -> Path:
@@ -150,7 +159,7 @@ class DiskSnapshotStore:
             file.flush()
             os.fsync(file.fileno())
         for part, content in manifest.snapshot.contents.items():
-            rename_durably(self.upload_path(uuid, part, content.sha256), draft / FILE_NAMES[part])
+            rename_durably(self.upload_path(uuid, part, content.sha256), draft / file_name(part))
         rename_durably(draft, self.folder / uuid)
 
     @store_errors()
@@ -172,6 +181,11 @@ class DiskSnapshotStore:
             else:
                 path.unlink(missing_ok=True)
 
+    @store_errors()
+    def remove_unfinished_uploads(self, uuid: str, part: str) -> None:
+        for path in self._incoming.glob(f"{uuid}.*.{part}"):
+            path.unlink(missing_ok=True)
+
     def _folder_of(self, uuid: str) -> Path:
         return fresh(self.folder / uuid)
 
@@ -180,16 +194,17 @@ class Upload:
     """One incoming file, which is hashed as it is written. `close` deletes it unless `finish` has succeeded."""
 
     @store_errors()
-    def __init__(self, store: DiskSnapshotStore, uuid: str, part: Part, size_bytes: int) -> None:
-        store.require_space(size_bytes)
+    def __init__(self, store: DiskSnapshotStore, uuid: str, part: str, reserved: Content) -> None:
+        store.require_space(reserved.size_bytes)
         self._store = store
         self._uuid = uuid
         self._part = part
-        self._size_bytes = size_bytes
+        self._size_bytes = reserved.size_bytes
+        self._sha256 = reserved.sha256  # empty: the sender names it afterwards
         self._written_bytes = 0
         self._synced_bytes = 0
         self._digest = hashlib.sha256()
-        self._path = store.temporary_path(uuid)
+        self._path = Path(f"{store.temporary_path(uuid)}.{part}")
         self._file = self._path.open("xb")
 
     @store_errors()
@@ -209,6 +224,8 @@ class Upload:
             raise Conflict(f"the upload ended after {self._written_bytes} of {self._size_bytes} bytes")
         self._sync()
         sha256 = self._digest.hexdigest()
+        if self._sha256 not in {"", sha256}:
+            raise Conflict(f"the upload has the SHA-256 {sha256}, not {self._sha256}; send it again", state="damaged")
         self._path.rename(self._store.upload_path(self._uuid, self._part, sha256))
         return Content(self._size_bytes, sha256)
 

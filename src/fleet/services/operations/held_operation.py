@@ -258,6 +258,9 @@ class HeldOperation:
         if snapshot is None:
             return Definition(None, "its snapshot was deleted")
         definition = self.definition(instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
+        # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.
+        if definition.spec is not None and not snapshot.fits(definition.spec.data_disks):
+            return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
         return replace(definition, snapshot=snapshot)
 
     def wake_next(self) -> None:

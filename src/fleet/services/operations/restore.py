@@ -117,6 +117,7 @@ def require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) ->
     is_other_arch = own is not None and other is not None and own.arch != other.arch
     if is_other_arch or _kernel(own) != _kernel(other) or snapshot.firmware is not firmware_of(instance, own):
         raise Conflict(f"snapshot {snapshot.name} needs another architecture, firmware or kernel; {remedy}")
+    snapshot.merged_with(instance.data_disks)  # refuses too many
     # The size comes last: a disk never shrinks again, so a resize is advised only if it helps.
     disk_gb = instance.sizes.current.disk_gb
     if snapshot.disk_gb > disk_gb:

@@ -13,7 +13,7 @@
 If the node dies, the operation waits for it, until an evacuation or the node's removal cancels it.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
@@ -21,7 +21,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_facts
+from fleet.hypervisor.image_file import MIB
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
@@ -32,11 +32,12 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.data_disks import DiskName
 from fleet.model.descent import certain_after
-from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState, Part
+from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, FencedOff, NameTaken
 from fleet.model.features import Feature
-from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import SCHEDULED, OperationView, WorkResult
 from fleet.model.sizes import Size
@@ -44,9 +45,9 @@ from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
-from fleet.services.disk_snapshots import catalogue, history, limits
+from fleet.services.disk_snapshots import catalogue, checks, history, limits
 from fleet.services.disk_snapshots.sharing import proven_store
-from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, store_errors
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.power import POWERED
@@ -58,8 +59,8 @@ DEADLINE_SECONDS_PER_GB: Final = 120
 NAME_KEPT_CHARACTERS: Final = 40  # of the instance's name; leaves room for the time and a part of the uuid
 COPIES_MAX: Final = 2  # concurrent snapshots on one node; its guests need the disk and the CPUs too
 VARIABLES_BYTES_MAX: Final = 128 * MIB  # those of arm64 have 64 MiB
-FILE_BYTES_PER_GB_MAX: Final = GIB + 32 * MIB  # data that does not compress, and the tables of qcow2
 
+FileBytes = Annotated[int, Field(ge=1)]
 Sha256 = Annotated[str, Field(pattern="^([0-9a-f]{64})?$")]
 
 _log = get_logger(__name__)
@@ -158,6 +159,7 @@ def _new_snapshot(
         cpus=size.cpus,
         memory_mb=size.memory_mb,
         disk_gb=size.disk_gb,
+        data_disks=instance.data_disks,
         image=instance.image,
         image_id=instance.image_id,
         firmware=firmware_of(instance, images.by_id(db, instance.image_id or "")),
@@ -177,7 +179,7 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
         step=SCHEDULED if snapshot.scheduled else "",
         known=[earlier.uuid for earlier in queue],
         params={"snapshot": snapshot.uuid},
-        deadline_seconds=deadline_seconds(instance.disk_gb),
+        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in instance.disks if disk.snapshot)),
     )
     payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
     return Plan(
@@ -191,6 +193,11 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
 # The reports of the node. They use the store, so they run in the API even for a worker that has `DATABASE_URL`.
 
 
+@dataclass(frozen=True, slots=True)
+class SnapshotJob:
+    disks: tuple[str, ...]  # the names of those to copy
+
+
 def being_taken(operation: HeldOperation) -> DiskSnapshot:
     snapshot = disk_snapshots.get(operation.db, operation.leased.params["snapshot"])
     if snapshot is None or snapshot.state is not DiskSnapshotState.CREATING:
@@ -199,8 +206,11 @@ def being_taken(operation: HeldOperation) -> DiskSnapshot:
 
 
 @operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.SLOW)
-def begin(operation: HeldOperation) -> WorkResult | None:
-    """None: the worker copies the disk now. It has removed what an earlier attempt left on the node."""
+def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
+    """The worker has removed what an earlier attempt left on the node.
+
+    compat(0.2.0): its workers know no job, so None stands for that of an instance without data disks.
+    """
     operation.require_charge()
     leased = operation.leased
     snapshot = being_taken(operation)
@@ -232,8 +242,9 @@ def begin(operation: HeldOperation) -> WorkResult | None:
     if descent != stored.descent:
         change = operation.change(as_of_us=instance.updated_at_us, descent=replace(stored, descent=descent))
         submit(operation.ctx, Plan(changes=(change,)))
-    disk_snapshots.begin_copy(operation.db, replace(snapshot, descent=descent, **size._asdict()))
-    return None
+    snapshot = replace(snapshot, descent=descent, data_disks=instance.data_disks, data_contents={}, **size._asdict())
+    disk_snapshots.begin_copy(operation.db, snapshot)
+    return SnapshotJob(tuple(disk.name for disk in snapshot.disks)) if instance.data_disks else None
 
 
 @operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.SLOW)
@@ -249,14 +260,19 @@ def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**
 @operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.SLOW)
 def reserve(
     operation: HeldOperation,
-    size_bytes: Annotated[int, Field(ge=1)],
+    size_bytes: FileBytes,
     variables_size_bytes: Annotated[int, Field(ge=0, le=VARIABLES_BYTES_MAX)],
+    data_size_bytes: Mapping[DiskName, FileBytes] | None = None,
 ) -> None:
     """Allow uploads of exactly these sizes, or raise Conflict."""
     ctx = operation.ctx
-    sized = replace(being_taken(operation), size_bytes=size_bytes, variables_size_bytes=variables_size_bytes)
-    if size_bytes > sized.disk_gb * FILE_BYTES_PER_GB_MAX:
-        raise Conflict(f"{size_bytes} bytes are too many for a disk of {sized.disk_gb} GiB")
+    snapshot = replace(being_taken(operation), variables_size_bytes=variables_size_bytes)
+    sizes = {ROOT: size_bytes, **(data_size_bytes or {})}
+    if sizes.keys() != snapshot.disk_contents.keys():
+        problem = f"the node has copied the disks {', '.join(sizes)} instead of {', '.join(snapshot.disk_contents)}"
+        raise Conflict(f"{problem}; upgrade its worker and all control hosts")
+    sized = snapshot.with_contents({name: Content(size) for name, size in sizes.items()})
+    checks.require_plausible_sizes(sized)
     store = proven_store(ctx)
     with _noting_refusal(operation, sized.stored_bytes):
         limits.reserve(ctx, store, sized)
@@ -272,12 +288,23 @@ def _noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[Non
 
 
 @operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.SLOW)
-def done(operation: HeldOperation, sha256: Sha256, variables_sha256: Sha256, *, frozen: bool) -> WorkResult:
+def done(
+    operation: HeldOperation,
+    sha256: Sha256,
+    variables_sha256: Sha256,
+    *,
+    frozen: bool,
+    data_sha256: Mapping[DiskName, Sha256] | None = None,
+) -> WorkResult:
     """The digests are those that the node has computed. Raises Conflict if the store has no such uploads."""
+    reserved = being_taken(operation)
+    digests = {ROOT: sha256, **(data_sha256 or {})}
+    contents = {
+        name: replace(content, sha256=digests.get(name, "")) for name, content in reserved.disk_contents.items()
+    }
     snapshot = replace(
-        being_taken(operation),
+        reserved.with_contents(contents),
         state=DiskSnapshotState.READY,
-        sha256=sha256,
         variables_sha256=variables_sha256,
         frozen=frozen,
     )
@@ -286,25 +313,9 @@ def done(operation: HeldOperation, sha256: Sha256, variables_sha256: Sha256, *, 
         if interruption := operation.interruption():
             store.remove_incoming(snapshot.uuid)
             return operation.end(interruption.state, interruption.reason)
-        snapshot = replace(snapshot, disk_gb=_checked_disk_gb(store, snapshot))
-        store.publish(Manifest(snapshot=snapshot, image=catalogue.image_of(operation.db, snapshot)))
+        snapshot = checks.checked_uploads(store, snapshot)
+        store.publish(Manifest.of(snapshot, catalogue.image_of(operation.db, snapshot)))
     return _complete(operation, store.manifest(snapshot.uuid).snapshot)
-
-
-@store_errors()
-def _checked_disk_gb(store: DiskSnapshotStore, snapshot: DiskSnapshot) -> int:
-    for part, content in snapshot.contents.items():
-        path = store.upload_path(snapshot.uuid, part, content.sha256)
-        if not path.exists() or path.stat().st_size != content.size_bytes:
-            raise Conflict(f"the {part} did not arrive with its size and SHA-256", state="damaged")
-    with store.upload_path(snapshot.uuid, Part.DISK, snapshot.sha256).open("rb") as file:
-        try:
-            facts = read_facts(file, "the copy", snapshot.size_bytes)
-        except BadImage as error:
-            raise Conflict(str(error), state="damaged") from None
-    if facts.format is not ImageFormat.QCOW2 or facts.min_disk_gb > snapshot.disk_gb:
-        raise Conflict(f"the copy is not a qcow2 disk of at most {snapshot.disk_gb} GiB", state="damaged")
-    return facts.min_disk_gb
 
 
 def _complete(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:

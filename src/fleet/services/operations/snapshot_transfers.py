@@ -7,7 +7,6 @@ from typing import BinaryIO, Final
 
 from fleet.hypervisor.image_file import MIB
 from fleet.ledger.records import disk_snapshots, operations
-from fleet.model.disk_snapshot import Part
 from fleet.model.errors import Conflict, FencedOff, Forbidden
 from fleet.model.lifecycle import OperationKind
 from fleet.services.base.calls import NodeScope
@@ -41,7 +40,7 @@ class LeaseWatch:
 
 
 class LeasedUpload(Upload):
-    def __init__(self, scope: NodeScope, lease: Lease, part: Part) -> None:
+    def __init__(self, scope: NodeScope, lease: Lease, part: str) -> None:
         self._watch = LeaseWatch(scope, lease)
         operation = self._watch.operation
         if operation.leased.kind is not OperationKind.SNAPSHOT:
@@ -50,7 +49,7 @@ class LeasedUpload(Upload):
         reserved = snapshot.contents.get(part)
         if reserved is None or not reserved.size_bytes:
             raise Conflict(f"no space is reserved for the {part}")
-        super().__init__(DiskSnapshotStore(scope.ctx.settings), snapshot.uuid, part, reserved.size_bytes)
+        super().__init__(DiskSnapshotStore(scope.ctx.settings), snapshot.uuid, part, reserved)
 
     def write(self, piece: bytes) -> None:
         self._watch.check()
@@ -78,14 +77,17 @@ class Download:
         self._file.close()
 
 
-def open_download(scope: NodeScope, lease: Lease, part: Part) -> Download:
+def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
     watch = LeaseWatch(scope, lease)
     uuid = _installed_by(watch.operation)
     if uuid is None:
         raise Forbidden("this operation reads no snapshot")
     snapshot = disk_snapshots.get(scope.db, uuid)
-    if snapshot is None or part not in snapshot.contents:
-        raise Conflict(f"the snapshot was deleted, or has no {part}")
+    if snapshot is None:
+        raise Conflict("the snapshot was deleted")
+    if part not in snapshot.contents:
+        problem = f"snapshot {snapshot.name} has the parts {', '.join(snapshot.contents)}, but not {part}"
+        raise Conflict(f"{problem}; upgrade the node's worker and all control hosts")
     file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, part)
     return Download(file, snapshot.contents[part].size_bytes, watch)
 

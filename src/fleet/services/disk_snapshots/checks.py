@@ -1,0 +1,43 @@
+"""What the files of a new snapshot must be, whether a node or a client sends them."""
+
+from typing import Final
+
+from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_facts
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import Disk
+from fleet.model.errors import Conflict
+from fleet.model.image import ImageFormat
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
+
+FILE_BYTES_PER_GB_MAX: Final = GIB + 32 * MIB  # data that does not compress, and the tables of qcow2
+
+
+def require_plausible_sizes(snapshot: DiskSnapshot) -> None:
+    for disk in snapshot.disks:
+        size_bytes = snapshot.disk_contents[disk.name].size_bytes
+        if size_bytes > disk.size_gb * FILE_BYTES_PER_GB_MAX:
+            raise Conflict(f"{size_bytes} bytes are too many for disk {disk.name}, which has {disk.size_gb} GiB")
+
+
+@store_errors()
+def checked_uploads(store: DiskSnapshotStore, snapshot: DiskSnapshot) -> DiskSnapshot:
+    """Return the snapshot with the real sizes of its disks. Raise Conflict unless all its files are there and sound."""
+    for part, content in snapshot.contents.items():
+        path = store.upload_path(snapshot.uuid, part, content.sha256)
+        if not path.exists() or path.stat().st_size != content.size_bytes:
+            raise Conflict(f"the {part} did not arrive with its size and SHA-256", state="damaged")
+    return snapshot.with_sizes({disk.name: _checked_gb(store, snapshot, disk) for disk in snapshot.disks})
+
+
+def _checked_gb(store: DiskSnapshotStore, snapshot: DiskSnapshot, disk: Disk) -> int:
+    content = snapshot.disk_contents[disk.name]
+    subject = f"the copy of disk {disk.name}"
+    with store.upload_path(snapshot.uuid, snapshot.part_of(disk.name), content.sha256).open("rb") as file:
+        try:
+            facts = read_facts(file, subject, content.size_bytes)
+        except BadImage as error:
+            problem, _, _remedy_for_images = str(error).partition(";")
+            raise Conflict(problem, state="damaged") from None
+    if facts.format is not ImageFormat.QCOW2 or facts.min_disk_gb > disk.size_gb:
+        raise Conflict(f"{subject} is not a qcow2 disk of at most {disk.size_gb} GiB", state="damaged")
+    return facts.min_disk_gb
