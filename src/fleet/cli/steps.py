@@ -29,6 +29,21 @@ class Steps:
 
         return advance
 
+    def reach(self, label: str, total: int) -> Callable[[int], None]:
+        """Add a bar. Call the result with the amount that is done. A line follows each tenth."""
+        bar = self.progress.add_task(printable(label), total=total)
+        printed_tenths = 0
+
+        def update(done: int) -> None:
+            nonlocal printed_tenths
+            self.progress.update(bar, completed=done)
+            tenths = done * 10 // max(1, total)
+            if self.lines and tenths > printed_tenths:
+                printed_tenths = tenths
+                echo(self.progress.console, f"  {label}: {done} of {total}")
+
+        return update
+
     def left(self, label: str) -> Callable[[int], None]:
         """Add a bar. Call the result with the number of remaining items. A line follows each halving."""
         bar = self.progress.add_task(label, total=1)

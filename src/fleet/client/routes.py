@@ -24,6 +24,7 @@ KEYED: Final = re.compile(
 )
 HARMLESS: Final = re.compile(
     r"/auth|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
+    r"|/snapshot-imports(/check|/[^/]+/complete)?"
 )
 INSTANCE_BY_NAME: Final = re.compile(r"/instances/(?![0-9a-f-]{36}$)[^/]+")
 

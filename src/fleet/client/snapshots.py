@@ -1,20 +1,39 @@
 """`client.snapshots`."""
 
 import hashlib
+import math
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, Final, TypedDict, Unpack
 
 from fleet.client import waiting
-from fleet.client.errors import UnexpectedResponse
+from fleet.client.errors import ClientError, InvalidArgument, UnexpectedResponse, reason
+from fleet.client.file_body import FileBody
+from fleet.client.images import file_sha256
 from fleet.client.instances import InstanceReference, instance_path, reference_of
-from fleet.client.records import Operation, Snapshot
-from fleet.client.routes import segment, without_none
+from fleet.client.records import Operation, Snapshot, SnapshotDisk
+from fleet.client.routes import segment, with_query, without_none
 from fleet.client.session import Session, StrPath
+from fleet.client.transport import CHUNK_BYTES
 from fleet.client.waiting import DISK_WAIT_SECONDS, OnPoll
 
+ROOT: Final = "root"
+STORE_SECONDS: Final = 300  # the store may be a slow network file system
+CANCEL_SECONDS: Final = 5
+
 SnapshotReference = str | Snapshot
+OnImportProgress = Callable[[str, int, int], object]  # "read" or "sent", the bytes so far, and those of all files
+
+
+class ImportOptions(TypedDict, total=False):
+    namespace: str | None
+    cpus: int | None
+    memory_mb: int | None
+    arch: str | None
+    firmware: str | None
 
 
 class Snapshots:
@@ -22,7 +41,7 @@ class Snapshots:
         self._session = session
 
     def create(self, instance: InstanceReference, *, name: str | None = None) -> Snapshot:
-        """Begin to copy an instance's disk to the control plane. The guest keeps running."""
+        """Begin to copy an instance's disks to the control plane. The guest keeps running."""
         accepted = self._session.request("POST", f"{instance_path(instance)}/snapshots", without_none(name=name))
         return self.get(accepted["uuid"])
 
@@ -41,10 +60,19 @@ class Snapshots:
         self._session.request("DELETE", _path(snapshot), query={"namespace": namespace})
 
     def export(
-        self, snapshot: SnapshotReference, file: StrPath, on_progress: Callable[[int], object] | None = None
+        self,
+        snapshot: SnapshotReference,
+        file: StrPath,
+        on_progress: Callable[[int], object] | None = None,
+        *,
+        disk: str = ROOT,
     ) -> None:
-        """Download a qcow2 file, which appears only if its SHA-256 is right. `on_progress` gets the bytes so far."""
+        """Download a disk as qcow2. The file appears only if its SHA-256 is right.
+
+        `on_progress` gets the bytes so far.
+        """
         found = self.get(snapshot)
+        sha256 = disk_of(found, disk).sha256
         target = Path(file)
         digest = hashlib.sha256()
         with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as folder:
@@ -58,13 +86,54 @@ class Snapshots:
                     if on_progress:
                         on_progress(output.tell())
 
-                self._session.download(f"{_path(found)}/disk", write)
+                self._session.download(
+                    with_query(f"{_path(found)}/disk", {"disk": None if disk == ROOT else disk}), write
+                )
                 output.flush()
                 os.fsync(output.fileno())
-            if digest.hexdigest() != found.sha256:
-                problem = f"its SHA-256 is {digest.hexdigest()}, not {found.sha256}"
+            if digest.hexdigest() != sha256:
+                problem = f"its SHA-256 is {digest.hexdigest()}, not {sha256}"
                 raise UnexpectedResponse(f"snapshot {found.name} is damaged: {problem}")
             draft.replace(target)
+
+    def check_import(self, name: str, **options: Unpack[ImportOptions]) -> None:
+        """Raise what an import would be refused with now, whatever its files."""
+        self._session.request("POST", "/snapshot-imports/check", without_none(name=name, **options))
+
+    def import_qcow2(
+        self,
+        name: str,
+        root: StrPath,
+        data_disks: Mapping[str, StrPath] | None = None,
+        *,
+        on_progress: OnImportProgress | None = None,
+        **options: Unpack[ImportOptions],
+    ) -> Snapshot:
+        """Make a snapshot of qcow2 files that name no other file. `fleet snapshot import` converts other formats."""
+        if ROOT in (data_disks or {}):
+            raise InvalidArgument(f"{ROOT} is the name of the root disk", "give the data disk another one")
+        paths = {disk: Path(file) for disk, file in {ROOT: root, **(data_disks or {})}.items()}
+        files = {disk: _sizes_of_qcow2(path) for disk, path in paths.items()}
+        total_bytes = sum(file["size_bytes"] for file in files.values())
+        on_read = _chunk_counter("read", total_bytes, on_progress)
+        for disk, path in paths.items():
+            files[disk]["sha256"] = file_sha256(path, on_read)
+
+        data_files = {disk: files[disk] for disk in data_disks or {}}
+        body = without_none(name=name, root=files[ROOT], data_disks=data_files, **options)
+        uuid = self._session.request("POST", "/snapshot-imports", body)["uuid"]
+        on_sent = _chunk_counter("sent", total_bytes, on_progress)
+        try:
+            for disk, path in paths.items():
+                upload = FileBody(path, files[disk]["size_bytes"], on_sent)
+                self._session.request("PUT", f"/snapshot-imports/{uuid}/disks/{disk}", upload, timeout=STORE_SECONDS)
+            completed = self._session.request("POST", f"/snapshot-imports/{uuid}/complete", timeout=STORE_SECONDS)
+        except BaseException:
+            with suppress(ClientError):  # then the import expires
+                if self._session.request("GET", _path(uuid), timeout=CANCEL_SECONDS)["state"] == "creating":
+                    self._session.request("DELETE", _path(uuid), timeout=CANCEL_SECONDS)
+            raise
+        return Snapshot.of(completed)
 
     def list(
         self, *, instance: InstanceReference | None = None, namespace: str | None = None, limit: int | None = None
@@ -73,6 +142,39 @@ class Snapshots:
         reference = None if instance is None else reference_of(instance)
         found = self._session.iterate("/snapshots", instance=reference, namespace=namespace, limit=limit)
         return [Snapshot.of(document) for document in found]
+
+
+def disk_of(snapshot: Snapshot, name: str) -> SnapshotDisk:
+    # compat(0.2.0): its API lists no disks.
+    disks = {disk.name: disk for disk in snapshot.disks} or {ROOT: SnapshotDisk.of(snapshot.raw | {"name": ROOT})}
+    if name not in disks:
+        raise InvalidArgument(f"snapshot {snapshot.name} does not hold a disk {name}", f"it holds {', '.join(disks)}")
+    return disks[name]
+
+
+def _sizes_of_qcow2(path: Path) -> dict[str, Any]:
+    try:
+        with path.open("rb") as file:
+            header = file.read(32)
+            size_bytes = file.seek(0, os.SEEK_END)
+    except OSError as error:
+        raise InvalidArgument(f"{path} cannot be read: {reason(error)}") from None
+    if not header.startswith(b"QFI\xfb"):
+        raise InvalidArgument(f"{path} is not a qcow2 file", "`fleet snapshot import` converts other formats")
+    disk_bytes = int.from_bytes(header[24:])
+    return {"size_gb": math.ceil(disk_bytes / 2**30), "size_bytes": size_bytes}
+
+
+def _chunk_counter(step: str, total_bytes: int, on_progress: OnImportProgress | None) -> Callable[[], None]:
+    done_bytes = 0
+
+    def count_chunk() -> None:
+        nonlocal done_bytes
+        done_bytes = min(total_bytes, done_bytes + CHUNK_BYTES)
+        if on_progress:
+            on_progress(step, done_bytes, total_bytes)
+
+    return count_chunk
 
 
 def _path(snapshot: SnapshotReference) -> str:

@@ -27,6 +27,11 @@ def grow(disk: Path, size_bytes: int, watch: Watch) -> None:
     _run(["resize", "-f", "qcow2", str(disk), str(size_bytes)], watch)
 
 
+def compress_file(source: Path, source_format: str, target: Path, watch: Watch) -> None:
+    """The caller must have checked which other files the source names."""
+    _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
+
+
 def _run(arguments: Sequence[str], watch: Watch) -> None:
     try:
         process = subprocess.Popen(

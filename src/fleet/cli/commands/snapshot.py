@@ -6,16 +6,20 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli import completion
+from fleet.cli import completion, sizes
 from fleet.cli.commands.instance import Instance, instance_path
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.output import note
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import UnexpectedResponse
 from fleet.client.errors import reason
+from fleet.client.images import arch_of_file
 from fleet.client.routes import segment
+from fleet.client.snapshots import ROOT, ImportOptions, disk_of
+from fleet.model.image import Firmware
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")
@@ -30,13 +34,13 @@ def create(
     waiting: WaitOptions,
     name: Annotated[str | None, Option(help="Default: the instance's name and the time")] = None,
 ) -> None:
-    """Copy an instance's disk to the control plane. The guest keeps running."""
+    """Copy an instance's disks to the control plane. The guest keeps running."""
     accepted = cli.api.request("POST", f"{instance_path(instance)}/snapshots", {"name": name})
     if not waiting.wait:
         cli.output.record(accepted)
         return
     wait_for(cli, instance, accepted | {"uuid": accepted["instance_uuid"]}, waiting.for_a_disk())
-    cli.output.record(_get(cli, accepted["uuid"]))
+    _show(cli, _get(cli, accepted["uuid"]))
 
 
 @app.command("list")
@@ -49,19 +53,19 @@ def list_snapshots(
     """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`."""
     snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
     if not cli.output.is_json:
-        snapshots = [snapshot | {"size_mb": math.ceil(snapshot["size_bytes"] / 1024**2)} for snapshot in snapshots]
+        snapshots = [snapshot | {"size_mb": _size_mb(snapshot)} for snapshot in snapshots]
     cli.output.listing(snapshots, COLUMNS, title="snapshots")
 
 
 @app.command()
 def show(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
-    """Show a snapshot with its size and digest."""
-    cli.output.record(_get(cli, snapshot, namespace))
+    """Show a snapshot with its disks and their digests."""
+    _show(cli, _get(cli, snapshot, namespace))
 
 
 @app.command()
 def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
-    """Delete a snapshot. Disks that were made from it do not need it."""
+    """Delete a snapshot, or cancel its import. Disks that were made from it do not need it."""
     found = _get(cli, snapshot, namespace)
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
@@ -75,28 +79,96 @@ def export(
     cli: CliContext,
     snapshot: Snapshot,
     file: Annotated[Path, Argument(help="The qcow2 file to write")],
+    *,
     namespace: Namespace = None,
+    disk: Annotated[str, Option(metavar="NAME", help="The disk to download; default: root")] = "",
     force: Annotated[bool, Option("--force", help="Replace the file if it exists")] = False,
 ) -> None:
-    """Download a snapshot as a qcow2 file. The file appears only if its SHA-256 is right."""
+    """Download one disk of a snapshot as a qcow2 file. The file appears only if its SHA-256 is right."""
     target = file.expanduser()
     if target.exists() and not target.is_file():
         raise Misused(f"{target} is not a regular file", "give the name of the file to write, such as disk.qcow2")
     if target.exists() and not force:
         raise Misused(f"{target} exists", "--force replaces it")
     found = cli.api.snapshots.get(snapshot, namespace=namespace)
+    chosen = disk_of(found, disk or ROOT)
+    if not disk and len(found.disks) > 1:
+        others = ", ".join(other.name for other in found.disks[1:])
+        note(f"this is only the root disk; --disk NAME exports the others: {others}")
 
     def show(received_bytes: int) -> None:
-        status.show(f"downloading {found.name}: {received_bytes * 100 // max(1, found.size_bytes)} %")
+        status.show(f"downloading {found.name}: {received_bytes * 100 // max(1, chosen.size_bytes)} %")
 
     try:
         with StatusLine(cli.output) as status:
-            cli.api.snapshots.export(found, target, show)
+            cli.api.snapshots.export(found, target, show, disk=chosen.name)
     except OSError as error:
         raise CliRefusal({"code": "failed", "detail": f"{target} cannot be written: {reason(error)}"}) from None
     except UnexpectedResponse as error:
         raise CliRefusal({"code": "failed", "detail": error.message}) from None
-    cli.output.record({"file": str(target), "size_bytes": found.size_bytes, "sha256": found.sha256})
+    cli.output.record(
+        {"file": str(target), "disk": chosen.name, "size_bytes": chosen.size_bytes, "sha256": chosen.sha256}
+    )
+
+
+@app.command("import")
+def import_snapshot(
+    cli: CliContext,
+    name: Annotated[str, Argument(help="The new snapshot's name")],
+    root_file: Annotated[Path, Argument(help="The disk that the guest boots from: a file or a block device")],
+    *,
+    data_disk: Annotated[list[str] | None, Option(metavar="NAME=FILE", help="A further disk; repeatable")] = None,
+    firmware: Annotated[
+        Firmware | None,
+        Option(case_sensitive=False, help="Default: uefi on arm64 and for a disk without BIOS boot code, else bios"),
+    ] = None,
+    arch: Annotated[str, Option(help="amd64 or arm64; default: the one in the file's name, else amd64")] = "",
+    cpus: Annotated[int | None, Option(help="The default for a create from it; default: 1")] = None,
+    memory: Annotated[
+        int | None, Option(parser=sizes.memory_mb, metavar="SIZE", help="The default for a create from it; default: 2G")
+    ] = None,
+    namespace: Annotated[str | None, Option(help="Default: your own")] = None,
+    work_dir: Annotated[Path | None, Option(help="For the converted files; default: TMPDIR, else /var/tmp")] = None,
+) -> None:
+    """Make a snapshot of a stopped guest's disks: qcow2, raw, VMDK, VHDX or VDI. This needs qemu-img."""
+    from fleet.cli.disk_import import run  # it loads pydantic, without which commands start faster
+    from fleet.hypervisor.image_file import BadImage
+
+    files = run.parse_files(root_file, data_disk or [])
+    options = ImportOptions(
+        namespace=namespace,
+        cpus=cpus,
+        memory_mb=memory,
+        arch=arch or arch_of_file(root_file, option="--arch") or None,
+        firmware=firmware,
+    )
+    try:
+        imported = run.import_files(cli.api.snapshots, name, files, options, work_dir)
+    except BadImage as error:
+        raise Misused(str(error)) from None
+    _show(cli, imported.raw)
+    if cli.output.is_human:
+        in_namespace = f" --namespace {namespace}" if namespace else ""
+        note(f"start it with: fleet instance create {name} --snapshot {name}{in_namespace} --wait")
+
+
+def _size_mb(snapshot: dict[str, Any]) -> int:
+    size_bytes: int = snapshot.get("stored_bytes", snapshot["size_bytes"])  # compat(0.2.0): its API has only the latter
+    return math.ceil(size_bytes / 1024**2)
+
+
+def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
+    if not cli.output.is_human:
+        cli.output.record(snapshot)
+        return
+    hidden = {"disks", "left_out"}
+    if snapshot.get("imported"):
+        hidden |= {"instance_uuid", "instance_name", "operation_id"}
+    fields = {name: value for name, value in snapshot.items() if name not in hidden}
+    for disk in [*snapshot.get("disks", ())[1:], *snapshot.get("left_out", ())]:
+        content = f"{disk['size_bytes']} bytes, sha256 {disk['sha256'] or '-'}" if "sha256" in disk else "left out"
+        fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB in pool {disk['pool']}, {content}"
+    cli.output.record(fields)
 
 
 def _get(cli: CliContext, snapshot: str, namespace: str | None = None) -> Any:

@@ -1,0 +1,83 @@
+"""The steps of `fleet snapshot import`. Everything that can be refused at once comes before the conversion."""
+
+import math
+import os
+import signal
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from fleet.cli.disk_import import conversion, formats
+from fleet.cli.outcome import Misused
+from fleet.cli.output import console
+from fleet.cli.steps import steps
+from fleet.client.errors import reason
+from fleet.client.records import Snapshot
+from fleet.client.snapshots import ImportOptions, Snapshots
+from fleet.hypervisor.image_file import MIB
+from fleet.model.data_disks import DATA_DISKS_MAX, parse_disk_name
+from fleet.model.disks import ROOT
+from fleet.model.image import Firmware
+
+WORK_DIR: Final = "/var/tmp"  # noqa: S108 - only the parent of a private folder; /tmp is often in memory
+
+
+def parse_files(root_file: Path, data_disks: Sequence[str]) -> dict[str, Path]:
+    """Return the file of each disk, by its name."""
+    if len(data_disks) > DATA_DISKS_MAX:
+        raise Misused(f"--data-disk: an instance has at most {DATA_DISKS_MAX} data disks, not {len(data_disks)}")
+    files = {ROOT: root_file}
+    for text in data_disks:
+        name, _, file = text.partition("=")
+        if not file:
+            raise Misused(f"--data-disk {text}: write NAME=FILE, such as data=vm-100-disk-1.qcow2")
+        try:
+            parse_disk_name(name)
+        except ValueError as error:
+            raise Misused(f"--data-disk: {error}", "write NAME=FILE; the create chooses sizes and pools") from None
+        if name in files:
+            raise Misused(f"--data-disk: the name {name} is used twice")
+        files[name] = Path(os.path.expanduser(file))  # noqa: PTH111 - pathlib refuses a name like `~old.vmdk`
+    return files
+
+
+def import_files(
+    snapshots: Snapshots, name: str, files: Mapping[str, Path], options: ImportOptions, work_dir: Path | None
+) -> Snapshot:
+    sources = {disk: formats.inspect(path, is_root=disk == ROOT) for disk, path in files.items()}
+    conversion.require_qemu_img()
+    snapshots.check_import(name, **options)
+    with _work_folder(work_dir) as folder, steps(console(error=True)) as bars:
+        converted = {disk: folder / f"{disk}.qcow2" for disk in sources}
+        facts = {}
+        for disk, source in sources.items():
+            facts[disk] = conversion.convert(source, converted[disk], bars.reach(f"{disk}: % converted", 100))
+        if facts[ROOT].uefi_only and not options.get("firmware"):
+            options = {**options, "firmware": Firmware.UEFI.value}
+        bar_of = cache(bars.reach)  # each appears when its step begins
+
+        def show(step: str, done_bytes: int, total_bytes: int) -> None:
+            update = bar_of(f"MiB {step}", math.ceil(total_bytes / MIB))
+            update(math.ceil(done_bytes / MIB))
+
+        root = converted.pop(ROOT)
+        return snapshots.import_qcow2(name, root, converted, on_progress=show, **options)
+
+
+@contextmanager
+def _work_folder(work_dir: Path | None) -> Iterator[Path]:
+    """It may hold terabytes, so a kill or a lost terminal cleans up as Ctrl-C does."""
+    parent = work_dir or os.environ.get("TMPDIR") or WORK_DIR
+    with ExitStack() as stack:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is signal.SIG_DFL:  # not under nohup
+                signal.signal(number, signal.default_int_handler)
+                stack.callback(signal.signal, number, signal.SIG_DFL)
+        try:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-import-", dir=parent))
+        except OSError as error:
+            raise Misused(f"{parent} cannot be written: {reason(error)}", conversion.OTHER_FOLDER) from None
+        yield Path(folder)

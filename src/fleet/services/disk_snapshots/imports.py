@@ -1,0 +1,192 @@
+"""A snapshot from a client's qcow2 files. Each step is safe to repeat.
+
+| step       | leaves                                                                   |
+|------------|--------------------------------------------------------------------------|
+| `begin`    | the row in state `creating`, which holds the name and the files' sizes   |
+| upload     | a file in the store's folder `incoming`, with the announced SHA-256      |
+| `complete` | a complete snapshot in the store, and then the state `ready`             |
+
+An import that receives nothing for `IMPORT_IDLE_SECONDS_MAX` no longer counts, and `catalogue.tidy` removes its files.
+"""
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.db.database import Database
+from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.records import disk_snapshots, images
+from fleet.ledger.records.disk_snapshots import Adding
+from fleet.model.descent import new_disk
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import Disk
+from fleet.model.errors import Conflict, NameTaken, NotFound
+from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import catalogue, checks, limits
+from fleet.services.disk_snapshots.sharing import proven_store
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, Upload, store_errors
+
+OPEN_MAX: Final = 4  # unfinished imports of one namespace
+RENEW_SECONDS: Final = 2.0
+_ENDED: Final = (
+    f"no such import: it may have been cancelled, or received nothing for {IMPORT_IDLE_SECONDS_MAX // 60} minutes"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewImport:
+    name: str
+    namespace: str
+    cpus: int
+    memory_mb: int
+    arch: str
+    firmware: Firmware
+
+
+def check(ctx: Context, wanted: NewImport) -> None:
+    """Raise what `begin` would raise now. A client asks before it converts its files, which can take hours."""
+    _require_possible(ctx, proven_store(ctx), _new_snapshot(ctx, wanted))
+
+
+def begin(ctx: Context, wanted: NewImport, disks: Sequence[Disk], contents: Mapping[str, Content]) -> DiskSnapshot:
+    """`disks` has the root disk first, and `contents` the file of each by its name."""
+    db = ctx.database
+    store = proven_store(ctx)
+    root, *data_disks = disks
+    snapshot = _new_snapshot(ctx, wanted).with_contents(contents)
+    snapshot = replace(snapshot, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+    for earlier in disk_snapshots.listing(db, wanted.namespace, 1, name=wanted.name, state=DiskSnapshotState.CREATING):
+        if _is_repeat(snapshot, earlier):
+            return earlier
+    _require_possible(ctx, store, snapshot)
+    snapshot = replace(snapshot, image_id=images.remember(db, _image_of(ctx, wanted)))
+    if isinstance(apply(db, [Plan(disk_snapshot=Adding(snapshot))])[0], Outdated):
+        _require_free_name(db, snapshot)
+        raise Conflict(f"namespace {wanted.namespace} is being changed by others; try again")
+    try:  # concurrent imports have passed the same checks, and only now see each other
+        _require_few_others(db, snapshot)
+        limits.reserve(ctx, store, snapshot)
+    except Conflict:
+        disk_snapshots.abandon(db, snapshot.uuid)
+        raise
+    return snapshot
+
+
+def _new_snapshot(ctx: Context, wanted: NewImport) -> DiskSnapshot:
+    """It has no disks yet."""
+    uuid = ctx.new_uuid()
+    moment_us = now_us(ctx.database)
+    return DiskSnapshot(
+        uuid=uuid,
+        name=wanted.name,
+        namespace=wanted.namespace,
+        instance_uuid=uuid,
+        instance_name="",
+        operation_uuid="",
+        cpus=wanted.cpus,
+        memory_mb=wanted.memory_mb,
+        disk_gb=0,
+        image=_image_of(ctx, wanted).name,
+        image_id=None,
+        firmware=wanted.firmware,
+        scheduled=False,
+        rotating=False,
+        created_at_us=moment_us,
+        taken_at_us=moment_us,
+        descent=new_disk(uuid),
+    )
+
+
+def _image_of(ctx: Context, wanted: NewImport) -> Image:
+    """Placement reads a guest's architecture and firmware from its image. So an import gets one that has no file.
+
+    It is stored as a removed image, and all imports that boot in the same way share it.
+    """
+    name = f"imported-{wanted.arch}"
+    return Image(
+        id=ctx.new_uuid(),
+        name=name,
+        format=ImageFormat.QCOW2,
+        arch=wanted.arch,
+        min_disk_gb=1,
+        file=ImageFile(hashlib.sha256(name.encode()).hexdigest(), size_bytes=0),
+        firmware=wanted.firmware,
+    )
+
+
+def _is_repeat(new: DiskSnapshot, earlier: DiskSnapshot) -> bool:
+    compared = ("is_imported", "disks", "contents", "cpus", "memory_mb", "image", "firmware")
+    return all(getattr(new, name) == getattr(earlier, name) for name in compared)
+
+
+def _require_possible(ctx: Context, store: DiskSnapshotStore, snapshot: DiskSnapshot) -> None:
+    _require_free_name(ctx.database, snapshot)
+    _require_few_others(ctx.database, snapshot)
+    checks.require_plausible_sizes(snapshot)
+    limits.require_room(ctx, store, snapshot, snapshot.stored_bytes)
+
+
+def _require_free_name(db: Database, snapshot: DiskSnapshot) -> None:
+    for other in disk_snapshots.listing(db, snapshot.namespace, 1, name=snapshot.name):
+        remedy = "choose another name"
+        if other.is_imported and other.state is DiskSnapshotState.CREATING:
+            remedy += f", or cancel that unfinished import with `fleet snapshot delete {other.uuid}`"
+        raise NameTaken(f"namespace {snapshot.namespace} has a snapshot named {snapshot.name}; {remedy}")
+
+
+def _require_few_others(db: Database, snapshot: DiskSnapshot) -> None:
+    if disk_snapshots.imports_beside(db, snapshot) >= OPEN_MAX:
+        problem = f"namespace {snapshot.namespace} has {OPEN_MAX} unfinished imports"
+        raise Conflict(f"{problem}; wait for one, or cancel it with `fleet snapshot delete`", state="import_limit")
+
+
+def find(db: Database, uuid: str, namespace: str | None) -> DiskSnapshot:
+    """Return an import, which may be complete. `namespace` None is an admin, who sees all."""
+    snapshot = disk_snapshots.get(db, uuid)
+    if snapshot is None or not snapshot.is_imported or namespace not in {None, snapshot.namespace}:
+        raise NotFound(_ENDED, missing="import")
+    return snapshot
+
+
+class ImportUpload(Upload):
+    """It keeps its import alive, and ends an earlier upload of the same disk: only one of them has space reserved."""
+
+    def __init__(self, ctx: Context, snapshot: DiskSnapshot, disk_name: str) -> None:
+        if snapshot.state is DiskSnapshotState.READY:
+            raise Conflict(f"snapshot {snapshot.name} is complete, and never changes", state=str(snapshot.state))
+        reserved = catalogue.content_of(snapshot, disk_name)
+        part = snapshot.part_of(disk_name)
+        self._ctx = ctx
+        self._renew(snapshot.uuid)
+        store = DiskSnapshotStore(ctx.settings)
+        store.remove_unfinished_uploads(snapshot.uuid, part)
+        super().__init__(store, snapshot.uuid, part, reserved)
+
+    @store_errors()
+    def write(self, piece: bytes) -> None:
+        if self._ctx.elapsed() - self._renewed_at >= RENEW_SECONDS:
+            self._renew(self._uuid)
+        if not self._path.exists():
+            raise Conflict("the import was cancelled, or another upload of this disk has begun")
+        super().write(piece)
+
+    def _renew(self, uuid: str) -> None:
+        self._renewed_at = self._ctx.elapsed()
+        if not disk_snapshots.renew_import(self._ctx.database, uuid):
+            raise NotFound(_ENDED, missing="import")
+
+
+def complete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> DiskSnapshot:
+    db = ctx.database
+    if snapshot.state is DiskSnapshotState.READY:
+        return snapshot
+    store = proven_store(ctx)
+    if not store.has(snapshot.uuid):
+        checked = replace(checks.checked_uploads(store, snapshot), state=DiskSnapshotState.READY)
+        store.publish(Manifest.of(checked, catalogue.image_of(db, checked)))
+    disk_snapshots.complete_import(db, store.manifest(snapshot.uuid).snapshot, by=by)
+    return find(db, snapshot.uuid, None)
