@@ -165,8 +165,8 @@ def test_library(run):
     [
         ("instance create big 99 1024 -d 1", "Insufficient Resources: "),
         (
-            "instance create vm 1 128 -d 1 -d 2 -n lan",
-            "exactly one disk, not 2; network: fleet has no virtual networks",
+            "instance create vm 1 128 -d 1 -d 2@debian -n lan",
+            "for a blank disk; network: fleet has no virtual networks",
         ),
         ("instance show absent", "Resource not found: no such instance"),
         ("instance execute vm ls", "fleet runs no commands in guests"),
@@ -191,12 +191,13 @@ def test_ansible_module_replaces_no_healthy_instance(run, sf, admin, tmp_path):
     [modules] = outside_tools.bin_folder(tool).parent.glob("lib/*/site-packages/shakenfist_client/ansible")
     admin.post("/auth/namespaces", {"name": "play"}).raise_for_status()
     native = {"name": "native", "namespace": "play", "cpus": 1, "memory_mb": 128, "disk_gb": 1, "image": "debian"}
+    native["data_disks"] = [{"name": "data", "size_gb": 2}]
     native_uuid = admin.post("/instances", native).json()["uuid"]
-    same = {"name": "native", "namespace": "play", "cpu": 1, "ram": 128, "disks": ["1@debian"]}
+    same = {"name": "native", "namespace": "play", "cpu": 1, "ram": 128, "disks": ["1@debian", "2"]}
     app = same | {"name": "app", "ssh_key": KEY, "user_data": "I2Nsb3VkLWNvbmZpZwo=", "metadata": {"tags": ["app"]}}
     app["video"] = None
     # This request has null side channels, and a disk with two of its four keys.
-    typed_uuid = sf("--json instance create typed 1 128 -D size=1,base=debian --namespace play").json["uuid"]
+    typed_uuid = sf("--json instance create typed 1 128 -D size=1,base=debian -D size=2 --namespace play").json["uuid"]
     typed = same | {"name": "typed"}
     old_name = same | {"name": "old-name"}
 

@@ -1,6 +1,7 @@
 """`/sf` in the test's own process: what it translates, and that fleet's access rules and limits hold there."""
 
 import base64
+import json
 import re
 import shutil
 import subprocess
@@ -100,6 +101,35 @@ def api(new_ledger, tmp_path):
             yield api
 
 
+@pytest.mark.parametrize(
+    "present",
+    [
+        [],
+        [{"name": "disk-1", "size_gb": 3}],
+        [{"name": "logs", "size_gb": 2}],
+        [{"name": "disk-1", "size_gb": 2}, {"name": "logs", "size_gb": 1}],
+    ],
+    ids=["removed", "grown", "exchanged", "added"],
+)
+def test_instance_whose_disks_have_changed_reads_as_sent_and_is_not_deleted(api, present):
+    sent = [DISK, DISK | {"size": 2, "base": None}]
+    uuid = api.create(disk=sent)["uuid"]
+    change = "UPDATE instances SET request = JSON_SET(request, '$.data_disks', JSON(:disks))"
+    execute(api.db, change, disks=json.dumps(present))
+
+    assert api.ok("GET", f"/sf/instances/{uuid}")["disk_spec"] == sent
+    assert "has other disks" in api.refused(409, "DELETE", f"/sf/instances/{uuid}")
+
+
+def test_further_disks_become_data_disks(api):
+    uuid = api.create(disk=[DISK, {"size": 5}, {"size": 2}])["uuid"]
+
+    disks = api.ok("GET", f"/instances/{uuid}")["data_disks"]
+
+    assert [(disk["name"], disk["size_gb"]) for disk in disks] == [("disk-1", 5), ("disk-2", 2)]
+    api.ok("DELETE", f"/sf/instances/{uuid}")
+
+
 def test_instance_reads_back_as_it_was_sent(api):
     metadata = {"tags": ["web", " tier = db", "web"], "affinity": {"db": 10}, "owner": {"team": None}}
     sent = {"ssh_key": f"# both\n{KEY} a\n\n{KEY}  b\n", "user_data": USER_DATA, "metadata": metadata}
@@ -154,8 +184,10 @@ def test_only_an_ordinary_key_reads_user_data_and_only_what_came_through_sf(api)
 
 UNSUPPORTED = [
     ({"network": [{"network_uuid": "lan"}]}, "network: fleet has no virtual networks"),
-    ({"disk": [DISK, DISK]}, "disk: an instance of fleet has exactly one disk, not 2"),
-    ({"disk": []}, "disk: an instance of fleet has exactly one disk, not 0"),
+    ({"disk": [DISK, DISK]}, "disk: only the first disk can have a base"),
+    ({"disk": [DISK, {}]}, "disk: each disk after the first needs a size"),
+    ({"disk": [{"size": 1}] * 10}, "disk: an instance of fleet has 1 to 9 disks, not 10"),
+    ({"disk": []}, "disk: an instance of fleet has 1 to 9 disks, not 0"),
     ({"disk": [DISK | {"base": "sf://label/x"}]}, "disk[0].base: fleet has no artifacts"),
     ({"disk": [DISK | {"type": "cdrom"}]}, "disk[0].type: fleet attaches no CD-ROM"),
     ({"disk": [DISK | {"bus": "ide"}]}, "disk[0].bus: "),

@@ -1,13 +1,14 @@
 """The body of `POST /sf/instances`, and the request that it means to fleet."""
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, Field, ValidationError
 
 from fleet.model.affinity import TagMatch
 from fleet.model.body_problems import StrictModel, problems_of
+from fleet.model.data_disks import DATA_DISKS_MAX, SIZE_GB_MAX
 from fleet.model.image import Firmware, Image
 from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.request import TAGS_MAX, InstanceRequest, Name
@@ -41,9 +42,14 @@ def _image_name(base: str | None) -> str | None:
     return base
 
 
-def _one_disk(disks: list["Disk"]) -> list["Disk"]:
-    if len(disks) != 1:
-        raise ValueError(f"an instance of fleet has exactly one disk, not {len(disks)}")
+def _root_and_blanks(disks: list["Disk"]) -> list["Disk"]:
+    if not 1 <= len(disks) <= 1 + DATA_DISKS_MAX:
+        raise ValueError(f"an instance of fleet has 1 to {1 + DATA_DISKS_MAX} disks, not {len(disks)}")
+    for disk in disks[1:]:
+        if disk.base:
+            raise ValueError(f"only the first disk can have a base; leave out {shown(disk.base)} for a blank disk")
+        if not 1 <= (disk.size or 0) <= SIZE_GB_MAX:
+            raise ValueError(f"each disk after the first needs a size from 1 to {SIZE_GB_MAX} GiB")
     return disks
 
 
@@ -61,7 +67,7 @@ class CreateBody(StrictModel):
     namespace: Name | None = None
     cpus: int
     memory: int
-    disk: Annotated[list[Disk], Field(fail_fast=True), AfterValidator(_one_disk)]
+    disk: Annotated[list[Disk], Field(fail_fast=True), AfterValidator(_root_and_blanks)]
     ssh_key: str | None = Field(None, max_length=TEXT_CHARACTERS_MAX)
     user_data: str | None = Field(None, max_length=TEXT_CHARACTERS_MAX)
     placed_on: Name | None = None
@@ -82,7 +88,7 @@ class CreateBody(StrictModel):
         """`image` is the one that the disk names, if it is registered."""
         if self.uefi and (image is None or image.firmware is not Firmware.UEFI):
             raise invalid("uefi", "the image decides the firmware; name one that was added with `--firmware uefi`")
-        (disk,) = self.disk
+        disk = self.disk[0]
         metadata = dict(self.metadata or {})
         tags = tags_of(metadata.pop("tags", None))
         fields = {
@@ -91,6 +97,7 @@ class CreateBody(StrictModel):
             "cpus": self.cpus,
             "memory_mb": self.memory,
             "image": disk.base or "",
+            "data_disks": data_disks_of([sent.model_dump() for sent in self.disk]),
             "ssh_keys": _keys_in(self.ssh_key or ""),
             "user_data": _decoded(self.user_data or ""),
             "placement": {"node": self.placed_on},
@@ -111,6 +118,11 @@ class CreateBody(StrictModel):
             "metadata": None if self.metadata is None else {},
             "tags": (self.metadata or {}).get("tags"),
         }
+
+
+def data_disks_of(disks: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Translate all disks but the first. Shaken Fist knows a disk only by its position."""
+    return [{"name": f"disk-{position}", "size_gb": disk["size"]} for position, disk in enumerate(disks[1:], 1)]
 
 
 def tags_of(listed: Any) -> dict[str, str]:

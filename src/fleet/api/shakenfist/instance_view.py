@@ -6,6 +6,7 @@ The client's Ansible module deletes and recreates an instance that reads differe
 |----------------------------------------------------|---------------------------------------|------------------|
 | was created through `/sf`                          | as it was sent, also after moves      | yes              |
 | was created there, then resized by fleet           | as it was sent, with `present_size`   | no               |
+| was created there, then its disks were changed     | as it was sent, with `present_size`   | no               |
 | was created there, then renamed by fleet           | as it was sent, but with its new name | no               |
 | any other: also a fork, or one of `rebuild-ledger` | as it is, without its user data       | no               |
 """
@@ -16,8 +17,9 @@ from typing import Any, Final
 from uuid import UUID, uuid5
 
 from fleet.api.instance_schemas import instance_answer
-from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, tags_of
+from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, data_disks_of, tags_of
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.disks import disks_from_json
 from fleet.model.features import Feature
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
 from fleet.model.update import affinity_of
@@ -57,12 +59,17 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
     has_same_disk = sent["disk"][0].get("size") in {None, size.disk_gb}
     if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
         return "was resized since its creation through /sf"
+    if set(view.data_disks) != set(disks_from_json(data_disks_of(sent["disk"]))):
+        return "has other disks than at its creation through /sf"
     return None
 
 
 def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> dict[str, Any]:
     request = sent or _as_if_sent(view)
     size = view.sizes.target
+    present_size: dict[str, Any] = {"cpus": size.cpus, "memory": size.memory_mb, "disk": size.disk_gb}
+    if view.data_disks:
+        present_size["data_disks"] = {disk.name: disk.size_gb for disk in view.data_disks}
     state, power_state = STATES[view.shown_state]
     return {
         "uuid": view.uuid,
@@ -74,7 +81,7 @@ def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> 
         "error_message": LOST if view.state is InstanceState.LOST else view.error,
         **{name: request[name] for name in AS_SENT},
         "disk_spec": request["disk"],
-        "present_size": {"cpus": size.cpus, "memory": size.memory_mb, "disk": size.disk_gb},
+        "present_size": present_size,
         # compat(0.2.0): the records of builds before it lack the key.
         "metadata": metadata_of(view, sent) or request.get("metadata", {}),
         "user_data": request["user_data"] if with_user_data else None,
@@ -105,7 +112,10 @@ def _as_if_sent(view: InstanceView) -> Sent:
     return {
         "cpus": size.cpus,
         "memory": size.memory_mb,
-        "disk": [Disk(size=size.disk_gb).model_dump() | {"base": view.image or None}],
+        "disk": [
+            Disk(size=size.disk_gb).model_dump() | {"base": view.image or None},
+            *(Disk(size=disk.size_gb).model_dump() for disk in view.data_disks),
+        ],
         "metadata": {},
         "ssh_key": "\n".join(view.request.get("ssh_keys", ())) or None,
         "user_data": None,  # fleet's own API never returns it
