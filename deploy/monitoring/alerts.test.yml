@@ -44,6 +44,7 @@ tests:
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
       - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
+      - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
@@ -315,6 +316,10 @@ tests:
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
       - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
+      # An offline pool has the limit 0, which must not raise a second alert.
+      - {series: 'node_storage_pool_offline{node="n7", pool="bulk"}', values: '0x8 1x52'}
+      - {series: 'scheduler_capacity_node_used{node="n7", dimension="pool/bulk"}', values: '10x60'}
+      - {series: 'scheduler_capacity_node_limit{node="n7", dimension="pool/bulk"}', values: '100x8 0x52'}
       - {series: 'node_emulated{node="n5"}', values: '0x10 1x50'}
       - {series: 'scheduler_capacity_node_used{node="n4", dimension="memory_mb"}', values: '101x60'}
       - {series: 'scheduler_capacity_node_limit{node="n4", dimension="memory_mb"}', values: '100x60'}
@@ -329,6 +334,7 @@ tests:
           - {labels: '{alertname="FleetNodeOverLimit", node="n4"}', value: 1}
           - {labels: '{alertname="FleetNodeEmulated", node="n5"}', value: 1}
           - {labels: '{alertname="FleetStorageOffline", node="n6"}', value: 1}
+          - {labels: '{alertname="FleetStoragePoolOffline", node="n7"}', value: 1}
 
   - name: certificates near their expiry, and are renewed
     interval: 1m

@@ -179,6 +179,13 @@ groups:
         annotations:
           summary: "The storage of {{ $labels.node }} hangs or is not mounted, so its guests cannot use their disks."
           runbook: docs/operator/monitoring.md#fleetstorageoffline
+      - alert: FleetStoragePoolOffline
+        expr: max by (node, pool) (node_storage_pool_offline) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The storage pool {{ $labels.pool }} of {{ $labels.node }} is offline, and takes no disks."
+          runbook: docs/operator/monitoring.md#fleetstoragepooloffline
       - alert: FleetNodeEmulated
         expr: max by (node) (node_emulated) == 1
         for: 5m
@@ -219,6 +226,8 @@ groups:
         expr: >-
           max by (node, dimension) (scheduler_capacity_node_used) > max by (node, dimension)
           (scheduler_capacity_node_limit)
+          unless on (node, dimension)
+          label_replace(node_storage_pool_offline == 1, "dimension", "pool/$1", "pool", "(.*)")
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -45,6 +45,7 @@ from fleet.api.routers import (
     snapshot_imports,
     snapshot_transfers,
     spawns,
+    storage_pools,
     tasks,
 )
 from fleet.api.shakenfist import entry as shakenfist
@@ -83,6 +84,7 @@ _ROUTERS: Final = (
     admin,
     backtests,
     spawns,
+    storage_pools,
     attach,
     health,
     page,

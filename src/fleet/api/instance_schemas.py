@@ -40,6 +40,13 @@ class FixedAnswer(ResponseModel):
     dns: list[str] = Field([])
 
 
+class DataDiskAnswer(ResponseModel):
+    name: str = Field(description="The guest finds it at `/dev/disk/by-id/virtio-NAME`")
+    size_gb: int
+    pool: str
+    snapshot: bool = Field(description="False: snapshots leave it out")
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -53,7 +60,9 @@ class InstanceAnswer(ResponseModel):
     node_missing: bool = Field(description="Its node has stopped reporting, so `state` is only the last known one")
     cpus: int
     memory_mb: int
-    disk_gb: int
+    disk_gb: int = Field(description="The root disk")
+    data_disks: list[DataDiskAnswer]
+    unconfirmed_disks: list[str] = Field(description="The data disks whose last change the node has not confirmed yet")
     max_cpus: int = source("request.max_cpus", 0, "The limit of live growth; 0: no live growth")
     max_memory_mb: int = source("request.max_memory_mb", 0)
     dedicated: bool = source("request.dedicated", default=False, description="It has whole physical cores")

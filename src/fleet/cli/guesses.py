@@ -19,6 +19,8 @@ COMMANDS: Final[Mapping[str, Sequence[str]]] = {
     **dict.fromkeys(("clone", "copy"), ("fork",)),
     **dict.fromkeys(("vm", "vms", "server", "guest"), ("instance",)),
     **dict.fromkeys(("project", "tenant"), ("namespace",)),
+    **dict.fromkeys(("volume", "volumes"), ("disk",)),
+    **dict.fromkeys(("grow", "extend", "expand"), ("resize",)),
     "ls": ("list",),
     "move": ("migrate",),
 }
@@ -29,6 +31,7 @@ OPTIONS: Final[Mapping[str, Sequence[str]]] = {
     **dict.fromkeys(("--node", "--host", "--hypervisor", "--target", "--destination"), ("--node", "--to")),
     **dict.fromkeys(("--project", "--tenant"), ("--namespace",)),
     **dict.fromkeys(("--key", "--pubkey"), ("--ssh-key",)),
+    "--volume": ("--data-disk",),
     "--cloud-init": ("--user-data",),
     "--net": ("--network",),
     "--status": ("--state",),

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from fleet.cli.data_disk_option import describe_disk
 from fleet.cli.event_text import describe_rule
 from fleet.cli.hardware_text import describe_held
 from fleet.cli.network_option import describe_fixed
@@ -21,7 +22,7 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     shown: dict[str, Any] = {}
     for name, value in instance.items():
-        if name in {"pause_reason", "panicked", "node_missing"}:
+        if name in {"pause_reason", "panicked", "node_missing"} or (name == "unconfirmed_disks" and not value):
             continue
         if name == "state":
             shown[name] = describe_state(instance)
@@ -35,6 +36,8 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
             shown[name] = {key: item for key, item in value.items() if key != "affinity"}
         elif name == "fixed_addresses":
             shown[name] = describe_fixed(value)
+        elif name == "data_disks":
+            shown[name] = "\n".join(map(describe_disk, value))
         elif name == "hardware":
             shown |= describe_held(value) if value else {}
         elif name == "ssh_keys":

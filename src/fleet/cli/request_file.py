@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from fleet.cli.data_disk_option import parse_disks
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
@@ -22,13 +23,13 @@ TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
     "restart",
     *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
-    *("snapshot", "snapshot_every_seconds", "snapshot_keep", "custom_resources"),
+    *("snapshot", "snapshot_every_seconds", "snapshot_keep", "custom_resources", "data_disks"),
     *HARDWARE,
 )
 KEYS: Final = {
     "": (*TOP_LEVEL, "resources", "placement"),
     "resources.": (
-        *("cpus", "memory", "disk", "storage", "region"),
+        *("cpus", "memory", "disk", "storage", "data_disks", "region"),
         *("gpu", "gpus", "gpu_kind", "gpu_profile", "custom_resources"),
         *HARDWARE,
     ),
@@ -100,6 +101,8 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
 def _convert(field: str, value: Any) -> Any:
     if field in {"memory_mb", "disk_gb"}:
         return size_mib(str(value)) if field == "memory_mb" else size_gib(str(value))
+    if field == "data_disks":
+        return [] if value is None else parse_disks(value)
     if field == "huge_pages_mb":
         return page_size_mb(str(value))
     if field in {"cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():

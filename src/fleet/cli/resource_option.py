@@ -9,7 +9,8 @@ from typer import Option
 
 from fleet.cli.flags import pairs
 from fleet.cli.outcome import Misused
-from fleet.cli.sizes import Change, absolute
+from fleet.cli.sizes import Change, absolute, new_disk_gb, size_gib
+from fleet.model.resources import POOL_PREFIX
 
 
 def resource_option(help_text: str, *, signed: bool = False) -> Any:
@@ -35,6 +36,11 @@ def resource_fields(
             amounts[name] = int(text)
         elif read_current and re.fullmatch(r"[-+][0-9]{1,100}", text):
             amounts[name] = Change(int(text))
+        elif name.startswith(POOL_PREFIX):
+            try:
+                amounts[name] = new_disk_gb(text) if read_current else size_gib(text)
+            except ValueError as error:
+                raise Misused(f"--resource {name}: {error}") from None
         else:
             allowed = "or a change such as +1" if read_current else "0 or more"
             raise Misused(f"--resource {name}={text}: the amount must be a whole number, {allowed}")

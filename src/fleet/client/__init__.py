@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from fleet.client.records import (
         Claim,
         ConsoleText,
+        DataDisk,
         Event,
         Explanation,
         Image,
@@ -78,6 +79,7 @@ __all__ = [
     "Conflict",
     "ConsoleText",
     "ConstraintsBroken",
+    "DataDisk",
     "Event",
     "Explanation",
     "Forbidden",

@@ -55,6 +55,10 @@ class Client(Session):
     def claims(self) -> Claims:
         return Claims(self)
 
+    def storage_pools(self) -> list[str]:
+        """Return the names of the pools that a data disk can be in."""
+        return [pool["name"] for pool in self.get("/storage-pools")["items"]]
+
     def get_cluster_resources(self) -> dict[str, Any]:
         """Return the free capacity in `total` and `per_node`. Admin only.
 

@@ -38,6 +38,14 @@ class Waiting(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class DataDisk(Record):
+    name: str
+    size_gb: int
+    pool: str
+    snapshot: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class Instance(Record):
     uuid: str
     name: str
@@ -50,6 +58,8 @@ class Instance(Record):
     cpus: int
     memory_mb: int
     disk_gb: int
+    data_disks: list[DataDisk]
+    unconfirmed_disks: list[str]
     max_cpus: int
     max_memory_mb: int
     dedicated: bool
@@ -246,6 +256,7 @@ class Node(Record):
     custom_resources_in_file: list[str]
     hardware_resources: dict[str, dict[str, int]]
     hardware: dict[str, Any] | None = field(repr=False)
+    storage_pools: dict[str, dict[str, Any]]
     gpus: list[dict[str, Any]]
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None

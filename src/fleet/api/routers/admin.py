@@ -14,7 +14,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.read_only import reads_only
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
-from fleet.api.routers.nodes import NodeAnswer, node_answer
+from fleet.api.routers.nodes import NodeAnswer, NodePool, node_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import (
     Anything,
@@ -31,6 +31,7 @@ from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
 from fleet.model.input_errors import kind_of
 from fleet.model.node import NodeState, Scheduling
+from fleet.model.storage_pools import pool_of
 from fleet.services.explaining.decisions import with_instances
 from fleet.services.monitoring import hardware_map, overview, views
 from fleet.services.runtime import cluster_config
@@ -102,6 +103,7 @@ class NodeResources(ResponseModel):
     disk_committed: int | None
     disk_limit: int | None
     disk_available: int | None
+    storage_pools: dict[str, NodePool] | None
     instances_total: int | None
     instances_active: int | None
     custom_resources: dict[str, SupplyFigures] | None
@@ -152,6 +154,7 @@ class OverviewAnswer(ResponseModel):
     hardware_resources: dict[str, ResourceSum] = Field(
         description="dedicated threads, huge pages by size, and locked memory"
     )
+    storage_pools: dict[str, ResourceSum] = Field(description="GiB by further pool; a shared one counts once")
     age_seconds: float = Field(description="of these sums and of the choice of `first_nodes`; at most 20")
     first_nodes: list[NodeAnswer] = Field(description="those that are not active, failing or closed come first")
     cluster: ClusterCapacityAnswer
@@ -203,6 +206,7 @@ class PassAnswer(ResponseModel):
 
 class ResourcesAnswer(ResponseModel):
     total: ResourceTotals
+    pools_available: dict[str, int] | None = Field(description="GiB by further storage pool; a shared one counts once")
     nodes: ResourceNodes
     per_node: dict[str, NodeResources]
     cluster: ClusterCapacityAnswer | None
@@ -281,6 +285,7 @@ def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
         found.sums,
         custom_resources={name: sums for name, sums in found.resources.items() if is_custom(name)},
         hardware_resources={name: sums for name, sums in found.resources.items() if hardware_map.is_summed(name)},
+        storage_pools={pool_of(name): sums for name, sums in found.resources.items() if pool_of(name)},
         age_seconds=found.age_seconds,
         first_nodes=[node_answer(node) for node in found.nodes],
         cluster=views.cluster_capacity(ctx.database),

@@ -32,7 +32,8 @@ class ClaimBody(StrictModel):
     limit_disk_gb: Limit
     limit_resources: LimitChanges = Field(
         default_factory=dict,
-        description="Quotas on `gpus`, `dedicated-cpus`, `huge-pages-mb` and custom resources; they reserve nothing",
+        description="Quotas on `gpus`, `dedicated-cpus`, `huge-pages-mb`, `pool/NAME` (GiB) and custom resources; "
+        "they reserve nothing",
     )
     expires_in_seconds: Lifetime | None = Field(description="null: never")
 

@@ -33,7 +33,7 @@ from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
 from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
-from fleet.services.monitoring import hardware_map
+from fleet.services.monitoring import hardware_map, pool_figures
 from fleet.services.recovery import lost_node, removed_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.tasks import drain, evacuate, evacuation_snapshots
@@ -51,6 +51,17 @@ class CapacityAnswer(ResponseModel):
     expected_demand: float
     counted: bool
     storage: NullIfEmpty
+
+
+class NodePool(ResponseModel):
+    """A further storage pool of a node."""
+
+    limit_gb: int = Field(description="0 while it is offline")
+    used_gb: int = Field(description="the sizes of its disks; with a shared `storage`, those of all its nodes")
+    storage: str | None = Field(description="null: it is local")
+    offline: str | None = Field(description="the cause; null: it is online")
+    total_gb: int | None = Field(description="as measured")
+    free_gb: int | None = Field(description="as measured")
 
 
 class UnitAnswer(ResponseModel):
@@ -114,6 +125,7 @@ class NodeAnswer(ResponseModel):
     hardware: NodeHardware | None = Field(
         description="its cells, and who holds their parts; only `GET /nodes/{name}` fills it"
     )
+    storage_pools: dict[str, NodePool] = Field(description="without `default`, which is the disk of `capacity`")
     gpus: list[CardAnswer]
     mig_instances: list[SliceAnswer]
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
@@ -186,6 +198,7 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None) -> NodeAns
         custom_resources_in_file=sorted(in_file),
         hardware_resources={name: amounts for name, amounts in sums.items() if hardware_map.is_summed(name)},
         hardware=hardware,
+        storage_pools=pool_figures.of_node(node.supplies, node.metrics),
         gpus=node.gpus.of(Unit.CARD),
         mig_instances=node.gpus.of(Unit.SLICE),
         memory_shortfall_mb=None if node.row is None else memory_shortfall_of(node.metrics, node.row.used.memory_mb),

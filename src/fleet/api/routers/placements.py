@@ -1,5 +1,6 @@
 """`/placements`: questions about placement that change nothing."""
 
+import re
 from typing import Annotated, Any, Final, Literal
 
 from fastapi import Query, Request
@@ -17,7 +18,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
-from fleet.model.input_errors import invalid, refusal_of
+from fleet.model.data_disks import DATA_DISKS_MAX
+from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
 from fleet.model.resources import AMOUNT_MAX
@@ -102,6 +104,7 @@ class ShapeQuery(Paging):
     resource: list[str] = Field(
         [], max_length=REQUESTED_MAX, description="a custom resource as `name=amount`; repeatable"
     )
+    data_disk: list[str] = Field([], max_length=DATA_DISKS_MAX, description="a data disk as `pool=GiB`; repeatable")
     namespace: Name | None = Field(None, description="the admin may name another namespace")
 
 
@@ -185,6 +188,13 @@ async def capacity_of_a_shape(
     return await quota.run(caller.namespace, lambda: _capacity(ctx, caller, query))
 
 
+def _data_disk(number: int, text: str) -> dict[str, Any]:
+    pool, _, digits = text.partition("=")
+    if not re.fullmatch(r"[0-9]{1,18}", digits):
+        raise invalid("data_disk", f"{shown(text)} must be a pool and a size in GiB, such as bulk=100")
+    return {"name": f"disk-{number}", "size_gb": int(digits), "pool": pool}
+
+
 def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
     labels = {}
     problems = []
@@ -198,7 +208,8 @@ def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
             problems.append(str(error))
     if problems:
         raise refusal_of([{"field": "label", "message": message} for message in problems])
-    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace", "resource"})
+    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace", "resource", "data_disk"})
+    fields["data_disks"] = [_data_disk(number, text) for number, text in enumerate(query.data_disk, 1)]
     try:
         fields["custom_resources"] = parse_pairs(query.resource)
     except ValueError as error:

@@ -57,7 +57,8 @@ def create(
     *,
     expires_in: Annotated[Any, EXPIRES_IN],
     resource: Annotated[
-        list[str] | None, resource_option("A quota on gpus, dedicated-cpus, huge-pages-mb or a custom resource")
+        list[str] | None,
+        resource_option("A quota on gpus, dedicated-cpus, huge-pages-mb, a custom resource or a pool: pool/bulk=500G"),
     ] = None,
 ) -> None:
     """Reserve capacity for a namespace. Its existing instances count against the claim."""

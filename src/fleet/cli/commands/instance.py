@@ -38,6 +38,7 @@ EXAMPLES: Final = """Examples:
 \b
   fleet instance create web --image debian-12 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --wait
   fleet instance create db --cpus 4 --memory 8G --disk 100G --label disk=ssd --tag role=db
+  fleet instance create files --image debian-12 --data-disk data,size=100G,pool=bulk
   fleet instance create fast --cpus 8 --memory 32G --dedicated --huge-pages 1G --resource nvme=1
   fleet instance create --file web.yaml --node host-a
   fleet instance create big --cpus 64 --memory 256G --dry-run

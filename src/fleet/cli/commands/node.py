@@ -19,6 +19,7 @@ from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.hardware_text import print_hardware
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
+from fleet.cli.pool_text import print_pools
 from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.session import CliContext
 from fleet.client import ClientError
@@ -30,7 +31,7 @@ app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
 RESOURCE_FIELDS: Final = (
     *("custom_resources", "custom_resources_used", "custom_resources_in_file"),
-    *("hardware_resources", "hardware"),
+    *("hardware_resources", "hardware", "storage_pools"),
 )
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
@@ -124,6 +125,8 @@ def list_nodes(cli: CliContext) -> None:
             node["state"] += ", no worker"
         if cli.output.is_human and _emulates(node):
             node["state"] += ", emulated"
+        if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
+            node["state"] += ", pool offline"
         if cli.output.is_human and node.get("ranks_last_until"):
             node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
     amounts = list(DIMENSIONS)
@@ -146,7 +149,7 @@ def spawns(
 
 @app.command()
 def show(cli: CliContext, name: Name) -> None:
-    """Show a node's settings, last sample, capacity, custom resources, NUMA cells and GPUs."""
+    """Show a node's settings, last sample, capacity, storage pools, custom resources, NUMA cells and GPUs."""
     from fleet.model.domain import WITHOUT_PAGE_REPORTING
     from fleet.model.sample import HARDWARE_PROBLEMS
 
@@ -157,6 +160,7 @@ def show(cli: CliContext, name: Name) -> None:
         return
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
+    node["metrics"].pop("storage_pools", None)  # they have a table
     if worker := node["worker"]:
         for key in ("machines", "cpu_models", "cpu_features"):
             worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
@@ -165,6 +169,7 @@ def show(cli: CliContext, name: Name) -> None:
     elif _lacks_worker(node):
         node["worker"] = "no worker"
     output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})
+    print_pools(output, {name: node})
     _print_resources(output, node)
     if node.get("hardware"):  # compat(0.2.0): its API has none
         print_hardware(output, node["hardware"])

@@ -9,6 +9,7 @@ from typer import Argument, Option
 
 from fleet.cli.commands.decision import print_remedies
 from fleet.cli.completion import instance_option, node_option, nodes, snapshots, strategies
+from fleet.cli.data_disk_option import DATA_DISK, option_disks
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
@@ -33,9 +34,10 @@ from fleet.cli.sizes import (
 )
 from fleet.client import NotFound
 from fleet.client.routes import segment, without_none
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, noun_of
+from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
 from fleet.model.spelling import suggestion
 
 EXPLAIN_ROWS_MAX: Final = 10
@@ -67,6 +69,7 @@ API_NAMES: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class ConstraintOptions:
+    data_disk: Annotated[list[str] | None, DATA_DISK] = None
     namespace: Annotated[str | None, Option(help="Act for another namespace (admin only)")] = None
     label: Annotated[list[str] | None, Option(metavar="K=V", help="Only on nodes with this label; repeatable")] = None
     region: Annotated[str | None, Option(help="Only in this region")] = None
@@ -90,7 +93,7 @@ class GuestOptions:
     max_memory: Annotated[int | None, MAX_MEMORY] = None
     image: Annotated[str | None, Option(help="The image to boot from; see `fleet image list`")] = None
     snapshot: Annotated[
-        str | None, Option(help="Start with this snapshot's disk, by default in its size", autocompletion=snapshots)
+        str | None, Option(help="Start with this snapshot's disks, by default in its size", autocompletion=snapshots)
     ] = None
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often, such as 24h")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots; default: 7")] = None
@@ -135,6 +138,9 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         if self.ssh_key:
             given["ssh_key"] = list(dict.fromkeys(key for source in self.ssh_key for key in read_ssh_keys(source)))
         body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
+        if "data_disk" in given:
+            has_snapshot = self.snapshot or body.get("snapshot")
+            body["data_disks"] = option_disks(given.pop("data_disk"), need_sizes=not has_snapshot)
         if "network" in given:
             body.pop("fixed_addresses", None)  # they belong to the file's networks
             try:
@@ -144,7 +150,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         for name, value in without_none(**given).items():  # A JSON file may hold null.
             section = body.setdefault("placement", {}) if name in {"node", "label"} else body
             section[API_NAMES.get(name, name)] = value
-        for name in ("dedicated", "huge_pages_mb"):
+        for name in ("dedicated", "huge_pages_mb", "data_disks"):
             if not body.get(name):  # compat(0.2.0): it refuses even an option that is off
                 body.pop(name, None)
         if body.get("snapshot"):
@@ -278,6 +284,8 @@ def capacity(
     query = asdict(constraints) | {"limit": 1000 if all_nodes else CAPACITY_ROWS_MAX}
     query["dedicated"] = "true" if constraints.dedicated else None
     query["huge_pages_mb"] = query.pop("huge_pages") or None
+    disks = option_disks(constraints.data_disk or [], need_sizes=True)
+    query["data_disk"] = [f"{disk.get('pool', DEFAULT_POOL)}={disk['size_gb']}" for disk in disks]
     query["cpus"], query["memory_mb"], query["disk_gb"] = parse_sizes(shape, "--shape")
     result = cli.api.get("/placements/capacity", **query)
     while all_nodes and result["next_cursor"] is not None:
@@ -290,6 +298,7 @@ def capacity(
         return
     output.text(f"{result['fits']} more of {shape} fit", style="bold")
     limiter, _, dimension = (result["binds"] or "").partition(" ")
+    counted = {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}
     if limiter == "failure_reserve":
         cause = f": limited by {noun_of(dimension)}" if dimension else ""
         output.text(f"the failure reserve (SURVIVE=node) allows no more than that{cause}")
@@ -299,7 +308,7 @@ def capacity(
         payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
         resource = noun_of(account["binds"])
         output.text(f"{result['on_nodes']} on the nodes, but {payer} allows {account['fits']}: limited by {resource}")
-    elif result["binds"] in {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}:
+    elif result["binds"] in counted or limiter.startswith(POOL_PREFIX):
         output.text(f"limited by {noun_of(result['binds'])} on most nodes")
     elif result["binds"]:
         output.text(f"{result['binds']} excludes most nodes")

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final
 from typer import Option
 
 from fleet.cli.output import Output, abridge, plain
+from fleet.cli.pool_text import print_pools
 from fleet.cli.session import CliContext
 from fleet.model.resources import CLUSTER_DIMENSIONS
 from fleet.model.timestamps import format_duration
@@ -52,6 +53,10 @@ def resources(
     if view["capacity_degraded"]:
         output.text("The ledger's counters cannot be read now; figures that need them are shown as -.", style=ALERT)
     _print_nodes(output, view)
+    print_pools(output, view["per_node"])
+    if pools := view.get("pools_available"):  # compat(0.2.0): its API has none
+        sums = ", ".join(f"{left_gb} GiB in {name}" for name, left_gb in pools.items())
+        output.text(f"Left in all: {sums}. A shared storage counts once.", style="dim")
     _print_supplies(output, view["per_node"])
     if cluster := view["cluster"]:
         rows = []

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
+from fleet.model import storage_pools
 from fleet.model.resources import DIMENSIONS
 from fleet.model.sample import HUGE_PAGES_MB
 
@@ -93,6 +94,10 @@ SUPPLY_SUMS = Sql(f"""
     WHERE n.name > :after AND n.name <= :last AND n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0)
     GROUP BY n.name, r.name
 """)
+POOL_SAMPLES = Sql(f"""
+    SELECT n.name, JSON_EXTRACT(m.metrics, '$.{storage_pools.METRIC}') AS pools
+    FROM nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.name IN :names AND n.state <> 'deleted'
+""")
 
 
 def sampled(db: Database, limit: int, after: str, *, with_counters: bool = True) -> list[SampledNode]:
@@ -124,6 +129,16 @@ def supply_sums(db: Database, after: str, last: str) -> dict[str, dict[str, tupl
     for node, name, total, used in map(json.loads, SUPPLY_SUMS.scalars(db, after=after, last=last)):
         sums.setdefault(name, {})[node] = (total, used)
     return sums
+
+
+def with_offline_pool(db: Database, pool: str, among: Sequence[str]) -> set[str]:
+    """Return those of the named nodes whose last sample says that the pool is offline."""
+    nodes = set()
+    for row in POOL_SAMPLES.all(db, names=among) if among else ():
+        samples = storage_pools.pools_in({storage_pools.METRIC: json.loads(row["pools"] or "{}")})
+        if pool in samples and samples[pool].offline:
+            nodes.add(row["name"])
+    return nodes
 
 
 def _counters(array: str | None) -> Counters | None:

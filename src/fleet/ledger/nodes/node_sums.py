@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import supplies
 
 _IS_FAILING = "COALESCE(n.ranks_last_until, 0) > {now}"
 NODES = Sql(f"""
@@ -27,9 +28,14 @@ GPUS = Sql("""
         GROUP BY node_id, profile) pool
     JOIN nodes n ON n.id = pool.node_id WHERE n.state <> 'deleted'
 """)
-SUPPLIES = Sql("""
-    SELECT r.name, SUM(r.total) AS total, SUM(r.used) AS used FROM node_resources r JOIN nodes n ON n.id = r.node_id
-    WHERE n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0) GROUP BY r.name ORDER BY r.name
+# A shared supply counts once, with the largest total that one of its nodes has.
+SUPPLIES = Sql(f"""
+    SELECT name, SUM(total) AS total, SUM(used) AS used FROM (
+        SELECT r.name, CASE r.shared WHEN '' THEN SUM(r.total) ELSE MAX(r.total) END AS total,
+            COALESCE(MAX(s.used), SUM(r.used)) AS used
+        FROM node_resources r JOIN nodes n ON n.id = r.node_id {supplies.WITH_SHARED}
+        WHERE n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0) GROUP BY r.name, r.shared) counter
+    GROUP BY name ORDER BY name
 """)
 TROUBLED_FIRST = Sql(f"""
     SELECT n.name FROM nodes n WHERE n.state <> 'deleted'

@@ -13,6 +13,7 @@ from fleet.model import capacity
 from fleet.model.figures import whole_or_none
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
+from fleet.model.storage_pools import pool_of
 from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODES_PER_READ = 500
@@ -47,6 +48,12 @@ def exposition(db: Database) -> list[bytes]:
             totals, used = zip(*by_node.values(), strict=True)
             for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
                 parts[name].append(_lines(Column(name, {"dimension": resource}, values), list(by_node)))
+            if pool := pool_of(resource):
+                # An offline pool has the limit 0, so the samples of the other nodes need no parsing.
+                suspects = [node for node, (total, _) in by_node.items() if total == 0]
+                offline = node_figures.with_offline_pool(db, pool, suspects)
+                column = Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
+                parts[column.name].append(_lines(column, list(by_node)))
         after = names[-1]
     return [part for of_gauge in parts.values() for part in of_gauge]
 

@@ -6,6 +6,7 @@ Unknown figures are null. If the counters cannot be read, the report sets `capac
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict
 from typing import Any, Final, TypeVar
 
 from sqlalchemy.exc import DBAPIError
@@ -26,7 +27,7 @@ from fleet.model.sample import storage_problem
 from fleet.model.supply import Supply, sums_of
 from fleet.model.timestamps import iso
 from fleet.placement.stages.queue_state import WAITING_MAX
-from fleet.services.monitoring import hardware_map, verification
+from fleet.services.monitoring import hardware_map, pool_figures, verification
 from fleet.telemetry import get_logger
 
 T = TypeVar("T")
@@ -35,10 +36,10 @@ NEED_COUNTERS: Final = (
     *("cpu_committed", "cpu_committed_row_present", "cpu_limit", "cpu_available", "expected_demand"),
     *("ram_committed", "sleepy_memory_mb", "wake_risk_mb", "ram_limit", "ram_available"),
     *("disk_committed", "disk_limit", "disk_available", "instances_committed", "instances_limit"),
-    *("custom_resources", "hardware_resources"),
+    *("custom_resources", "hardware_resources", "storage_pools"),
 )
 TOTALS: Final = ("cpu_available", "ram_available", "disk_available")
-SUMMED: Final = (*TOTALS, "cpu_committed_row_present", "cpu_limit", "storage")
+SUMMED: Final = (*TOTALS, "cpu_committed_row_present", "cpu_limit", "storage", "storage_pools")
 
 _log = get_logger(__name__)
 
@@ -81,6 +82,7 @@ class ResourceReport:
         verified = _or_none(lambda: verification.now(db) if verify else verification.last(db), "drift")
         return {
             "total": dict.fromkeys(TOTALS) if self._is_degraded else _totals(self._eligible),
+            "pools_available": None if self._is_degraded else _pool_totals(self._eligible),
             "nodes": {"hypervisors": self._hypervisors, "in_total": len(self._eligible)},
             "cluster": cluster_figures,
             "drift": verified
@@ -146,15 +148,32 @@ def _last_pass(db: Database, row_names: Mapping[str, str]) -> dict[str, Any]:
 def _totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int | None]:
     """Sum the positive headrooms. The CPU total is null if a node has no limit."""
     unlimited = any(figures["cpu_committed_row_present"] and figures["cpu_limit"] is None for figures in nodes)
-    total = {name: sum(max(0, figures[name] or 0) for figures in nodes) for name in TOTALS}
-    # All nodes of a shared storage report the same free space; count it once.
-    free_by_storage = defaultdict(list)
+    total = {name: sum(max(0, figures[name] or 0) for figures in nodes) for name in ("cpu_available", "ram_available")}
+    return {
+        **total,
+        "cpu_available": None if unlimited else total["cpu_available"],
+        "disk_available": _space_gb((figures["storage"], figures["disk_available"] or 0) for figures in nodes),
+    }
+
+
+def _pool_totals(nodes: Sequence[Mapping[str, Any]]) -> dict[str, int]:
+    in_pools = defaultdict(list)
     for figures in nodes:
-        if figures["storage"] is not None:
-            free_by_storage[figures["storage"]].append(max(0, figures["disk_available"] or 0))
-    for free in free_by_storage.values():
-        total["disk_available"] -= sum(free) - max(free)
-    return {**total, "cpu_available": None if unlimited else total["cpu_available"]}
+        for name, pool in figures["storage_pools"].items():
+            in_pools[name].append((pool["storage"], pool["limit_gb"] - pool["used_gb"]))
+    return {name: _space_gb(headrooms) for name, headrooms in sorted(in_pools.items())}
+
+
+def _space_gb(headrooms: Iterable[tuple[str | None, int]]) -> int:
+    """Sum the headroom that each node has on its storage. All nodes of a shared one report the same space."""
+    local_gb = 0
+    shared_gb: dict[str, int] = defaultdict(int)
+    for storage, headroom_gb in headrooms:
+        if storage is None:
+            local_gb += max(0, headroom_gb)
+        else:
+            shared_gb[storage] = max(shared_gb[storage], headroom_gb)
+    return local_gb + sum(shared_gb.values())
 
 
 def node_resources(
@@ -182,6 +201,7 @@ def node_resources(
         "expected_demand": None if row is None else row.expected_demand,
         **_memory(node, sample, config),
         **_disk(node, sample, config),
+        "storage_pools": {name: asdict(pool) for name, pool in pool_figures.of_node(own, metrics).items()},
         "instances_total": whole_or_none(metrics.get("instances_total")),
         "instances_active": whole_or_none(metrics.get("instances_active")),
         "instances_committed": 0 if row is None else row.used_instances,

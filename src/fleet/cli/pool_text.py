@@ -1,0 +1,39 @@
+"""The table of further storage pools in `fleet node show` and `fleet resources`."""
+
+from collections.abc import Mapping
+from operator import itemgetter
+from typing import Any, Final
+
+from fleet.cli.output import Output
+
+COLUMNS: Final = ("pool", "node", "state", "storage", "left_gb", "committed_gb", "limit_gb", "measured_free_gb")
+
+
+def print_pools(output: Output, nodes: Mapping[str, Mapping[str, Any]]) -> None:
+    rows = [
+        _row(name, node, pool)
+        for node, figures in nodes.items()
+        for name, pool in (figures.get("storage_pools") or {}).items()  # compat(0.2.0): its API has none
+    ]
+    if not rows:
+        return
+    rows.sort(key=itemgetter("pool"))
+    output.text()
+    output.listing(rows, [column for column in COLUMNS if column != "node" or len(nodes) > 1])
+    for row in rows:
+        if row["cause"]:
+            output.text(f"Pool {row['pool']} of {row['node']} is offline: {row['cause']}", style="bold red")
+
+
+def _row(name: str, node: str, pool: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "pool": name,
+        "node": node,
+        "state": "offline" if pool["offline"] else "online",
+        "cause": pool["offline"],
+        "storage": pool["storage"] or "local",
+        "left_gb": 0 if pool["offline"] else pool["limit_gb"] - pool["used_gb"],
+        "committed_gb": pool["used_gb"],
+        "limit_gb": pool["limit_gb"],
+        "measured_free_gb": pool["free_gb"],
+    }
