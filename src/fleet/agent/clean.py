@@ -2,6 +2,7 @@
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.operations import clean
 from fleet.storage_folder import StorageOffline
@@ -15,17 +16,21 @@ def run(attempt: OperationAttempt) -> WorkResult:
     leftover = attempt.begin(clean.begin, needs_storage=False)
     if isinstance(leftover, WorkResult):
         return leftover
+    unused = leftover.unused(clean.pools_of(leased))
+    kept_paths = []
     try:
         _require_storage(attempt)
-        may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid)
-        driver.delete(uuid, keep_disks=may_be_shared or leased.step == KEEP_DISKS or leftover.disk_in_use)
-        path = None
-        if leased.params.get("set_aside") and not leftover.disk_in_use:
-            path = driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}")
+        # The domain goes with the first call, so that it does not wait for a further pool that is offline.
+        for pool in dict.fromkeys([DEFAULT_POOL, *unused]):
+            stays = pool not in unused or leased.step == KEEP_DISKS
+            may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid, pool)
+            driver.delete(uuid, keep_disks=stays or may_be_shared, pools=(pool,))
+            if pool in unused and leased.params.get("set_aside"):
+                kept_paths.append(driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}", pool))
     except HypervisorError as error:
         return attempt.retry(error.detail)
     attempt.fault("worker_after_hypervisor_clean")
-    return attempt.call(clean.done, path)
+    return attempt.call(clean.done, ", ".join(filter(None, kept_paths)) or None)
 
 
 def _require_storage(attempt: OperationAttempt) -> None:

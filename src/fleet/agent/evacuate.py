@@ -9,7 +9,6 @@ Shared storage keeps the dead host's locks until its lease ends. The start is re
 from fleet.agent import resize, restore, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Fault, HypervisorError
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
 from fleet.services.operations import disk_waits, evacuate, held_operation
 
@@ -29,9 +28,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.fetch_image(spec)
             # An unfinished create may or may not have left a disk.
             if not (job.shared and leased.params["method"] == EvacuationMethod.CREATE):
-                attempt.driver.receive(
-                    spec, attempt.progress, shared_pools=frozenset([DEFAULT_POOL] if job.shared else [])
-                )
+                attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
             attempt.call(held_operation.mark_creating, attempt.lease_seconds)
             has_begun = True
         restore.install_for_create(attempt, spec, job.definition.snapshot)

@@ -10,7 +10,6 @@ from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec, refused
 from fleet.model.cpu_features import lacking, missing_features
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import migrate
@@ -40,7 +39,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         spec = job.definition.require()
         _require_cpu(attempt, job)
         attempt.fetch_image(spec)
-        attempt.driver.receive(spec, attempt.progress, shared_pools=frozenset([DEFAULT_POOL] if job.shared else []))
+        attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables:
             variables = attempt.call(migrate.variables)
             if isinstance(variables, WorkResult):
@@ -73,7 +72,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         attempt.instance_uuid,
         job.landing or MigrationEndpoint(uri=""),
         running=job.running,
-        shared_pools=frozenset([DEFAULT_POOL] if job.shared else []),
+        shared_pools=job.shared_pools,
         progress=attempt.progress,
         cancelled=lambda: job.landing is None or attempt.cancelled(),
         uefi_code=job.uefi_code,

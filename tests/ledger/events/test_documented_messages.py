@@ -268,7 +268,7 @@ def drained(db: Database, ctx: Context) -> None:
 
 def evacuated(db: Database, ctx: Context, folder: Path) -> None:
     drivers = {name: SimulatedHypervisor(folder / f"{name}.json") for name in ("fenced", "spare")}
-    drivers["fenced"].set_aside = lambda uuid, suffix: f"{uuid}.{suffix}"  # type: ignore[method-assign]
+    drivers["fenced"].set_aside = lambda uuid, suffix, pool: f"{uuid}.{suffix}"  # type: ignore[method-assign]
     worker = worker_of(ctx, drivers.__getitem__)
     for name in drivers:
         node(db, ctx, name, {"pair": "evacuation"})

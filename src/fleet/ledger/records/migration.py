@@ -6,14 +6,20 @@ A separate `clean` operation removes the leftovers, so that the guest never wait
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql, from_row
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import supplies
+from fleet.model import storage_pools
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import LeasedOperation
+from fleet.model.supply import Holding
 
 # One row for each open move of the instance, the oldest first.
 RESERVATION = Sql("""
-    SELECT incoming.instance_uuid, incoming.namespace, own.node_id AS source, incoming.node_id AS destination,
-        COALESCE(here.storage <> '' AND here.storage = there.storage, 0) AS shared,
+    SELECT incoming.namespace, own.node_id AS source, incoming.node_id AS destination,
+        COALESCE(here.storage <> '' AND here.storage = there.storage, 0) AS shares_default,
+        own.holdings AS source_holdings, incoming.holdings AS destination_holdings,
         incoming.operation_uuid AS named, o.uuid AS open_move
     FROM charges incoming JOIN charges own ON own.instance_uuid = incoming.instance_uuid AND own.role = 'primary'
     LEFT JOIN scheduler_node_capacity here ON here.node_id = own.node_id
@@ -22,14 +28,7 @@ RESERVATION = Sql("""
         AND o.finished_at IS NULL
     WHERE incoming.instance_uuid = :instance AND incoming.role = 'incoming' ORDER BY o.created_at, o.uuid
 """)
-_SAME_STORAGE = """node_id IN (
-    SELECT other.node_id FROM scheduler_node_capacity c JOIN scheduler_node_capacity other ON other.storage = c.storage
-    WHERE c.node_id = :node_id AND c.storage <> '')"""
-SEES_DISK = Sql(f"SELECT id FROM charges WHERE instance_uuid = :instance AND role = 'primary' AND {_SAME_STORAGE}")
-CLEANING = Sql(f"""
-    SELECT uuid FROM operations WHERE instance_uuid = :instance AND kind = 'clean' AND state IN ('pending', 'running')
-        AND (node_id = :node_id OR (:copies = 1 AND {_SAME_STORAGE}))
-""")
+STORAGE = Sql("SELECT storage FROM scheduler_node_capacity WHERE node_id = :node_id")
 SENT_BEFORE = Sql("""
     SELECT COUNT(*) FROM operations mine JOIN operations o ON o.node_id = mine.node_id AND o.state = 'running'
     WHERE mine.uuid = :uuid AND o.kind = 'migrate' AND o.step = 'copy'
@@ -52,8 +51,17 @@ class Reservation:
     namespace: str
     source: int
     destination: int
-    shared: bool  # both nodes use the same storage
+    source_pools: frozenset[str]
+    destination_pools: frozenset[str]  # more than the source's, if an evacuation restores a disk that was removed
+    shared_pools: frozenset[str]  # in these, both nodes see the same files
     holder: str | None  # the uuid of the migration or evacuation; None: it has none that is open
+
+    @property
+    def shares_all(self) -> bool:
+        return self.shared_pools >= self.source_pools
+
+    def pools_on(self, node_id: int) -> frozenset[str]:
+        return self.source_pools if node_id == self.source else self.destination_pools
 
 
 def sent_before(db: Database, leased: LeasedOperation) -> int:
@@ -72,7 +80,27 @@ def reservation(db: Database, instance_uuid: str) -> Reservation | None:
     if not rows:
         return None
     open_moves = [row["open_move"] for row in rows if row["open_move"]]
-    return from_row(Reservation, rows[0], holder=_holder(rows[0]["named"], open_moves))
+    row = rows[0]
+    on_source = charges.holdings_of(row["source_holdings"])
+    on_destination = charges.holdings_of(row["destination_holdings"])
+    shared_pools = storage_pools.shared_pools(on_source, on_destination)
+    if row["shares_default"]:
+        shared_pools |= {DEFAULT_POOL}
+    return Reservation(
+        instance_uuid=instance_uuid,
+        namespace=row["namespace"],
+        source=row["source"],
+        destination=row["destination"],
+        source_pools=_pools_of(on_source),
+        destination_pools=_pools_of(on_destination),
+        shared_pools=shared_pools,
+        holder=_holder(row["named"], open_moves),
+    )
+
+
+def _pools_of(holdings: Sequence[Holding]) -> frozenset[str]:
+    further = (storage_pools.pool_of(holding.name) for holding in holdings)
+    return frozenset([DEFAULT_POOL, *filter(None, further)])
 
 
 def _holder(named: str | None, open_moves: Sequence[str]) -> str | None:
@@ -87,11 +115,20 @@ def _holder(named: str | None, open_moves: Sequence[str]) -> str | None:
     return open_moves[-1] if open_moves else None
 
 
-def sees_disk(db: Database, instance_uuid: str, node_id: int) -> bool:
-    """Whether a node uses the shared storage that holds the instance's disk."""
-    return bool(SEES_DISK.all(db, instance=instance_uuid, node_id=node_id))
+def storages_of(db: Database, node_id: int) -> dict[str, str]:
+    """Return the storage of each shared pool of a node, online or not."""
+    storages = {DEFAULT_POOL: next(iter(STORAGE.scalars(db, node_id=node_id)), "")}
+    for supply in supplies.of_nodes(db, [node_id]).get(node_id, ()):
+        if pool := storage_pools.pool_of(supply.name):
+            storages[pool] = storage_pools.storage_of(supply)
+    return {pool: storage for pool, storage in storages.items() if storage}
 
 
-def is_cleaning(db: Database, instance_uuid: str, node_id: int, *, copies: bool) -> bool:
-    """Whether the node still has leftovers of the instance. If the move `copies` the disk, its whole storage counts."""
-    return bool(CLEANING.all(db, instance=instance_uuid, node_id=node_id, copies=copies))
+def pools_seen(db: Database, instance_uuid: str, node_id: int) -> frozenset[str]:
+    """Return a node's pools on the shared storages that hold the instance's disks, whatever it calls those pools."""
+    primary = next((charge for charge in charges.of_instance(db, instance_uuid) if charge.role == "primary"), None)
+    if primary is None:
+        return frozenset()
+    at_home = storages_of(db, primary.node_id)
+    used = {at_home.get(pool) for pool in _pools_of(primary.holdings)}
+    return frozenset(pool for pool, storage in storages_of(db, node_id).items() if storage in used)

@@ -1,7 +1,13 @@
-"""Clean-ups: removing what a move or an abandoned create left on a node that does not have the instance."""
+"""Clean-ups: removing what a move or an abandoned create left on a node that does not have the instance.
 
+A clean-up can run days later, so three checks protect a folder that the guest uses. Its request names only the pools
+that the two ends of the move did not share. Its `begin` spares those in which the guest has a disk by then. And until
+it ends, the guest does not move to a node that sees the other folders (`is_in_the_way`).
+"""
+
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
@@ -10,6 +16,7 @@ from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation, NewParams
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import KEEP_DISKS, MigrationStep, StoredOperation, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
@@ -19,21 +26,55 @@ from fleet.services.operations.held_operation import HeldOperation, Id, Text, op
 ASSUMED: Final = "assumed_node_id"
 OTHER: Final = "other_node_id"
 DOUBT_SECONDS: Final = 15.0
+POOLS: Final = "pools"  # a parameter: the pools whose folders go. Without it, that is the default pool.
 
 
 def deleting_files(uuid: str, move: Reservation, node_id: int) -> NewOperation:
     """Return the operation that removes a migration's leftovers from the end that does not have the guest."""
-    return NewOperation(
-        uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=MigrationStep.LEFTOVER
-    )
+    return _after_move(uuid, move, node_id, MigrationStep.LEFTOVER)
 
 
 def keeping_disk(uuid: str, move: Reservation, node_id: int) -> NewOperation:
     """Return the operation that removes a stale domain. It never deletes a disk, also on a worker of 0.1.0."""
-    params = {"set_aside": not move.shared}
+    has_own_folders = not move.shared_pools >= move.pools_on(node_id)
+    return _after_move(uuid, move, node_id, KEEP_DISKS, set_aside=has_own_folders)
+
+
+def _after_move(uuid: str, move: Reservation, node_id: int, step: str, **params: Any) -> NewOperation:
+    pools = move.pools_on(node_id)
+    if pools != {DEFAULT_POOL}:
+        params[POOLS] = sorted(pools - move.shared_pools)
     return NewOperation(
-        uuid, OperationKind.CLEAN, move.instance_uuid, move.namespace, node_id, step=KEEP_DISKS, params=params
+        uuid=uuid,
+        kind=OperationKind.CLEAN,
+        instance_uuid=move.instance_uuid,
+        namespace=move.namespace,
+        node_id=node_id,
+        step=step,
+        params=params or None,
     )
+
+
+def pools_of(clean_up: StoredOperation) -> Collection[str]:
+    return tuple(clean_up.params.get(POOLS, [DEFAULT_POOL]))
+
+
+def is_in_the_way(db: Database, move: Reservation) -> bool:
+    """Whether the destination sees leftovers of the instance, on itself or on a storage that is new to the guest.
+
+    That includes pools which the guest does not use now, because it could get a disk there after the move.
+    """
+    for clean_up in operations.all_open(db, move.instance_uuid):
+        if clean_up.kind is not OperationKind.CLEAN or clean_up.node_id is None:
+            continue
+        if clean_up.node_id == move.destination:
+            return True
+        there = migration.storages_of(db, clean_up.node_id)
+        littered = {there.get(pool) for pool in pools_of(clean_up)}
+        for pool, storage in migration.storages_of(db, move.destination).items():
+            if storage in littered and pool not in move.shared_pools:
+                return True
+    return False
 
 
 def in_doubt(uuid: str, move: Reservation, *, assumed: int) -> NewOperation:
@@ -79,7 +120,18 @@ def kept_events(operation: HeldOperation, message: str, **paths: object) -> tupl
 
 @dataclass(frozen=True, slots=True)
 class Leftover:
-    disk_in_use: bool  # the guest runs on the node's shared storage
+    disk_in_use: bool  # compat(0.2.0): it knows only this, which is about the default pool
+    pools_in_use: tuple[str, ...] | None = None  # the node's shared pools in which the guest has disks
+
+    def unused(self, pools: Iterable[str]) -> tuple[str, ...]:
+        if self.pools_in_use is None:
+            return tuple(pool for pool in pools if pool == DEFAULT_POOL and not self.disk_in_use)
+        return tuple(pool for pool in pools if pool not in self.pools_in_use)
+
+
+def _leftover_on(db: Database, uuid: str, node_id: int) -> Leftover:
+    in_use = migration.pools_seen(db, uuid, node_id)
+    return Leftover(DEFAULT_POOL in in_use, tuple(sorted(in_use)))
 
 
 @node_call("create.leftover")
@@ -88,7 +140,7 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
     scope.require(node_id)
     if any(charge.node_id == node_id for charge in charges.of_instance(scope.db, uuid)):
         return None
-    return Leftover(migration.sees_disk(scope.db, uuid, node_id))
+    return _leftover_on(scope.db, uuid, node_id)
 
 
 @operation_call("clean.begin", OperationKind.CLEAN)
@@ -100,11 +152,12 @@ def begin(operation: HeldOperation) -> Leftover | WorkResult:
         return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
     if operations.charged_node(operation.db, uuid) == node_id:
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
-    return Leftover(migration.sees_disk(operation.db, uuid, node_id))
+    return _leftover_on(operation.db, uuid, node_id)
 
 
 @operation_call("clean.done", OperationKind.CLEAN)
 def done(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
+    """`kept_path` lists the folders that were set aside, with commas."""
     kept = kept_events(operation, "old disk kept after an evacuation", path=kept_path) if kept_path else ()
     operation.commit(Plan(events=kept))
     return WorkResult.DONE

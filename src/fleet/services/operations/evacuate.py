@@ -9,6 +9,7 @@ from fleet.ledger.records import migration
 from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, LeasedOperation, WorkResult
@@ -23,16 +24,16 @@ from fleet.services.operations.held_operation import (
     facts_with_disk,
     operation_call,
 )
+from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.undo import Leftovers, abort_move
 
 CLEAN_UP_SECONDS: Final = 2.0
 STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
 
 
-@dataclass(frozen=True, slots=True)
-class EvacuationJob:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EvacuationJob(MoveJob):
     definition: Definition
-    shared: bool  # the disk is on this node's storage
     interruption: str | None
 
 
@@ -44,7 +45,9 @@ def _reservation(operation: HeldOperation) -> Reservation | None:
     method = EvacuationMethod(operation.leased.params["method"])
     if method is EvacuationMethod.CREATE:
         return reservation
-    return replace(reservation, shared=method is EvacuationMethod.RESTART)
+    return replace(
+        reservation, shared_pools=reservation.source_pools if method is EvacuationMethod.RESTART else frozenset()
+    )
 
 
 def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
@@ -62,7 +65,7 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         return operation.end(OperationState.FAILED, "its move has ended; evacuate the node again")
     interruption = operation.interruption()
     may_wait = leased.step != CREATING_STEP and not interruption
-    if may_wait and migration.is_cleaning(operation.db, instance.uuid, leased.node_id, copies=not reservation.shared):
+    if may_wait and clean.is_in_the_way(operation.db, reservation):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
     size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
     overrides = {**size._asdict(), "starts": instance.lost_from in STARTED_AGAIN}
@@ -70,7 +73,12 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         definition = operation.definition(instance, reuses_disk=True, **overrides)
     else:
         definition = operation.definition_from(instance, snapshot_of(leased, instance), **overrides)
-    return EvacuationJob(definition, reservation.shared, interruption.reason if interruption else None)
+    return EvacuationJob(
+        definition=definition,
+        shared=DEFAULT_POOL in reservation.shared_pools,
+        shared_pools=reservation.shared_pools,
+        interruption=interruption.reason if interruption else None,
+    )
 
 
 @operation_call("evacuate.done", OperationKind.EVACUATE)

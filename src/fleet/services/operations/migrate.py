@@ -51,6 +51,7 @@ from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model import cpu_features
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.errors import Conflict, FencedOff, Forbidden, WorkerUnavailable
 from fleet.model.features import Feature
@@ -83,6 +84,7 @@ from fleet.services.operations.held_operation import (
 )
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import allowed_destinations, reported_abilities
+from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.node_queries import Copy, ask_variables, copy_on, take_console
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -210,11 +212,10 @@ def new_migration(uuid: str, instance: InstanceView, destination: int) -> NewOpe
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class MigrationJob:
+class MigrationJob(MoveJob):
     step: MigrationStep
     running: bool
     sleeping: bool
-    shared: bool  # both nodes use the same storage
     definition: Definition | None = None  # for PREPARE
     cpu_features: tuple[str, ...] = ()  # for PREPARE: what the guest has seen
     needs_variables: bool = False  # for PREPARE: the guest's UEFI variables must be fetched
@@ -271,7 +272,8 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         step=step,
         running=instance.state is not InstanceState.STOPPED,
         sleeping=instance.sleeping,
-        shared=reservation.shared,
+        shared=DEFAULT_POOL in reservation.shared_pools,
+        shared_pools=reservation.shared_pools,
     )
     if step is MigrationStep.SETTLE:
         # A resize assigns the hardware together with the new size.
@@ -293,11 +295,11 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
             return job
         return replace(job, landing=target.landing, uefi_code=reported_abilities(db, target).get("uefi_code", ""))
 
-    return _preparation(operation, instance, job, is_blocked=is_blocked)
+    return _preparation(operation, instance, reservation, job, is_blocked=is_blocked)
 
 
 def _preparation(
-    operation: HeldOperation, instance: InstanceView, job: MigrationJob, *, is_blocked: bool
+    operation: HeldOperation, instance: InstanceView, reservation: Reservation, job: MigrationJob, *, is_blocked: bool
 ) -> MigrationJob | WorkResult:
     db = operation.db
     leased = operation.leased
@@ -305,7 +307,7 @@ def _preparation(
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
     if is_blocked:
         return operation.wait_while(operation.is_blocked)
-    if migration.is_cleaning(db, instance.uuid, leased.node_id, copies=not job.shared):
+    if clean.is_in_the_way(db, reservation):
         return operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
@@ -321,7 +323,7 @@ def _preparation(
         job,
         definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
         cpu_features=tuple(cpu_features.of_guest(instance.guest)),
-        needs_variables=not job.shared and Feature.UEFI in instance.guest.get("features", ()),
+        needs_variables=DEFAULT_POOL not in job.shared_pools and Feature.UEFI in instance.guest.get("features", ()),
     )
 
 

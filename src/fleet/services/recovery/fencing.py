@@ -167,7 +167,7 @@ def _end_move(
                 return None
             clean_up = clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.source)
             why = MOVE_FENCED
-            if not reservation.shared:
+            if not reservation.shares_all:
                 why = f"{why}; removing its destination has a risk: {moves_in_doubt.OLDER_DISK}"
             return replace(abort_move(reservation, why, Leftovers.UNTOUCHED, ending), operation=clean_up)
         if copy is Copy.PAUSED:

@@ -130,7 +130,7 @@ def _end_move(
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=stop)
 
     if not lost_source:
-        if move.node_id == reservation.source and not reservation.shared:
+        if move.node_id == reservation.source and not reservation.shares_all:
             why = f"{why}; {OLDER_DISK}"  # the reason of the instance's warning
         return abort_move(reservation, why, Leftovers.UNTOUCHED, *fencing.stale_memory(instance, move), ending)
     if move.node_id == reservation.destination:  # the copy has not begun

@@ -8,7 +8,7 @@ the source if the operator has evacuated both with a rebuild, and the destinatio
 | source      | the destination returns with the guest      | The instance and its charge go to the destination.       |
 | source      | the destination returns without it          | The doubt ends.                                          |
 | source      | the source returns without the guest        | The instance and its charge go to the destination.       |
-| source      | the source returns with it                  | It stays lost, unless both nodes share its disk.         |
+| source      | the source returns with it                  | It stays lost, unless both nodes share all its disks.    |
 | source      | the source is given up                      | Both go to the destination, which is now assumed.        |
 | destination | the destination returns with the guest      | The doubt ends.                                          |
 | destination | it returns without it, or is given up       | The instance is lost with the source, uncharged.         |
@@ -64,7 +64,7 @@ def confirm_node(ctx: Context, instance: InstanceView) -> bool:
         return False
     destination = clean_up.node_id
     assert destination is not None
-    return destination == instance.node_id or migration.sees_disk(ctx.database, instance.uuid, destination)
+    return destination == instance.node_id or _move_to(ctx.database, instance, destination).shares_all
 
 
 def ask_destination(ctx: Context, uuid: str) -> None:
@@ -129,6 +129,23 @@ def _charge_on(ctx: Context, instance: InstanceView, node_id: int) -> AddCharge:
     return charge
 
 
+def _move_to(db: Database, instance: InstanceView, destination: int) -> Reservation:
+    """Describe the migration again, whose reservation has been released."""
+    assert instance.node_id is not None
+    pools = frozenset(disk.pool for disk in instance.disks)
+    common = migration.storages_of(db, instance.node_id).items() & migration.storages_of(db, destination).items()
+    return Reservation(
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        source=instance.node_id,
+        destination=destination,
+        source_pools=pools,
+        destination_pools=pools,
+        shared_pools=pools.intersection(dict(common)),
+        holder=None,
+    )
+
+
 def _as_read(instance: InstanceView) -> InstanceChange:
     return InstanceChange(uuid=instance.uuid, states={InstanceState.LOST}, as_of_us=instance.updated_at_us)
 
@@ -145,14 +162,7 @@ def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: Operat
 
     # Like every guest that is found on a node, it is charged there even without room. `record` keeps the charge's size.
     charge = _charge_on(ctx, instance, other)
-    move = Reservation(
-        instance_uuid=uuid,
-        namespace=instance.namespace,
-        source=instance.node_id,
-        destination=other,
-        shared=migration.sees_disk(ctx.database, uuid, other),
-        holder=None,
-    )
+    move = _move_to(ctx.database, instance, other)
     payload = {"node": clean_up.node, "previous_node": instance.node, "previous_state": str(instance.state)}
     found = Event("instance", uuid, FOUND, payload, "warning")
     older_disk = clean.keeping_disk(ctx.new_uuid(), move, move.source)
