@@ -25,7 +25,9 @@ from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.measure.certificates import HOST_CERTIFICATE
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
+from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
+from fleet.pool_folders import PoolFolders
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 
@@ -73,6 +75,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         drivers = simulated_drivers(settings, nodes)
         return SimulatedNodes(SimulatedFleet(nodes, lambda node: drivers(node.name)), drivers, given.simulated)
     check_access(settings)
+    pools = PoolMeter(PoolFolders.of(settings), ThisMachine(), settings.node_share)
     return RealNode(
         settings.node_name,
         ThisMachine(),
@@ -86,6 +89,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         hardware=_hardware(settings),
         certificates=_certificates(settings),
         read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
+        read_pools=pools.read if settings.node_is_hypervisor else dict,
     )
 
 

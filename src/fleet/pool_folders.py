@@ -13,21 +13,26 @@ An offline pool says nothing about its files: none of them may be taken for abse
 import json
 import os
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Final, Self
 from uuid import uuid4
 
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.input_errors import shown
 from fleet.model.machine_config import NodeKeys
 from fleet.model.pool_setting import PoolLocation
+from fleet.model.storage_pools import POOLS_MAX
 from fleet.storage_folder import ANSWER_SECONDS, StorageFolder, StorageOffline
 from fleet.sysfs.mounts import device_of
 from fleet.time_limit import TimeLimit
 
 MARK_FILE: Final = "fleet-pool.json"
+NO_ANSWER: Final = "does not answer"
 COMPARE_SECONDS: Final = 1.0  # a pool that begins to hang delays the check of another this long, once
 
 
@@ -103,6 +108,11 @@ class PoolFolders:
             return False
         return True
 
+    def further_online(self) -> list[str]:
+        """Asks all at once, so that several pools that hang cost one time limit."""
+        with ThreadPoolExecutor(POOLS_MAX) as executor:
+            return list(compress(self.further, executor.map(self.is_online, self.further)))
+
     def valid_mark(self, name: str) -> PoolMark:
         """Return the mark of a further pool that is online. Raises StorageOffline."""
         folder = self.path_of(name)
@@ -114,14 +124,14 @@ class PoolFolders:
         try:
             mark, device = self._answer_limits[name].run(examine)
         except TimeoutError as error:
-            raise self.offline(name, "does not answer") from error
+            raise self.offline(name, NO_ANSWER) from error
         except FileNotFoundError as error:
             remedy = f"mount it, or if it is new, run `fleet node mark-pool {name}`"
             raise self.offline(name, f"is not mounted, or has no mark; {remedy}") from error
         except OSError as error:
             raise self.offline(name, f"cannot be used: {error.strerror or error}") from error
         if mark.pool != name:
-            raise self.offline(name, f"has the mark of pool {mark.pool}; check what is mounted there")
+            raise self.offline(name, f"has the mark of pool {shown(mark.pool)}; check what is mounted there")
         self.require_own_file_system(mark, device)
         return mark
 

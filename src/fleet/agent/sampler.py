@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -20,12 +20,13 @@ from fleet.measure.probes import write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
-from fleet.model import custom_resources
+from fleet.model import custom_resources, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.sample import GOOD_PROBES_TO_RECOVER, STORAGE_OFFLINE, SampleIn
+from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
 from fleet.storage_folder import StorageFolder, StorageOffline
@@ -60,6 +61,7 @@ class RealNode:
     hardware: HardwareMeter | None = None
     certificates: Sequence[Path] = ()
     read_counts: Callable[[], Mapping[str, int]] = dict  # its custom resources
+    read_pools: Callable[[], Mapping[str, PoolSample]] = dict  # must not block
     monotonic: Callable[[], float] = time.monotonic
 
     def __post_init__(self) -> None:
@@ -111,6 +113,8 @@ class RealNode:
             self._counts = self.read_counts()
         if self._counts:
             sample.metrics[custom_resources.METRIC] = dict(self._counts)
+        with sample.collector(storage_pools.METRIC):
+            sample.pools = self.read_pools()
         with sample.collector("certificates"):
             if (expiry := earliest_expiry(self.certificates)) is not None:
                 sample.metrics["certificate_expiry"] = expiry
@@ -127,7 +131,8 @@ class RealNode:
         health = (self._probed_at if self._rounds_to_report > 0 else None, self._storage_problem)
         if not self.is_hypervisor:
             return health
-        return health, self.gpus and self.gpus.units(), _domain_set(self.hypervisor), self._poll_hardware()
+        pools = {name: (pool.offline, pool.total_gb) for name, pool in self.read_pools().items()}
+        return health, pools, self.gpus and self.gpus.units(), _domain_set(self.hypervisor), self._poll_hardware()
 
     def _poll_hardware(self) -> frozenset[tuple[str, str]] | None:
         """Keep the dedicated load current. While a guest is on the dedicated set, return the CPUs of all guests."""
@@ -295,7 +300,10 @@ class Resources:
                 memory = {}
             else:
                 memory_sent[name] = (self.monotonic(), frozenset(memory))
-            reports[ids[name]] = sample_calls.SampleReport(row, memory, tuple(sample.hardware_problems))
+            pools = {pool: asdict(figures) for pool, figures in sample.pools.items()}
+            reports[ids[name]] = sample_calls.SampleReport(
+                sample=row, guest_memory=memory, hardware_problems=tuple(sample.hardware_problems), pools=pools or None
+            )
         try:
             self.control.call(sample_calls.publish, reports)
         except (Forbidden, NodeNotFound):  # a node was removed, or a rebuilt ledger has given it another id

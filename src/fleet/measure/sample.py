@@ -28,6 +28,7 @@ from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 from fleet.model.hardware import HardwareOffer
 from fleet.model.sample import HUGE_PAGES_MB
+from fleet.model.storage_pools import PoolSample
 from fleet.sysfs.topology import reserved_mb
 
 REASON_CHARACTERS_MAX = 1000
@@ -46,6 +47,7 @@ class NodeSample:
     unwritable: Mapping[str, str] | None = None  # failed write probes by path; None: not probed
     hardware: HardwareOffer | None = None
     hardware_problems: Sequence[str] = ()
+    pools: Mapping[str, PoolSample] = field(default_factory=dict)  # without `default`
 
     def age_seconds(self, monotonic: float) -> float:
         return max(0.0, monotonic - self.measured_monotonic)
@@ -90,17 +92,17 @@ def measure(
     with sample.collector("memory"):
         memory = machine.memory()
         usable = memory.huge_pages if uses_huge_pages else ()
-        pools = [HugePages(size, _part(free - reserved, share), 0) for size, free, reserved in usable]
-        total = _part(memory.total_bytes, share)
-        available = _part(memory.available_bytes, share, sums.rss_kb * 1024)
+        pools = [HugePages(size, part_of(free - reserved, share), 0) for size, free, reserved in usable]
+        total = part_of(memory.total_bytes, share)
+        available = part_of(memory.available_bytes, share, sums.rss_kb * 1024)
         memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))
-        if hardware and (pages_mb := _part(reserved_mb(hardware.source.pages()), share)):
+        if hardware and (pages_mb := part_of(reserved_mb(hardware.source.pages()), share)):
             metrics[HUGE_PAGES_MB] = pages_mb
         metrics |= memory_fields(memory, reservations)
     with sample.collector("swap"):
-        metrics["memory_swap_mb"] = _part(machine.swap_bytes(), share) // MIB_BYTES
+        metrics["memory_swap_mb"] = part_of(machine.swap_bytes(), share) // MIB_BYTES
     with sample.collector("ksm"):
-        metrics["memory_ksm_saved_mb"] = _part(machine.ksm_saved_bytes(), share) // MIB_BYTES
+        metrics["memory_ksm_saved_mb"] = part_of(machine.ksm_saved_bytes(), share) // MIB_BYTES
     _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0, on_storage=on_storage)
     with sample.collector("disk_busy"):  # not divided by the share: a busy disk is busy for all nodes on it
         sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()
@@ -122,7 +124,7 @@ def measure(
     return sample
 
 
-def _part(amount: int, share: Decimal, own_use: int = 0) -> int:
+def part_of(amount: int, share: Decimal, own_use: int = 0) -> int:
     """Return a node's part of an amount. Its guests' use comes out of that part, so no node outgrows its share."""
     return max(0, floored_product(amount + own_use, share) - own_use)
 
@@ -156,11 +158,11 @@ def _measure_cpu(
     withdrawn = len(hardware.withdrawn) if hardware else 0
     with sample.collector("cpu"):
         counts = machine.cpu_counts()
-        metrics["cpu_threads"] = metrics["cpu_max"] = threads = max(1, _part(counts.threads, share))
-        shared = max(1, _part(counts.threads - withdrawn, share))
+        metrics["cpu_threads"] = metrics["cpu_max"] = threads = max(1, part_of(counts.threads, share))
+        shared = max(1, part_of(counts.threads - withdrawn, share))
         metrics["cpu_schedulable"], metrics["cpu_schedulable_clamped"] = cpu_schedulable(shared, reserved_threads)
         if counts.cores:  # core figures are for display only
-            metrics["cpu_cores"] = cores = max(1, _part(counts.cores, share))
+            metrics["cpu_cores"] = cores = max(1, part_of(counts.cores, share))
             metrics["cpu_cores_reserved"] = reserved = ceil(reserved_threads / ceil(threads / cores))
             metrics["cpu_cores_schedulable"] = max(1, cores * shared // threads - reserved)
     with sample.collector("hybrid"):
@@ -185,8 +187,8 @@ def _measure_disks(
     """Add `disk_*` for the instances' file system, and `blobs_*` if the blobs are on another one."""
 
     def add(prefix: str, total_bytes: int, available_bytes: int, own_bytes: int = 0) -> None:
-        sample.metrics[f"{prefix}_total_gb"] = _part(total_bytes, share) // GIB_BYTES
-        sample.metrics[f"{prefix}_free_gb"] = _part(available_bytes, share, own_bytes) // GIB_BYTES
+        sample.metrics[f"{prefix}_total_gb"] = part_of(total_bytes, share) // GIB_BYTES
+        sample.metrics[f"{prefix}_free_gb"] = part_of(available_bytes, share, own_bytes) // GIB_BYTES
         sample.metrics[f"{prefix}_reservation_gb"] = float(kept_gb) if kept_gb % 1 else int(kept_gb)
 
     with sample.collector("disk"):

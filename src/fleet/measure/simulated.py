@@ -11,7 +11,9 @@ from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.hardware.simulated import SimulatedHardware
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated_node import SimulatedNode
+from fleet.model.disks import gb_by_pool
 from fleet.model.domain import Domain, sum_domains
+from fleet.model.storage_pools import PoolSample
 from fleet.sysfs.topology import reserved_mb
 
 
@@ -101,5 +103,21 @@ class SimulatedFleet:
             hardware=self._meters[name],
         )
         sample.gpus = node.gpu_inventory.reading
+        sample.pools = _pools_of(node, sample.domains)
         self._previous[name] = sample
         return sample
+
+
+def _pools_of(node: SimulatedNode, domains: Sequence[Domain]) -> dict[str, PoolSample]:
+    used_gb = gb_by_pool(disk for domain in domains for disk in domain.data_disks)
+    return {
+        name: PoolSample(
+            storage=pool.storage,
+            offline=pool.offline,
+            total_gb=pool.size_gb,
+            free_gb=max(0, pool.size_gb - used_gb[name]),
+            foreign_gb=0,
+            reservation_gb=float(node.disk_reservation_gb),
+        )
+        for name, pool in node.storage_pools.items()
+    }

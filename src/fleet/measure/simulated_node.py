@@ -10,12 +10,16 @@ from pydantic import BeforeValidator, Field, ValidationError, model_validator
 from fleet.config.plain_file import read_plain_file
 from fleet.measure.gpu_file import DeclaredGpus, file_problems, normalized
 from fleet.measure.hardware.cores import valid_cores
+from fleet.model import resources
 from fleet.model.body_problems import StrictModel
 from fleet.model.config_value import ConfigError, ConfigProblem
 from fleet.model.cpu_list import CPU_NUMBER_MAX, parse_cpu_list
 from fleet.model.custom_resources import DECLARED_MAX, Counts, declared_name_problem
 from fleet.model.hardware import CELLS_MAX, CORE_THREADS_MAX, PAGE_SIZES
 from fleet.model.input_errors import kind_of, shown
+from fleet.model.labels import LABEL
+from fleet.model.pool_setting import PoolLocation, name_problem, overlap
+from fleet.model.storage_pools import POOLS_MAX
 from fleet.sysfs.topology import Cell, CellPages, reserved_mb
 
 AMOUNT_MAX = 10**12
@@ -32,6 +36,12 @@ Whole = Annotated[int, Field(ge=0, le=AMOUNT_MAX), BeforeValidator(normalized)]
 Positive = Annotated[int, Field(ge=1, le=AMOUNT_MAX), BeforeValidator(normalized)]
 Real = Annotated[Decimal, Field(ge=0, le=AMOUNT_MAX), BeforeValidator(_decimal)]
 FunctionCount = Annotated[int, Field(ge=1, le=VIRTUAL_FUNCTIONS_MAX), BeforeValidator(normalized)]
+
+
+class SimulatedPool(StrictModel):
+    size_gb: Annotated[int, Field(ge=0, le=resources.AMOUNT_MAX), BeforeValidator(normalized)]
+    storage: str = Field(default="", pattern=f"^({LABEL.pattern})?$")  # its name, if nodes share it
+    offline: str = Field(default="", pattern="^[ -~]{0,200}$")  # a cause to report
 
 
 class SimulatedNode(StrictModel):
@@ -61,6 +71,15 @@ class SimulatedNode(StrictModel):
     dedicated_cpus: str = ""
     huge_pages: dict[str, Whole] = Field(default_factory=dict)  # in each cell, by size
     virtual_functions: dict[str, FunctionCount] = Field(default_factory=dict, max_length=DECLARED_MAX)  # by name
+    storage_pools: dict[str, SimulatedPool] = Field(default_factory=dict, max_length=POOLS_MAX)
+
+    @model_validator(mode="after")
+    def _check_pools(self) -> Self:
+        locations = {name: PoolLocation(name, pool.storage) for name, pool in self.storage_pools.items()}
+        for problem in (*map(name_problem, locations), overlap(locations)):
+            if problem:
+                raise ValueError(f"storage_pools {problem}")
+        return self
 
     @model_validator(mode="after")
     def _check_hardware(self) -> Self:

@@ -18,7 +18,8 @@ from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.network import NETWORKS_MAX, parse_networks
 from fleet.model.node import BACKENDS, INSTANCES_MAX
-from fleet.model.pool_setting import POOLS_MAX, PoolLocation, parse_pools
+from fleet.model.pool_setting import PoolLocation, parse_pools
+from fleet.model.storage_pools import POOLS_MAX
 
 _ADDRESS = re.compile(r"(?:\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9._-]{0,255})(?::(?P<port>[0-9]{1,5}))?")
 

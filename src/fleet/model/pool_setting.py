@@ -11,9 +11,8 @@ from typing import Final
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL_SYNTAX, is_label
+from fleet.model.storage_pools import NAME_SYNTAX, POOLS_MAX, is_pool_name
 
-POOLS_MAX: Final = 16
-POOL_NAME: Final = re.compile(r"[a-z0-9-]{1,32}")
 PATH_CHARACTERS_MAX: Final = 255
 
 
@@ -35,10 +34,8 @@ def parse_pools(text: str) -> Mapping[str, PoolLocation]:
         name, equals, location = (part.strip() for part in entry.partition("="))
         if not equals:
             raise ValueError(f"has the entry {shown(name)}, which is not NAME=FOLDER")
-        if name == DEFAULT_POOL:
-            raise ValueError(f"names the pool {DEFAULT_POOL}, which is INSTANCES_PATH")
-        if not POOL_NAME.fullmatch(name):
-            raise ValueError(f"has the pool name {shown(name)}, which is not 1 to 32 of a-z, 0-9 and '-'")
+        if problem := name_problem(name):
+            raise ValueError(problem)
         if name in pools:
             raise ValueError(f"names the pool {name} twice")
         pools[name] = _parse_location(name, location)
@@ -47,6 +44,12 @@ def parse_pools(text: str) -> Mapping[str, PoolLocation]:
     if problem := overlap(pools):
         raise ValueError(problem)
     return MappingProxyType(pools)
+
+
+def name_problem(name: str) -> str | None:
+    if name == DEFAULT_POOL:
+        return f"names the pool {DEFAULT_POOL}, which is INSTANCES_PATH"
+    return None if is_pool_name(name) else f"has the pool name {shown(name)}, which is not {NAME_SYNTAX}"
 
 
 def _parse_location(pool: str, text: str) -> PoolLocation:

@@ -31,7 +31,8 @@ HARDWARE_BY_RACK: Final[dict[str, dict[str, Any]]] = {
         "dedicated_cpus": "8-15,24-31,40-47,56-63",
         "huge_pages": {"2M": 16384, "1G": 32},
         "virtual_functions": {"nic-vf": 8},
-    }
+    },
+    "c": {"storage_pools": {"bulk": {"size_gb": 4000}}},
 }
 
 

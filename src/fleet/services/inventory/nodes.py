@@ -1,7 +1,7 @@
 """Registering, changing and removing nodes, and samples that arrive over HTTP."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from decimal import Decimal
 from typing import Any, Self
@@ -14,6 +14,7 @@ from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model import custom_resources as resources
+from fleet.model import storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.custom_resources import DeclaredChanges
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING
@@ -29,6 +30,7 @@ from fleet.model.spelling import suggestion
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_nodes
+from fleet.services.inventory.pool_limits import pools_problem
 
 AGE_SECONDS_MAX = 366 * 86_400
 METRICS_MAX = 256
@@ -125,8 +127,8 @@ def _metric_problem(name: str, value: Any) -> str | None:
         return None if isinstance(value, bool) else "must be true or false"
     if name == "storage":
         return None if isinstance(value, str) and is_label(value) else f"must be {LABEL_SYNTAX}"
-    if name == resources.METRIC:
-        return _counts_problem(value)
+    if name in _MAPPINGS:
+        return _MAPPINGS[name](value)
     if name == WITHOUT_PAGE_REPORTING:
         valid = (
             isinstance(value, list)
@@ -151,6 +153,12 @@ def _counts_problem(counts: Any) -> str | None:
     except InvalidRequest as error:
         return error.detail
     return None
+
+
+_MAPPINGS: dict[str, Callable[[Any], str | None]] = {
+    resources.METRIC: _counts_problem,
+    storage_pools.METRIC: pools_problem,
+}
 
 
 def register(db: Database, body: NodeBody, retry_key: RetryKey | None, caller: Caller) -> tuple[NodeView, bool]:

@@ -7,6 +7,7 @@ from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWr
 
 from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records import cluster_config, operations, usage
+from fleet.model import storage_pools
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
@@ -14,6 +15,7 @@ from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sample import HARDWARE_PROBLEMS, SampleIn
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
+from fleet.services.inventory.pool_limits import pools_problem
 from fleet.telemetry import get_logger
 
 GPU_DETAILS_CHARACTERS_MAX = 2000
@@ -60,6 +62,7 @@ class SampleReport:
     sample: Annotated[SampleIn, WrapValidator(_without_malformed_offer), AfterValidator(_validate)]
     guest_memory: dict[str, tuple[Kibibytes, Kibibytes]]  # resident and allocated, by instance
     hardware_problems: tuple[str, ...] = ()  # no metric yet: an earlier API refuses a sample with an unknown list
+    pools: Any = None  # likewise; `_with_checked_pools` validates them
 
 
 def _with_checked_hardware(report: SampleReport) -> SampleIn:
@@ -74,6 +77,16 @@ def _with_checked_hardware(report: SampleReport) -> SampleIn:
     return replace(sample, metrics={**sample.metrics, HARDWARE_PROBLEMS: problems}) if problems else sample
 
 
+def _with_checked_pools(sample: SampleIn, pools: Any) -> SampleIn:
+    """Pools that are out of bounds go offline, and the rest of the sample counts."""
+    if pools is None:
+        return sample
+    if problem := pools_problem(pools):
+        cause = f"the API refuses the node's report of its pools: {problem}"
+        return replace(sample, failed={**sample.failed, storage_pools.METRIC: cause})
+    return replace(sample, metrics={**sample.metrics, storage_pools.METRIC: pools})
+
+
 def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
 
@@ -81,7 +94,10 @@ def _printable(text: str) -> str:
 @node_call("samples.publish")
 def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
     """Store the reports, which are keyed by node id, and add the length of each node's queue."""
-    taken = {node_id: _with_checked_hardware(report) for node_id, report in reports.items()}
+    taken = {
+        node_id: _with_checked_pools(_with_checked_hardware(report), report.pools)
+        for node_id, report in reports.items()
+    }
     scope.require(*taken, *(sample.node_name for sample in taken.values()))
     try:
         waiting = operations.waiting(scope.db, taken)
