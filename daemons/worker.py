@@ -25,6 +25,7 @@ from fleet.agent.storage import WorkerStorage
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
+from fleet.pool_folders import PoolFolders
 from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
@@ -118,6 +119,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
             require_storage=storage.require_online if storage else lambda: None,
+            require_pool=PoolFolders.of(settings).require_online if node else lambda _pool: None,
             fault=bootstrap.faults(daemon.environ),
         )
         threads = _watch_own_node(worker, loop) if node else _watch_many_nodes(worker, loop, given)

@@ -78,6 +78,7 @@ class WorkerContext:
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
     require_storage: Callable[[], None] = lambda: None  # raises StorageOffline, after which the operation waits
+    require_pool: Callable[[str], None] = lambda _pool: None  # likewise, for a further storage pool
     fault: Callable[[str], None] = lambda _point: None
     monotonic: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
@@ -141,8 +142,14 @@ class OperationAttempt:
         if not is_held and not isinstance(result, WorkResult):
             self.renew_lease()
         if needs_storage and not isinstance(result, WorkResult):
-            self.worker.require_storage()
+            self.require_storage()
         return result
+
+    def require_storage(self) -> None:
+        """Raise StorageOffline unless all pools in which the guest has a disk on this node are online."""
+        self.worker.require_storage()
+        for pool in self.leased.pools:
+            self.worker.require_pool(pool)
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Report a successful result."""

@@ -35,7 +35,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
         attempt.call(held_operation.mark_creating, attempt.lease_seconds)
-    attempt.worker.require_storage()
+    attempt.require_storage()
     attempt.fault("worker_before_hypervisor_create")
     try:
         attempt.fetch_image(spec)

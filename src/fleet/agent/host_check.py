@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from fleet.agent.drivers import LIBVIRT, drivers_of
 from fleet.agent.findings import Finding, Verdict
 from fleet.agent.hardware_check import check_hardware
-from fleet.agent.storage_check import check_storage
+from fleet.agent.storage_check import check_pools, check_storage
 from fleet.config import ConfigError, Settings
 from fleet.hypervisor import firmware, passthrough
 from fleet.hypervisor.connection import LibvirtConnection
@@ -20,6 +20,7 @@ from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import MachineGpus, this_driver
 from fleet.model.domain import Domain
 from fleet.model.gpu_report import HELD_BY
+from fleet.pool_folders import PoolFolders
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
 SYSTEMCTL_SECONDS = 30.0
@@ -45,6 +46,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     gpus = MachineGpus(this_driver(), file)
     yield from check_gpus(gpus.read)
     yield from check_storage(Path(settings.instances_path), host, is_shared=bool(settings.node_storage))
+    yield from check_pools(PoolFolders.of(settings), host)
     yield from check_hardware(settings, _domains(settings) if host else None, _gpu_addresses(gpus))
 
 
@@ -52,7 +54,9 @@ def _domains(settings: Settings) -> Sequence[Domain] | None:
     try:
         # A driver rotates the logs in its folder, and the daemons could not write to root's files.
         with TemporaryDirectory() as scratch:
-            elsewhere = replace(settings, node_backend=LIBVIRT, instances_path=scratch, blobs_path=scratch)
+            elsewhere = replace(
+                settings, node_backend=LIBVIRT, instances_path=scratch, blobs_path=scratch, node_storage_pools={}
+            )
             return drivers_of(elsewhere)(settings.node_name).domains()
     except (ConfigError, HypervisorError):
         return None

@@ -19,7 +19,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if isinstance(job, WorkResult):
         return job
     if job.sleeping and not leased.forced:  # a stop needs this too: the memory may hold unwritten data
-        attempt.worker.require_storage()
+        attempt.require_storage()
         return sleep.restore_first(
             attempt, job.equipment, lambda why: attempt.call(power.failed, why, still_asleep=True)
         )
@@ -29,7 +29,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         except HypervisorError as error:  # retried without limit: the next start would restore that memory
             return attempt.retry(error.detail)
     if leased.kind is not OperationKind.STOP or not leased.forced:  # a guest needs its disk even to shut down
-        attempt.worker.require_storage()
+        attempt.require_storage()
     attempt.fault(f"worker_before_hypervisor_{leased.kind}")
     if leased.kind is not OperationKind.START and not leased.forced:
         attempt.worker.free_slot()  # the guest has a minute to react

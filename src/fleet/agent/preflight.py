@@ -16,13 +16,25 @@ from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.drivers import IMAGES_FOLDER, reservations_of
 from fleet.config import Settings
 from fleet.hypervisor import passthrough
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.hypervisor.contract import DomainSpec, Hypervisor, HypervisorError
 from fleet.hypervisor.image_cache import missing_bytes
 from fleet.measure.facts import GIB_BYTES, Machine
 from fleet.measure.memory import memory_fields
+from fleet.measure.pools import space_of
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.network import parse_networks
+from fleet.pool_folders import PoolFolders, PoolMark
 from fleet.services.operations.create import CreateJob
-from fleet.services.operations.preflight import Networks, Room, Space, Unfit, check_ledger, check_networks, check_space
+from fleet.services.operations.preflight import (
+    Networks,
+    Room,
+    Space,
+    Unfit,
+    check_ledger,
+    check_networks,
+    check_space,
+    disk_shortage,
+)
 from fleet.storage_folder import StorageOffline
 
 MEASURE_SECONDS: Final = 0.1
@@ -78,12 +90,14 @@ def preflight(attempt: OperationAttempt, job: CreateJob) -> Unfit | None:
 
 def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) -> Unfit | None:
     """A new check needs its counterpart in `would_proceed`. Otherwise most creates skip it."""
-    attempt.worker.require_storage()
+    attempt.require_storage()
     settings = attempt.worker.settings
     spec = job.definition.require()
     images = Path(settings.blobs_path, IMAGES_FOLDER)
     download_bytes = missing_bytes(images, spec.needed_image) if spec.needed_image else 0
     if unfit := check_space(_space(settings, machine, downloads=download_bytes > 0), job, download_bytes):
+        return unfit
+    if unfit := _check_pools(settings, machine, spec):
         return unfit
     missing_gpus = [uuid for uuid, address in spec.gpu_addresses.items() if not passthrough.is_present(address)]
     if missing_gpus:
@@ -92,6 +106,16 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
         return Unfit(obstacle.reason, {"problem": obstacle.problem, "remedy": obstacle.remedy})
     networks = _networks(settings, attempt.driver)
     return None if networks is None else check_networks(networks, spec)
+
+
+def _check_pools(settings: Settings, machine: Machine, spec: DomainSpec) -> Unfit | None:
+    for pool, needed_gb in gb_by_pool(spec.data_disks).items():
+        if pool != DEFAULT_POOL:
+            folder = PoolFolders.of(settings).path_of(pool)
+            free_gb = space_of(folder, PoolMark.read(folder), machine).available_bytes // GIB_BYTES
+            if figures := disk_shortage(needed_gb, free_gb, math.ceil(settings.node_disk_reservation_gb)):
+                return Unfit("below_disk_reservation", {"pool": pool, **figures})
+    return None
 
 
 def _space(settings: Settings, machine: Machine, *, downloads: bool) -> Space:

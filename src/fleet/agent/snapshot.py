@@ -34,7 +34,7 @@ _log = get_logger(__name__)
 def run(attempt: OperationAttempt) -> WorkResult:
     attempt = OperationAttempt(replace(attempt.worker, control=attempt.store.control), attempt.leased)
     uuid = attempt.instance_uuid
-    attempt.worker.require_storage()
+    attempt.require_storage()
     if attempt.leased.attempts > 1:
         _discard(attempt)
     job = attempt.call(snapshot.begin)

@@ -1,4 +1,4 @@
-"""The part of `fleet node check` about INSTANCES_PATH. Its probes use a temporary file there."""
+"""The part of `fleet node check` about INSTANCES_PATH and the further pools. Its probes use a temporary file there."""
 
 import fcntl
 import grp
@@ -14,7 +14,8 @@ from typing import Final
 
 from fleet.agent.findings import Finding, Verdict
 from fleet.hypervisor.host import Host, QemuUser
-from fleet.storage_folder import ANSWER_SECONDS
+from fleet.pool_folders import PoolFolders
+from fleet.storage_folder import ANSWER_SECONDS, StorageOffline
 from fleet.sysfs.mounts import mount_of
 from fleet.time_limit import TimeLimit
 
@@ -49,6 +50,24 @@ def check_storage(folder: Path, host: Host | None, *, is_shared: bool) -> Iterat
         yield _check_locks(folder)
     else:
         yield Finding("locking", Verdict.SKIPPED, "NODE_STORAGE is empty, so the disks are local")
+
+
+def check_pools(pools: PoolFolders, host: Host | None) -> Iterator[Finding]:
+    for name in pools.further:
+        try:
+            pools.require_online(name)
+        except StorageOffline as offline:
+            remedy = "see docs/operator/storage-pools.md; the pool is offline until then"
+            yield Finding("pool", Verdict.FAILED, str(offline), remedy)
+            continue
+        folder = pools.path_of(name)
+        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+            yield Finding("pool", Verdict.FAILED, f"pool {name} at {folder} is read-only", "mount it writable")
+            continue
+        yield Finding("pool", Verdict.OK, f"pool {name} at {folder} is online")
+        for finding in check_storage(folder, host, is_shared=pools.is_shared(name)):
+            if finding.verdict is not Verdict.SKIPPED:
+                yield finding._replace(found=f"pool {name}: {finding.found}")
 
 
 def _check_passage(folder: Path, qemu: QemuUser) -> Finding:

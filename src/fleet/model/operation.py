@@ -95,6 +95,7 @@ class LeasedOperation(StoredOperation):
     node_scheduling: str | None
     charged_node_id: int | None
     others: int  # the number of the instance's other unfinished operations
+    pools: tuple[str, ...] = ()  # the further storage pools in which the instance is charged on this node
 
 
 class OperationGroup(NamedTuple):

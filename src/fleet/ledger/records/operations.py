@@ -10,10 +10,22 @@ from typing import Any, Self
 
 from sqlalchemy import Connection
 
+from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Insert, Source, Sql, WideSelect, from_row, newest_of_states, to_json
+from fleet.ledger.db.statements import (
+    Batch,
+    Insert,
+    Record,
+    Source,
+    Sql,
+    WideSelect,
+    from_row,
+    newest_of_states,
+    to_json,
+)
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
+from fleet.model.storage_pools import pool_of
 
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
@@ -29,13 +41,15 @@ _LEASED = f"""{_COLUMNS}, lease_owner AS owner, lease_number AS number,
     (SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary') AS charged_node_id,
     (SELECT COUNT(*) FROM operations p
         WHERE p.instance_uuid = o.instance_uuid AND p.uuid <> o.uuid AND p.finished_at IS NULL) AS others"""
+_HOLDINGS = """(SELECT c.holdings FROM charges c
+    WHERE c.instance_uuid = o.instance_uuid AND c.node_id = o.node_id LIMIT 1) AS holdings"""
 _FROM = "FROM operations o LEFT JOIN nodes n ON n.id = o.node_id"
 _OPEN = "o.instance_uuid = :instance_uuid AND o.state IN ('pending', 'running') AND o.kind <> 'clean'"
 _QUEUED = f"WHERE {_OPEN} ORDER BY o.created_at, o.uuid"
 _PAGE = f"SELECT {_VIEW}, params {_FROM} WHERE o.uuid > :after"
 
 GET = WideSelect(_VIEW, f"{_FROM} WHERE o.uuid = :uuid", _DOCUMENTS)
-LEASED = WideSelect(_LEASED, f"{_FROM} WHERE o.uuid = :uuid AND o.state = 'running'", _DOCUMENTS)
+LEASED = WideSelect(_LEASED, f"{_FROM} WHERE o.uuid = :uuid AND o.state = 'running'", (*_DOCUMENTS, _HOLDINGS))
 UNFINISHED = WideSelect(_VIEW, f"{_FROM} {_QUEUED}", _DOCUMENTS)
 NEXT = WideSelect("uuid AS operation_uuid, node_id, lease_number AS number", f"FROM operations o {_QUEUED} LIMIT 1")
 _HAS_TO_WAIT = """EXISTS (SELECT 1 FROM operations earlier
@@ -301,14 +315,19 @@ def lease(db: Database, uuid: str, owner: str, seconds: float, *, node: str = ""
         LEASE.into(batch, uuid=uuid, owner=owner, node=node or None, lease_us=round(seconds * 1e6))
         LEASED.into(batch, uuid=uuid)
         taken, found = batch.commit()
-        return from_row(LeasedOperation, LEASED.decode(*found.row)) if taken.matched and found.row else None
+        return _leased_of(LEASED.decode(*found.row)) if taken.matched and found.row else None
 
     return db.unit(take)
 
 
 def held(db: Database, uuid: str, number: int) -> LeasedOperation | None:
     """Return a running operation if its lease still has this number."""
-    return next((leased for leased in LEASED.load(LeasedOperation, db, uuid=uuid) if leased.number == number), None)
+    return next((_leased_of(row) for row in LEASED.all(db, uuid=uuid) if row["number"] == number), None)
+
+
+def _leased_of(row: Record) -> LeasedOperation:
+    pools = (pool_of(holding.name) for holding in holdings_of(row["holdings"]))
+    return from_row(LeasedOperation, row, pools=tuple(filter(None, pools)))
 
 
 def heartbeat(

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.model.capacity import THOUSAND, measured_headroom
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import CREATING_STEP, LeasedOperation
 from fleet.services.operations.create import CreateJob
@@ -62,9 +63,9 @@ def would_proceed(leased: LeasedOperation, job: CreateJob, room: Room | None) ->
     if room is None or check_ledger(leased, job):
         return False
     if room.space is not None:
-        # Only the node can examine a GPU, and knows which files of an image it has.
+        # Only the node can examine a GPU or a further pool, and knows which files of an image it has.
         download_bytes = sum(file.size_bytes for file in spec.needed_image.files) if spec.needed_image else 0
-        if spec.gpu_addresses or check_space(room.space, job, download_bytes):
+        if spec.gpu_addresses or leased.pools or check_space(room.space, job, download_bytes):
             return False
     return room.networks is None or check_networks(room.networks, spec) is None
 
@@ -91,13 +92,20 @@ def check_space(space: Space, job: CreateJob, download_bytes: int) -> Unfit | No
         figures = {"requested_memory_mb": memory_mb, "available_mb": available, "memory_reserved_mb": reserved}
         return Unfit("below_memory_reservation", figures)
 
-    needs = [("below_disk_reservation", space.instances_free_gb, spec.disk_gb)]
+    default_gb = gb_by_pool(spec.disks)[DEFAULT_POOL]
+    needs = [("below_disk_reservation", space.instances_free_gb, default_gb)]
     if download_bytes:
-        disk_gb = spec.disk_gb if space.is_one_disk else 0
+        disk_gb = default_gb if space.is_one_disk else 0
         needs.append(("below_blobs_reservation", space.blobs_free_gb, disk_gb + math.ceil(download_bytes / 2**30)))
     for reason, free, needed in needs:
-        if measured_headroom(free, space.disk_reserved_gb, 0, THOUSAND) < needed:
-            return Unfit(reason, {"needed_gb": needed, "free_gb": free, "reserved_gb": space.disk_reserved_gb})
+        if figures := disk_shortage(needed, free, space.disk_reserved_gb):
+            return Unfit(reason, figures)
+    return None
+
+
+def disk_shortage(needed_gb: int, free_gb: int, reserved_gb: int) -> dict[str, int] | None:
+    if measured_headroom(free_gb, reserved_gb, 0, THOUSAND) < needed_gb:
+        return {"needed_gb": needed_gb, "free_gb": free_gb, "reserved_gb": reserved_gb}
     return None
 
 

@@ -1,0 +1,86 @@
+"""Storage pools from a node's report to the operations of its guests."""
+
+from dataclasses import replace
+
+import pytest
+
+from fleet.ledger.records import events
+from fleet.measure import ThisMachine
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import WorkResult
+from fleet.model.pool_setting import PoolLocation
+from fleet.model.sample import SampleIn
+from fleet.pool_folders import PoolMark
+from fleet.services.inventory import nodes, sample_calls
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.power import change_power
+from fleet.storage_folder import StorageOffline
+from tests.faults import sites
+from tests.faults.rig import METRICS
+from tests.faults.sites import Outage
+
+site = sites.site
+POOLS = {"bulk": {"total_gb": 100, "foreign_gb": 0}}
+DISKS = [{"name": "data", "size_gb": 10, "pool": "bulk"}]
+
+
+def offline(pool: str) -> None:
+    raise StorageOffline(f"pool {pool} does not answer")
+
+
+def test_only_guests_with_a_disk_in_the_pool_wait(site: Outage) -> None:
+    site.publish("n1", storage_pools=POOLS)
+    guest = site.create("db", data_disks=DISKS)
+    site.carry_out(guest.operation_id)
+
+    plain = site.create("web", placement={"node": "n1"})
+    assert site.carry_out(plain.operation_id, require_pool=offline) is WorkResult.DONE
+    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True)
+    assert site.carry_out(stop.operation_id, require_pool=offline) is WorkResult.DONE
+    delete = delete_instance(site.context, guest.uuid, None).operation_id
+    assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
+    assert site.operation(delete).error == "waits for its node's storage: pool bulk does not answer"
+
+
+@pytest.mark.parametrize(
+    ("free_gb", "means", "reason"),
+    [(10, {}, None), (9, {}, "below_disk_reservation"), (10, {"require_pool": offline}, "storage_offline")],
+)
+def test_create_leaves_a_node_whose_pool_has_become_unfit(site: Outage, tmp_path, free_gb, means, reason) -> None:
+    site.publish(storage_pools=POOLS)
+    PoolMark("bulk", fixed_size_gb=free_gb).write(tmp_path)
+    with site.workshop("settings") as worker:
+        settings = replace(
+            worker.settings,
+            node_storage_pools={"bulk": PoolLocation(str(tmp_path))},
+            node_disk_reservation_gb=0,
+            node_ram_reservation_gb=0,
+        )
+    guest = site.create(data_disks=DISKS)
+
+    result = site.carry_out(guest.operation_id, machine=ThisMachine(), settings=settings, **means)
+
+    assert result is (WorkResult.REDIRECTED if reason else WorkResult.DONE)
+    assert reason is None or reason in str(events.listing(site.db, "instance", guest.uuid))
+
+
+def test_invalid_pools_cost_a_daemon_only_its_pools(site: Outage) -> None:
+    def report(pools: object) -> dict:
+        sent = sample_calls.SampleReport(SampleIn("n1", METRICS), {}, pools=pools)
+        site.as_node("n1").call(sample_calls.publish, {site.node_ids[0]: sent})
+        return nodes.get(site.db, "n1").metrics["storage_pools"]["bulk"]
+
+    assert report({"bulk": POOLS["bulk"] | {"of_a_later_release": []}})["total_gb"] == 100
+    site.create(data_disks=DISKS)
+    bad_fields = [
+        *({"total_gb": figure} for figure in (-1, 1.5, "1", True, 2**63)),
+        *({"reservation_gb": figure} for figure in (None, -1, float("nan"))),
+        *({"offline": cause} for cause in (True, "\x1b", "x" * 1001)),
+        *({"storage": name} for name in (None, "a b")),
+    ]
+    too_many = {f"p{number}": {} for number in range(17)}
+    one_storage = {name: {"storage": "nfs"} for name in "ab"}
+    for pools in ([], {"bulk": 1}, {"default": {}}, too_many, one_storage, *({"bulk": bad} for bad in bad_fields)):
+        assert "the API refuses" in report(pools)["offline"]
+        with pytest.raises(ValueError, match="storage_pools: "):
+            nodes.SampleBody(metrics={"storage_pools": pools})
