@@ -1,4 +1,4 @@
-"""The shortcuts of `SURVIVE=node` on random fleets with rules, labels, GPUs, architectures and shared storage.
+"""The shortcuts of `SURVIVE=node` on random fleets with rules, labels, GPUs, architectures, storages and pools.
 
 Each is compared with planning every loss. The plans themselves are checked by the pipeline, one restart at a time.
 """
@@ -16,7 +16,7 @@ from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.placement.moves.stranding import Arrival
 from tests.support import surviving
-from tests.support.move_planning import World, request_for
+from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
 from tests.support.sizes import sized
 from tests.support.surviving import destinations_of, guest_of, stranding_of
 
@@ -30,7 +30,7 @@ class GpuWorld(World):
         return World(nodes, self.residents, self.config).frame()
 
 
-def random_request(draw):
+def random_request(draw, with_pools):
     body = {"tags": {"app": draw.choice("abcdef")}}
     link = {"resource": "virtual_machine", "operator": "has_not", "tags": {"app": draw.choice("abcdef")}}
     special = [
@@ -42,10 +42,12 @@ def random_request(draw):
         {"gpus": 1},
     ]
     body |= draw.choice(special + [{}] * 8)
+    if with_pools and draw.random() < 0.7:
+        body["data_disks"] = random_disks(draw)
     return request_for(draw.choice([1, 1, 2, 4]), draw.choice([1024, 2048, 4096]), disk_gb=draw.randint(0, 9), **body)
 
 
-def random_world(draw):
+def random_world(draw, with_pools):
     world = GpuWorld(config=ClusterConfig(instance_overhead_mb=0, ram_overcommit_ratio=1, disk_overcommit_ratio=1))
     storages = draw.choice([[""], ["nfs"], ["", "nfs", "ceph"]])
     for number in range(draw.choice([3, 6, 24])):
@@ -58,9 +60,10 @@ def random_world(draw):
             storage=draw.choice(storages),
             labels={"rack": f"r{number // 3}", "disk": draw.choice(["nvme", "sata", "sata"])},
             gpu=GpuInventory(count=draw.choice([0, 0, 2])),
+            **pools(**random_pools(draw) if with_pools else {}),
         )
     for _ in range(draw.randint(1, 2 * len(world.nodes))):
-        request = random_request(draw)
+        request = random_request(draw, with_pools)
         if nodes := world.fitting(request):
             world.add(draw.choice(nodes), request)
     return world
@@ -72,11 +75,12 @@ def stranded(world):
     return world.residents.keys() - restarted
 
 
+@pytest.mark.parametrize("with_pools", [False, True])
 @pytest.mark.parametrize("seed", range(sized(4, soak=100)))
-def test_shortcuts_agree_with_planning_every_loss(seed):
+def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
     draw = random.Random(seed)
     for _ in range(8):
-        world = random_world(draw)
+        world = random_world(draw, with_pools)
         destinations = destinations_of(world)
         census = destinations.census
         margins = Margins(census, lambda frame=destinations.frame: frame)
@@ -86,7 +90,7 @@ def test_shortcuts_agree_with_planning_every_loss(seed):
             if units and is_room_certain(destinations, units):
                 assert before.isdisjoint(guest.uuid for guest in census.guests[node])
             assert not [unit for unit in units if margins.has_margin(unit, 0) and unit.guests[0].uuid in before]
-        request = random_request(draw)
+        request = random_request(draw, with_pools)
         for node in world.fitting(request)[:3]:
             after = replace(world, residents=dict(world.residents))
             uuid = after.add(node, request)
@@ -100,11 +104,12 @@ def test_shortcuts_agree_with_planning_every_loss(seed):
             assert bool(found.newly) == bool(newly - found.anyway)
 
 
+@pytest.mark.parametrize("with_pools", [False, True])
 @pytest.mark.parametrize("seed", range(sized(4, soak=100)))
-def test_pipeline_admits_each_planned_restart_and_the_report_loses_none(seed):
+def test_pipeline_admits_each_planned_restart_and_the_report_loses_none(seed, with_pools):
     draw = random.Random(seed)
     for _ in range(6):
-        world = random_world(draw)
+        world = random_world(draw, with_pools)
         destinations = destinations_of(world)
         for node, _ in world.nodes[:4]:
             plan = plan_restarts(destinations, [node.name])
@@ -118,6 +123,13 @@ def test_pipeline_admits_each_planned_restart_and_the_report_loses_none(seed):
                 body = world.residents[uuid].request.model_dump() | fields
                 assert f"n{at}" in moving.fitting(request_for(**body))
                 moving = moving.after(uuid, f"n{at}")
+                elsewhere = {
+                    supply.shared for other, _ in world.nodes if other is not node for supply in other.supplies
+                }
+                surviving_disks = {
+                    held for held in world.residents[uuid].record.holdings if held.shared in elsewhere - {""}
+                }
+                assert surviving_disks <= set(moving.residents[uuid].record.holdings)
 
 
 def test_filled_fleet_survives_and_is_nearly_as_full_as_an_exact_search_allows():

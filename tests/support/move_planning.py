@@ -1,5 +1,6 @@
 """Fleets for the move planners. Each state is built from scratch, so it checks the planners' own bookkeeping."""
 
+import random
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -11,7 +12,7 @@ from fleet.model.node import CapacityRow, NodeAbilities, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
 from fleet.model.stock import Stock
-from fleet.model.supply import Holding
+from fleet.model.supply import Holding, Supply
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
@@ -22,6 +23,31 @@ from fleet.placement.rules import Constraints, RuleScope
 
 def request_for(cpus: int, memory_mb: int, **more: Any) -> PlacementRequest:
     return parse_placement_request({"namespace": "shop", "cpus": cpus, "memory_mb": memory_mb, **more})
+
+
+def disks(**sizes_gb: int) -> list[dict[str, Any]]:
+    """Return a data disk for each pool, named after it."""
+    return [{"name": pool, "size_gb": size_gb, "pool": pool} for pool, size_gb in sizes_gb.items()]
+
+
+def pools(**offered: tuple[int, str]) -> dict[str, Any]:
+    """Return the attributes of a node with these pools, each a size and a storage. The size 0 is offline."""
+    supplies = tuple(Supply(f"pool/{name}", size_gb, shared=storage) for name, (size_gb, storage) in offered.items())
+    offline = {name: {"offline": "it is not mounted"} for name, (size_gb, _) in offered.items() if not size_gb}
+    return {"supplies": supplies, "metrics": {"storage_pools": offline}}
+
+
+def random_pools(draw: random.Random) -> dict[str, tuple[int, str]]:
+    """Each pool is missing, offline, local, or on one of two storages."""
+    return {
+        name: (draw.choice([0, 20, 30, 30, 45]), draw.choice(["", f"{name}-1", f"{name}-1", f"{name}-2"]))
+        for name in ("bulk", "fast")
+        if draw.random() < 0.85
+    }
+
+
+def random_disks(draw: random.Random) -> list[dict[str, Any]]:
+    return disks(**{pool: draw.randint(2, 12) for pool in draw.sample(["default", "bulk", "fast"], draw.randint(1, 2))})
 
 
 @dataclass
@@ -55,7 +81,11 @@ class World:
 
     def after(self, uuid: str, node: str) -> "World":
         one = self.residents[uuid]
-        moved = replace(one, record=replace(one.record, node=node), movable=False)
+        counters = {
+            supply.name: supply.shared for record, _ in self.nodes if record.name == node for supply in record.supplies
+        }
+        holdings = tuple(holding._replace(shared=counters.get(holding.name, "")) for holding in one.record.holdings)
+        moved = replace(one, record=replace(one.record, node=node, holdings=holdings), movable=False)
         return replace(self, residents={**self.residents, uuid: moved})
 
     def rested(self, before: "World") -> "World":
@@ -69,6 +99,7 @@ class World:
             used[one.record.node] += one.record.amounts
         for node, _ in self.nodes:
             disks[node.storage or node.name] += used[node.name].disk_gb
+        held = [(one.record.node, holding) for one in self.residents.values() for holding in one.record.holdings]
         for node, limits in self.nodes:
             use = replace(used[node.name], disk_gb=disks[node.storage or node.name])
             metrics = {
@@ -82,11 +113,11 @@ class World:
                 "disk_total_gb": limits.disk_gb,
                 "disk_free_gb": limits.disk_gb - use.disk_gb,
             }
-            here = (one.record for one in self.residents.values() if one.record.node == node.name)
-            stock = Stock(node.supplies).taking([holding for record in here for holding in record.holdings], "")
+            counted = [holding for home, holding in held if holding.shared or home == node.name]
+            stock = Stock(node.supplies).taking(counted, "")
             lost_mb = lost_overcommit_mb(stock.locked_mb, self.config.ram_overcommit_ratio)
             row = CapacityRow(replace(limits, memory_mb=limits.memory_mb - lost_mb), use)
-            records.append(replace(node, supplies=stock.supplies, metrics=metrics, capacity=row))
+            records.append(replace(node, supplies=stock.supplies, metrics={**node.metrics, **metrics}, capacity=row))
         return FleetColumns.of(records, self.config, 0, [one.record for one in self.residents.values()])
 
     def layout(self) -> Layout:

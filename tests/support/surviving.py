@@ -9,6 +9,7 @@ from functools import cache
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeAbilities
 from fleet.model.request import PlacementRequest, Reason
+from fleet.model.storage_pools import pool_of
 from fleet.placement.choice import choose
 from fleet.placement.moves.census import Census, Guest, Needs
 from fleet.placement.moves.destinations import Destinations
@@ -47,6 +48,7 @@ def destinations_of(world: World) -> Destinations:
             landing=None,
             resizes=True,
             evacuates=False,
+            shared_pools=frozenset((pool_of(supply.name), supply.shared) for supply in node.supplies if supply.shared),
         )
         for number, (node, _) in enumerate(world.nodes, 1)
     ]

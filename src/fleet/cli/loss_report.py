@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
+from fleet.model.disks import ROOT
 from fleet.model.resources import COLUMNS
 
 ROWS_MAX: Final = 20
@@ -26,7 +27,10 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
         _print_summary(output, report, report["items"][0]["loss"] if node else f"any one {kind}")
         rows.sort(key=lambda row: row["to"] is not None)
         shown = rows if everything or node else rows[:ROWS_MAX]
-        columns = ("loss", "name", "namespace", "local_disk", "to", *(() if report["survives"] else ("why",)))
+        # compat(0.2.0): its API names no disks.
+        names_disks = any(name != ROOT for row in rows for name in row.get("lost_disks", ()))
+        disks = "lost_disks" if names_disks else "local_disk"
+        columns = ("loss", "name", "namespace", disks, "to", *(() if report["survives"] else ("why",)))
         output.listing(shown, columns, title="instances")
         if len(rows) > len(shown):
             output.text(f"… and {len(rows) - len(shown)} more instances; --all shows them")

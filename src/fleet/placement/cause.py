@@ -6,7 +6,8 @@ no GPU node, and last the stage that dropped the remaining nodes.
 
 from dataclasses import dataclass, replace
 
-from fleet.model import custom_resources
+from fleet.model import custom_resources, storage_pools
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import selector_text
 from fleet.model.resources import DIMENSIONS, amount_text
 from fleet.model.rules import within_keys
@@ -16,7 +17,7 @@ from fleet.placement.explain.explanation import abbreviate, all_drops, filters_w
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
-from fleet.placement.stages import backend, failure_reserve, neighbour_rules
+from fleet.placement.stages import backend, failure_reserve, neighbour_rules, resources
 from fleet.placement.stages.image import UNREGISTERED
 from fleet.placement.stages.labels import figures as labels_figures
 from fleet.placement.trace import DecisionTrace
@@ -54,6 +55,8 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
                 return Cause("invalid_request", "fixed_addresses", sentence=f"fixed_addresses: {problem}")
     if undeclared := undeclared_resource(query, frame):
         return Cause("invalid_request", "custom_resources", sentence=f"custom_resources: {undeclared}")
+    if misspelled := unknown_pool(query, frame):
+        return Cause("invalid_request", "data_disks", sentence=f"data_disks: {misspelled}")
     if query.is_fork and query.fork_home < 0:
         return Cause("node_not_found", sentence="the node of the source instance is not registered any more")
     if len(frame):
@@ -70,6 +73,17 @@ def undeclared_resource(query: PlacementQuery, frame: FleetColumns) -> str | Non
     for name in query.request.custom_resources:
         if not frame.supplies.declaring(name).any() and name in query.added_resources:
             return custom_resources.undeclared(name, filter(custom_resources.is_custom, frame.supplies.names()))
+    return None
+
+
+def unknown_pool(query: PlacementQuery, frame: FleetColumns) -> str | None:
+    """Like `undeclared_resource`. A pool that is offline is known."""
+    if query.is_fork:
+        return None
+    for disk in query.request.data_disks:
+        name = storage_pools.resource_name(disk.pool)
+        if disk.pool != DEFAULT_POOL and not frame.supplies.declaring(name).any() and name in query.added_resources:
+            return storage_pools.unknown_pool(disk.pool, frame.supplies.names())
     return None
 
 
@@ -123,7 +137,7 @@ def _of_pin(name: str, stage: Filter, trace: DecisionTrace) -> Cause:
         return Cause(stage.refusal, name, sentence=f"node {node} fails {name}: {reason.meaning}")
     if not stage.capacity:
         return Cause("pin_ineligible", name, sentence=f"{sentence}, at stage {name}")
-    if not reason.code.startswith("unknown_"):
+    if not reason.code.startswith("unknown_") and reason not in {resources.POOL_MISSING, resources.POOL_OFFLINE}:
         lacking = explanation.amounts_text(explanation.lacking_on(query, trace.frame, query.pin), query.gpus.profile)
         sentence = f"node {node} has no room: {'it lacks ' + lacking if lacking else reason.meaning}"
     return replace(_of_capacity(name, trace), sentence=sentence)

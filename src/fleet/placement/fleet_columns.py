@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
 
-from fleet.model import capacity
+from fleet.model import capacity, storage_pools
 from fleet.model.arch import effective_arch
 from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
 from fleet.model.cluster_config import ClusterConfig
@@ -61,9 +61,11 @@ class NodeAttributes:
     offer: Offer | None = None
     storage: str = ""
     storage_problem: str | None = None  # why its storage is offline, by its last sample
+    offline_pools: tuple[tuple[str, str], ...] = ()  # likewise: further pools, each with the cause
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
+        pools = storage_pools.pools_in(node.metrics)
         return cls(
             labels=node.labels,
             region=node.region,
@@ -73,6 +75,7 @@ class NodeAttributes:
             offer=node.offer,
             storage=node.storage,
             storage_problem=storage_problem(node.metrics),
+            offline_pools=tuple(sorted((name, pool.offline) for name, pool in pools.items() if pool.offline)),
         )
 
     def awaits_worker(self) -> bool:

@@ -14,14 +14,15 @@ class Shape(NamedTuple):
 
     cpus: int = 0
     memory_mb: int = 0
-    disk_gb: int = 0
+    disk_gb: int = 0  # of all disks in the pool `default`
     gpus: int = 0
     gpu_kind: str = ""
     gpu_profile: str = ""
 
     @classmethod
     def of(cls, request: PlacementRequest) -> "Shape":
-        return cls(**{name: getattr(request, name) for name in cls._fields})
+        shape = cls(**{name: getattr(request, name) for name in cls._fields})
+        return shape._replace(disk_gb=request.amounts().disk_gb)
 
     @property
     def gpu_request(self) -> GpuRequest:

@@ -57,9 +57,12 @@ class PlacementQuery:
                     more = amounts - Amounts(held.cpus, held.memory_mb, held.disk_gb, 1)
                     growth[index[node]] = more.floored() if reason is Reason.RESIZE else Amounts()
         storage = frame.nodes.attributes[home].storage if home in growth else None
-        if storage:
+        if instance and storage:
+            added_gb = growth[home].disk_gb
+            if request.data_disks:  # an evacuation that restores a snapshot can add some
+                added_gb = max(0, amounts.disk_gb - instance.amounts.disk_gb)
             sharing = np.flatnonzero(frame.nodes.coded("storage").equal(storage))
-            disk_growth = dict.fromkeys(sharing.tolist(), growth[home].disk_gb)
+            disk_growth = dict.fromkeys(sharing.tolist(), added_gb)
         return cls(
             request=request,
             amounts=amounts,

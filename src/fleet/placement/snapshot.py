@@ -181,7 +181,7 @@ class Snapshot:
 
     def _replace_supplies(self, fresh: Mapping[int, tuple[Supply, ...]]) -> None:
         table = self.frame.supplies
-        if changed := {at: own for at, own in fresh.items() if own != table.by_node.get(at, ())}:
+        if changed := {at: own for at, own in fresh.items() if table.differs(at, own)}:
             self.version += 1
             self._changed_at[_SUPPLIES, list(changed)] = self.version
             self.frame = self.frame.with_supplies(table.replace(changed))

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from fleet.model import capacity
+from fleet.model import capacity, storage_pools
 from fleet.model.gpu_inventory import GPUS, GpuRequest, is_gpu
 from fleet.model.hardware import locked_mb_of
 from fleet.model.resources import LOCKED_MEMORY, DimensionFigure
 from fleet.model.stock import Stock
-from fleet.model.supply import Holding, Need, only_shared
+from fleet.model.supply import Holding, Need
 from fleet.placement.columns import COLUMN_MAX, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -51,9 +51,15 @@ def taking(
     return changed(frame, at, given_back=held, taken=holdings, holder=holder), holdings
 
 
-def leaving(frame: FleetColumns, at: int, held: Sequence[Holding]) -> FleetColumns:
-    """Give back what an instance held on the node that it has left. `taking` has dealt with the shared supplies."""
-    return changed(frame, at, given_back=[holding for holding in held if not holding.shared])
+def leaving(frame: FleetColumns, at: int, held: Sequence[Holding], kept: Sequence[Holding]) -> FleetColumns:
+    """Give back what an instance held on the node that it has left, except what it has `kept` on its new one."""
+    return changed(frame, at, given_back=[holding for holding in held if holding not in kept])
+
+
+def offline(frame: FleetColumns, needs: Sequence[Need]) -> Mask:
+    """Return the nodes on which the storage pool of one of the needs is offline."""
+    pools = {storage_pools.pool_of(need.name) for need in needs}
+    return frame.nodes.coded("offline_pools").where(lambda causes: any(pool in pools for pool, _ in causes))
 
 
 def applying(frame: FleetColumns, need: Need) -> Mask:
@@ -101,6 +107,14 @@ def free(frame: FleetColumns, need: Need, held: Sequence[Holding] = ()) -> Ints:
     return _unbounded_elsewhere(frame, need, frame.supplies.free(need, held))
 
 
+def free_in_fleet(frame: FleetColumns, need: Need) -> int:
+    """A shared counter counts once, on the node that has most of it."""
+    amounts = free(frame, need).sum(axis=0)
+    counters = frame.supplies.counters(need.name)
+    of_shared = sum(amounts[counters == counter].max() for counter in np.unique(counters) if counter)
+    return int(amounts[counters == 0].sum() + of_shared)
+
+
 def total(frame: FleetColumns, need: Need) -> Ints:
     if is_gpu(need.name):
         return frame.gpus.owned(GpuRequest.of(need))[None]
@@ -119,8 +133,9 @@ def fitting(frame: FleetColumns, needs: Sequence[Need], held: Sequence[Holding] 
 
 
 def large_enough(frame: FleetColumns, needs: Sequence[Need]) -> Mask:
-    """Return the nodes that would fit if they were empty."""
-    return _covering(len(frame), needs, [total(frame, need) for need in needs])
+    """Return the nodes that would fit if they were empty. An offline pool may have any size."""
+    totals = [np.where(offline(frame, [need]), COLUMN_MAX, total(frame, need)) for need in needs]
+    return _covering(len(frame), needs, totals)
 
 
 def _covering(size: int, needs: Sequence[Need], amounts: Sequence[Ints]) -> Mask:
@@ -152,7 +167,7 @@ def short_of(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) 
 def figures(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need], at: int) -> list[DimensionFigure]:
     """Compare each need with one node, as the guard does in a refusal."""
     stock = of_node(frame, at)
-    held = query.holdings if at in query.growth else only_shared(query.holdings)
+    held = query.holdings if at in query.growth else stock.reachable(query.holdings)
     return [stock.figure(need, held) for need in stock.applicable(_still_needed(query, needs, at))]
 
 
@@ -161,7 +176,8 @@ def most(query: PlacementQuery, frame: FleetColumns, need: Need) -> Ints:
     by_cell = free(frame, need, query.holdings)
     amounts: Ints = by_cell[0] + by_cell[1:].max(axis=0, initial=0) if need.local else by_cell.sum(axis=0)
     if query.resize_home >= 0:
-        own = (holding for holding in query.holdings if holding.name == need.name and not holding.shared)
+        counted = of_node(frame, query.resize_home).reachable(query.holdings)
+        own = (holding for holding in query.holdings if holding.name == need.name and holding not in counted)
         amounts[query.resize_home] += sum(holding.amount for holding in own)
     return amounts
 

@@ -65,15 +65,33 @@ class SupplyTable:
         return replace(self, shared={**self.shared, **used}, _cached=self._cached.copy()) if used else self
 
     def free(self, need: Need, held: Sequence[Holding] = ()) -> Ints:
-        """Return the free amounts by cell and node. What is `held` of a shared supply is free for its holder."""
+        """Return the free amounts by cell and node. What is `held` is free where it is `Stock.reachable`."""
         columns = self._columns(need)
         if not self.shared:
             return columns.free
         used = np.array([0, *self.shared.values()])
-        own = np.array([0, *(sum(one.amount for one in held if one.shared == shared) for shared in self.shared)])
         free = columns.free.copy()
-        free[0] = np.maximum(free[0] - used[columns.counter], 0) + own[columns.counter]
+        free[0] = np.maximum(free[0] - used[columns.counter], 0)
+        for holding in held:
+            if holding.shared and holding.name == need.name:
+                free[0, self.reaching(holding)] += holding.amount
         return free
+
+    def reaching(self, holding: Holding) -> Mask:
+        """Return the nodes on which an instance of another node can keep a holding."""
+        if holding.shared not in self.shared:
+            return np.zeros(self.size, dtype=np.bool_)
+        columns = self._columns(Need(holding.name, 0))
+        position = list(self.shared).index(holding.shared) + 1
+        return np.asarray((columns.counter == position) & (columns.total[0] > 0))
+
+    def counters(self, name: str) -> Ints:
+        """Return a number that is equal on the nodes that share the resource's counter, and 0 on all others."""
+        return self._columns(Need(name, 0)).counter
+
+    def differs(self, at: int, supplies: tuple[Supply, ...]) -> bool:
+        """Whether a node has changed. The use of a shared counter belongs to no node."""
+        return supplies != self.by_node.get(at, ()) and with_shared_use(supplies, self.shared) != self.of_node(at)
 
     def total(self, need: Need) -> Ints:
         return self._columns(need).total

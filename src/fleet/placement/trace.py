@@ -92,7 +92,9 @@ class DecisionTrace:
         short = cells.short(self.query, self.frame)
         # The nodes without any cores or pages lack all needs, which would hide the one that the others lack.
         if any(need.local for need in short):
-            dropped = reasons.get(resources.TOO_LITTLE.code, dropped)
+            lack_hardware = (resources.UNDECLARED.code, resources.OTHER_CORES.code)
+            others = [nodes for reason, nodes in reasons.items() if reason not in lack_hardware]
+            dropped = reduce(np.logical_or, others or [dropped])
         names = [need.resource for need, nodes in short.items() if (dropped & nodes).any()]
         if resources.TOO_LITTLE.code not in reasons and CORES in names:  # these two are declared with the cores
             return tuple(name for name in names if name not in {CELL_MEMORY, LOCKED_MEMORY})

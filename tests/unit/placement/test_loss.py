@@ -25,7 +25,7 @@ def restarts(world, lost=(0,)):
 def test_largest_goes_first_and_takes_capacity_from_the_rest():
     large, small = restarts(world_of([{}, {"cpus": 5}], request_for(2, 64), request_for(4, 64)))
 
-    assert (large.guest.uuid, *large[1:]) == ("i1", "n1", True, None)
+    assert (large.guest.uuid, *large[1:]) == ("i1", "n1", ["root"], None)
     assert small.destination is None
     assert "1 sufficient_idle_cpu" in small.why
 
@@ -41,7 +41,7 @@ def test_shared_disk_needs_a_node_of_its_storage_but_no_space():
     nfs = {"storage": "nfs", "disk_gb": 10, "labels": {"rack": "a"}}
     world = world_of([nfs, nfs, {"cpus": 64}], request_for(1, 64, disk_gb=10))
 
-    assert [restart[1:] for restart in restarts(world)] == [("n1", False, None)]
+    assert [restart[1:] for restart in restarts(world)] == [("n1", [], None)]
     assert failure_domains(world.frame(), "rack") == {"n2": [2], "rack=a": [0, 1]}
     assert restarts(world, [0, 1])[0].destination is None
 

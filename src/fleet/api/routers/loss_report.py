@@ -33,7 +33,8 @@ class RestartAnswer(ResponseModel):
     namespace: str
     source: str = Field(alias="from")
     to: str | None
-    local_disk: bool = Field(description="its data is lost with the node; `to` is where it could be rebuilt")
+    local_disk: bool = Field(description="a disk is lost with the node; `to` is where it could be rebuilt")
+    lost_disks: list[str] = Field(description="the names of those disks; `root` is the root disk")
     why: str | None = Field(description="why it has no destination")
 
 

@@ -49,7 +49,10 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, tuple[Suppl
 
 
 class SupplyReader:
-    """Reads a node's supplies again only if they have changed. It has a row for each core, and they rarely do."""
+    """Reads a node's supplies again only if they have changed. It has a row for each core, and they rarely do.
+
+    The use of a shared counter is in no node's fingerprint, so it may be old. Snapshots read it separately.
+    """
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[str, tuple[Supply, ...]]] = {}  # by node id, with their fingerprint
@@ -66,8 +69,7 @@ class SupplyReader:
                 changed[node_id] = fingerprint
         for node_id, fresh in of_nodes(source, changed).items():
             found[node_id] = fresh
-            if not any(supply.shared for supply in fresh):  # a shared counter is in no node's fingerprint
-                self._known[node_id] = (changed[node_id], fresh)
+            self._known[node_id] = (changed[node_id], fresh)
         return found
 
 
@@ -129,9 +131,16 @@ def declare(
         DECLARE.into(batch, Supply(name, total=0, declared_by=Declarer.NOBODY)._asdict(), node_id=NO_NODE)
     for supply in changed:
         DECLARE.into(batch, supply._asdict(), node_id=node_id)
-    for statement in (DELETE_UNUSED, TOUCH_NODE, RAISE_GENERATION):
+    for statement in (DELETE_UNUSED, RAISE_GENERATION):
         statement.into(batch, node_id=node_id)
+    if not all(_only_drifts(known.get((supply.name, supply.part)), supply) for supply in changed):
+        TOUCH_NODE.into(batch, node_id=node_id)
     batch.send()
+
+
+def _only_drifts(before: Supply | None, after: Supply) -> bool:
+    """The total of an online pool can change with every sample. That is no reason to read its whole node at once."""
+    return after.declared_by == Declarer.POOLS and before is not None and before.total > 0 and after.total > 0
 
 
 def change_counts(conn: Connection, node_id: int, changes: Mapping[str, int | None]) -> None:

@@ -81,7 +81,7 @@ def inputs(request: PlacementRequest, metrics_age_seconds: float | None = None) 
     return {
         "requested_affinity": {} if request.affinity_spec is None else dict(request.affinity_spec.given),
         **{f"requested_{name}": getattr(request, name) for name in CLUSTER_DIMENSIONS},
-        "disk_spec": [{"size": request.disk_gb}] if request.disk_gb else [],
+        "disk_spec": [{"size": disk.size_gb} for disk in request.disks if disk.size_gb],
         "namespace": request.namespace,
         **{f"requested_{name}": value for name, value in given.items() if name not in omitted},
         "forced_candidates": is_forced(request),

@@ -5,17 +5,20 @@ stored. Pairs of changes are tried only if no single change helps, apart from ot
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import combinations, groupby, islice
 from typing import Any, Final, Self
 
 import numpy as np
 
+from fleet.model import storage_pools
 from fleet.model.decision import Decision
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.model.resources import CLUSTER_DIMENSIONS, amount_text
 from fleet.placement.explain import what_if
+from fleet.placement.explain.disk_relaxations import other_pools, size_field
 from fleet.placement.explain.edits import (
     AMOUNTS,
     FIELD_OF,
@@ -29,6 +32,7 @@ from fleet.placement.explain.edits import (
     in_whole_pages,
     least_usable,
     memory_to_give_up,
+    smaller_text,
     updated,
 )
 from fleet.placement.explain.explanation import (
@@ -49,10 +53,11 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import failure_reserve
 
-REMEDIES_MAX: Final = 8  # not counting other hardware, waiting, a new node and the two for a missing figure
+REMEDIES_MAX: Final = 8  # not counting other hardware or pools, waiting, a new node and those that are not verified
 KIND_MAX: Final = 3  # remedies of one kind
 DECISIONS_MAX: Final = 32  # for one refusal
 PAIRED_MAX: Final = 24  # relaxations that are tried in pairs
+POOLS_TRIED_MAX: Final = 8
 RETRY_SECONDS: Final = 60  # by then a node has sent its next sample
 Note = Mapping[str, Any]
 
@@ -95,12 +100,12 @@ def remedies(
     frame = snapshot.frame
     decision = decision or decide_on(request, frame, seed)
     # Only a simulated node would take an unknown image, and it would boot nothing. An unknown resource is a typo.
-    if not decision.refused or decision.code == "unknown_image" or decision.stage == "custom_resources":
+    if not decision.refused or decision.code == "unknown_image" or decision.stage in {"custom_resources", "data_disks"}:
         return ()
     found = []
     if len(frame):
         options = Relaxations(request, frame)
-        found = [*_next_sample(options), *_RemedySearch(options, decision).run()]
+        found = [*_next_sample(options), *_mount(options), *_RemedySearch(options, decision).run()]
     if not any(change.get("action") == "publish" for remedy in found for change in remedy.change):
         found = [*_first_sample(request, frame, decision), *found]
     # If the request names nodes, a new one is the last resort. A move to a named node omits the instance's
@@ -126,6 +131,18 @@ def _next_sample(options: Relaxations) -> list[Remedy]:
         [{"action": "check", "node": names[0]}],
     )
     return [Remedy.of([retry], None), Remedy.of([check], None)]
+
+
+def _mount(options: Relaxations) -> list[Remedy]:
+    """No decision can verify this remedy, because the size of an offline pool is unknown."""
+    names = names_of(options.frame, options.lacking_only_a_mount())
+    if not names:
+        return []
+    nodes = options.frame.nodes
+    offline = dict(nodes.attributes[nodes.index[names[0]]].offline_pools)
+    pools = sorted(offline.keys() & {disk.pool for disk in options.request.data_disks})
+    text = f"bring pool {' and '.join(pools)} online on {names[0]}; `fleet node check` there says what is wrong"
+    return [Remedy.of([Edit(text, [{"action": "mount", "node": names[0], "pool": pool} for pool in pools])], None)]
 
 
 def _first_sample(request: PlacementRequest, frame: FleetColumns, refusal: Decision) -> list[Remedy]:
@@ -161,7 +178,7 @@ class _RemedySearch:
                 paired += islice(same, None if kind == "amount" else KIND_MAX)
             pairs = ((a, b) for a, b in combinations(paired[:PAIRED_MAX], 2) if not a.stages & b.stages)
             found = self._best(pairs, kinds)
-        found += self._other_hardware()
+        found += self._other_backing()
         if self.refusal.transient and (fit := options.would_fit(wait := options.waiting())).any():
             # Name the same node as the stored hint, if possible.
             at = nearest(self.refusal, options.query, frame)
@@ -176,21 +193,27 @@ class _RemedySearch:
             found += [] if ranking.refused else [Remedy.of([edit], ranking, name_node=False)]
         return found
 
-    def _other_hardware(self) -> list[Remedy]:
-        """Such a change affects most stages, and there are few, so each gets a decision without a prediction."""
+    def _other_backing(self) -> list[Remedy]:
+        """Other hardware or pools affect many stages, and are few, so each gets a decision without a prediction."""
         request = self.options.request
         found: list[Remedy] = []
         if request.instance is not None:
             return found
         for edits in other_options(request):
-            for edit in edits[: max(0, self.decisions_left)]:
-                self.decisions_left -= 1
-                decision = decide_on(updated(request, edit.fields), self.options.frame, self.refusal.seed)
-                if not decision.refused:
-                    found.append(Remedy.of([edit], decision))
+            found += self._helping(edits)
             if found:
                 break
+        if request.data_disks:
+            moves = islice(other_pools(request, self.options.frame), POOLS_TRIED_MAX)
+            found += islice(self._helping(moves), KIND_MAX)
         return found
+
+    def _helping(self, edits: Iterable[Edit]) -> Iterator[Remedy]:
+        for edit in islice(edits, max(0, self.decisions_left)):
+            self.decisions_left -= 1
+            decision = decide_on(updated(self.options.request, edit.fields), self.options.frame, self.refusal.seed)
+            if not decision.refused:
+                yield Remedy.of([edit], decision)
 
     def _best(self, groups: Iterable[Sequence[Relaxation]], kinds: list[str]) -> list[Remedy]:
         """Verify the groups that are predicted to help, ordered by kind and then by cost."""
@@ -258,6 +281,8 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     if not (count := next(enough, 0) if lacking else 1):
         return None
     unique = sorted(key for key, value in node.labels.items() if value == what_if.UNIQUE_LABEL)
+    pools_gb = gb_by_pool(updated(request, sizes).disks)
+    sizes["disk_gb"] = pools_gb.pop(DEFAULT_POOL)
     optional = request.model_dump(
         include={"gpus", "gpu_kind", "gpu_profile", "region", "dedicated", "huge_pages_mb"}
     ) | {
@@ -267,6 +292,7 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
         "networks": list(node.offer.networks) if node.offer else [],
         "sleepy_pool": node.sleepy_pool,
         "custom_resources": request.custom_resources,
+        "storage_pools": dict(pools_gb),
     }
     shape = sizes | {name: value for name, value in optional.items() if value}
     text = ", ".join(amount_text(shape[name], name, request.gpu_profile) for name in AMOUNTS if shape.get(name))
@@ -278,6 +304,7 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     if request.huge_pages_mb:
         needs.append(f"this memory in {page_size_text(request.huge_pages_mb)} pages of one cell")
     needs += [amount_text(amount, name) for name, amount in request.custom_resources.items()]
+    needs += [amount_text(need.amount, need.name) for need in storage_pools.needs_of(request.disks)]
     needs += [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
     needs += [f"the network {name}" for name in optional["networks"]]
     needs += [f"label {key}={value}" for key, value in optional["labels"].items()]
@@ -323,7 +350,7 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
     if can_shrink(request) and all(less[name] >= least_usable(request, snapshot.frame, name) for name in less):
         smaller = decide(updated(request, amount_fields(less)), snapshot, ranking.seed)
         if not smaller.refused:
-            text = " and ".join(f"{amount_text(less[name], name)} instead of {wanted[name]}" for name in less)
+            text = " and ".join(smaller_text(request, name, less[name]) for name in less)
             changes = [amount_change(name, wanted[name], less[name]) for name in less]
             found.append(Remedy.of([Edit(f"ask for {text}", changes)], smaller))
 
@@ -348,7 +375,9 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
 
     # A new node adds to the cluster's capacity, wherever the instance then runs.
     if payer == "cluster":
-        larger = updated(request, amount_fields({name: max(wanted[name], lacking[name]) for name in lacking}))
+        larger = updated(
+            request, amount_fields({name: max(amount_of(request, name), lacking[name]) for name in lacking})
+        )
         if edit := register_node(larger, snapshot.frame, ranking.seed):
             found.append(Remedy.of([edit], None))
     return found
@@ -360,11 +389,11 @@ def _within_payer(
     """Return the largest amounts that the payer admits. A limit and a quota can both bound the vCPUs, or the memory."""
     amounts: dict[str, int] = {}
     for dimension, figure in exceeded.items():
-        name = FIELD_OF.get(dimension, dimension)
         excess = int(figure["shortfall"])
         if request.reason is not Reason.CREATE:
             # The guard ignores a dimension that does not grow, even if the payer is over its limit.
             excess = min(excess, int(figure["requested"]))
+        name = FIELD_OF.get(dimension) or size_field(request, frame, dimension, excess)
         if name == "memory_mb" and payer == "cluster":
             query = PlacementQuery.of(request, frame)
             excess = memory_to_give_up(query, frame, lacking_mb=excess, taken_mb=int(figure["requested"]), at=at)

@@ -1,6 +1,7 @@
 """The changes that remedies are made of, and how they apply to a request."""
 
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -11,7 +12,7 @@ from numpy.typing import NDArray
 from fleet.model.capacity import T
 from fleet.model.custom_resources import is_custom, without_zeros
 from fleet.model.request import PlacementRequest, Reason
-from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
+from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, amount_text
 from fleet.placement import stocks
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
@@ -54,13 +55,43 @@ def updated(request: PlacementRequest, fields: Mapping[str, Any]) -> PlacementRe
         new = value
         if outer == "custom_resources":
             new = without_zeros({**request.custom_resources, inner: value})
+        elif (position := _disk_position(name)) is not None:
+            outer = "data_disks"
+            new = list(request.data_disks)
+            new[position] = new[position].model_copy(update={inner: value})
         elif inner:
             new = getattr(request, outer).model_copy(update={inner: value})
         request = request.model_copy(update={outer: new})
     return request
 
 
+def disk_field(position: int, name: str = "size_gb") -> str:
+    return f"data_disks[{position}].{name}"
+
+
+def _disk_position(name: str) -> int | None:
+    """The inverse of `disk_field`; None for any other field."""
+    found = re.match(r"data_disks\[(\d+)]", name)
+    return int(found[1]) if found else None
+
+
+def beside_root_gb(request: PlacementRequest) -> int:
+    """Return what the data disks add to the counter `disk_gb`."""
+    return request.amounts().disk_gb - request.disk_gb
+
+
+def smaller_text(request: PlacementRequest, name: str, amount: int) -> str:
+    position = _disk_position(name)
+    if position is None:
+        wanted = amount_text(amount, name, request.gpu_profile)
+    else:
+        wanted = f"{amount} GiB for the disk {request.data_disks[position].name}"
+    return f"{wanted} instead of {amount_of(request, name)}"
+
+
 def amount_of(request: PlacementRequest, dimension: str) -> int:
+    if (position := _disk_position(dimension)) is not None:
+        return request.data_disks[position].size_gb
     return request.custom_resources.get(dimension, 0) if is_custom(dimension) else int(getattr(request, dimension))
 
 
@@ -103,10 +134,14 @@ def least_usable(request: PlacementRequest, frame: FleetColumns, name: str) -> i
     """Return the smallest amount that a remedy may suggest. Less might fit, but be refused or give no usable guest."""
     if name == "memory_mb":
         return max(request.huge_pages_mb, BOOT_MEMORY_MB if request.image or request.snapshot else BLANK_MEMORY_MB)
+    if _disk_position(name) is not None and (request.snapshot or request.instance):
+        return amount_of(request, name)  # it may hold data
     if name != "disk_gb":
         return 1
     if request.reason is Reason.RESIZE and request.instance is not None:
-        return max(1, frame.instances[request.instance].amounts.disk_gb)  # a disk cannot shrink
+        return max(
+            1, frame.instances[request.instance].amounts.disk_gb - beside_root_gb(request)
+        )  # a disk cannot shrink
     if request.image_needs is not None:
         return max(1, request.image_needs.min_disk_gb)  # with a snapshot, this is the snapshot's size
     return request.disk_gb if request.snapshot else 1

@@ -6,6 +6,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from fleet.model import storage_pools
 from fleet.model.decision import Decision
 from fleet.model.resources import DIMENSIONS, amount_text, noun_of
 from fleet.placement import locked_memory, stocks
@@ -14,6 +15,7 @@ from fleet.placement.explain import cells
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
+from fleet.placement.stages.resources import POOL_MISSING, POOL_OFFLINE
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 
 
@@ -74,9 +76,19 @@ def counted(amount: int, noun: str) -> str:
 
 def drop_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str] = ()) -> str:
     """Return `7 sufficient_idle_memory, 3 resources (not enough licence)`, the largest count first."""
-    labels = {"resources": f"resources ({not_enough(short_resources)})"} if short_resources else {}
+    lacks = _resource_lacks(counts.get("resources", {}), short_resources)
+    labels = {"resources": f"resources ({lacks})"} if lacks else {}
     totals = [(sum(reasons.values()), labels.get(stage, stage)) for stage, reasons in counts.items()]
     return ", ".join(f"{count} {stage}" for count, stage in sorted(totals, key=lambda item: -item[0]))
+
+
+def _resource_lacks(reasons: Mapping[str, int], short_resources: Sequence[str]) -> str:
+    states = {POOL_MISSING.code: "missing", POOL_OFFLINE.code: "offline"}
+    parts = [not_enough(short_resources)] if short_resources and reasons.keys() - states.keys() else []
+    pools = " or ".join(filter(None, map(storage_pools.pool_of, short_resources)))
+    subject = f"pool {pools}" if pools else "a pool"
+    parts += [f"{subject} is {state} on {reasons[code]}" for code, state in states.items() if code in reasons]
+    return ", ".join(parts)
 
 
 def not_enough(resources: Sequence[str]) -> str:
@@ -199,7 +211,7 @@ def nearest(decision: Decision, query: PlacementQuery, frame: FleetColumns) -> i
     near = union(frame, _first_drops(decision, "over_limit", "below_")) & (most > 0) & (most <= COLUMN_MAX)
     later_stages = filters_where(lambda stage: stage.sheds_load or stage.refusal.startswith("affinity_"))
     near &= ~union(frame, all_drops(query, frame, later_stages))
-    near &= ~stocks.too_small(query, frame)
+    near &= ~stocks.too_small(query, frame) & ~stocks.offline(frame, query.request.resource_needs)
     return cheapest(frame, near, distance(query, lacking)) if near.any() else None
 
 

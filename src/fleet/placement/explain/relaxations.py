@@ -13,21 +13,27 @@ from typing import Any, Final
 
 import numpy as np
 
+from fleet.model import storage_pools
 from fleet.model.custom_resources import is_custom
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import LABELS_MAX, is_label, selector_text
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.model.resources import amount_text
 from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
+from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, COLUMN_MAX, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import cells, explanation, what_if
+from fleet.placement.explain.disk_relaxations import smaller_disk
 from fleet.placement.explain.edits import (
     FIELD_OF,
     Edit,
     Relaxation,
+    beside_root_gb,
     can_shrink,
     change_of,
     least_usable,
     memory_to_give_up,
+    smaller_text,
     updated,
 )
 from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, names_of, union
@@ -91,6 +97,7 @@ class Relaxations:
             yield self._smaller("cpus", {"cpu_max_per_instance", "sufficient_idle_cpu"})
             yield self._smaller("memory_mb", {"sufficient_idle_memory"})
             yield self._smaller("disk_gb", {"sufficient_free_disk"})
+            yield from self._smaller_data_disks()
         if is_new and can_shrink(request) and request.image_needs and request.disk_gb < request.image_needs.min_disk_gb:
             yield self._disk_of_image(request.image_needs.min_disk_gb)
         if is_new and request.gpus:
@@ -121,6 +128,19 @@ class Relaxations:
             found &= self._passing_except(stages - {stage}) | self._unknown({stage})
         has_limits = (self.frame.limits > 0).all(axis=0)  # a missing figure makes a limit 0
         return found & ~(has_limits & explanation.too_small(self.query, self.frame))
+
+    def lacking_only_a_mount(self) -> Mask:
+        """Return the nodes that might fit if their pools were online."""
+        needs = {stage_of(need): need for need in self.most}
+        found = self._offline_pools()
+        for drop in self.drops:
+            is_excused = stocks.offline(self.frame, [needs[drop.stage]]) if drop.stage in needs else self.no_nodes
+            found &= is_excused | ~drop.nodes
+        return found
+
+    def _offline_pools(self) -> Mask:
+        drops = all_drops(self.query, self.frame, {resources.NAME})
+        return union(self.frame, (drop for drop in drops if drop.reason == resources.POOL_OFFLINE.code))
 
     def _asks_for_real_guest(self) -> bool:
         """Whether the request has an image, and its pin or labels select only real nodes."""
@@ -236,7 +256,8 @@ class Relaxations:
             edit = Edit("drop all placement rules", [change_of(name, rules_form(rules))], {name: ()})
             yield self._of_request("rules", {name}, edit)
 
-    def _smaller(self, name: str, stages: set[str]) -> Relaxation:
+    def _most_of(self, name: str, stages: set[str]) -> tuple[Ints, set[str]]:
+        """Return the largest value of a field that fits each node, and all stages that bound it."""
         wanted = getattr(self.request, name)
         most = self.frame.gpus.free(self.query.gpus) if name == "gpus" else self._largest_fitting(name, stages)
         for need, amounts in self.most.items():
@@ -250,16 +271,30 @@ class Relaxations:
                 excess = memory_to_give_up(self.query, self.frame, lacking_mb=excess, taken_mb=taken)
             most = np.where(failure_reserve.covered(self.frame, name), np.minimum(most, wanted - excess), most)
             stages = stages | {failure_reserve.REASONS[name].code}
+        return most, stages
+
+    def _smaller(self, name: str, stages: set[str]) -> Relaxation:
+        wanted = getattr(self.request, name)
+        most, stages = self._most_of(name, stages)
 
         def edit(at: int, _node: str) -> Edit:
             amount = min(wanted, int(most[at]))
-            text = f"ask for {amount_text(amount, name, self.request.gpu_profile)} instead of {wanted}"
+            text = f"ask for {smaller_text(self.request, name, amount)}"
             return Edit(text, [change_of(name, wanted, amount)], {name: amount})
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
         # A resize that grows nothing passes without the figures, but that is no reason to ask for less.
         still_failing = self._unknown(stages) | (most < least_usable(self.request, self.frame, name))
         return Relaxation("amount", stages, still_failing, edit, given_up)
+
+    def _smaller_data_disks(self) -> Iterator[Relaxation]:
+        request = self.request
+        if beside_root_gb(request):
+            root_gb, stages = self._most_of("disk_gb", {"sufficient_free_disk"})
+            yield smaller_disk(request, self.frame, DEFAULT_POOL, stages, request.disk_gb - root_gb)
+        for need, most in self.most.items():
+            if pool := storage_pools.pool_of(need.name):
+                yield smaller_disk(request, self.frame, pool, {stage_of(need)}, need.amount - most)
 
     def _disk_of_image(self, min_disk_gb: int) -> Relaxation:
         text = f"ask for {amount_text(min_disk_gb, 'disk_gb')}, the least that holds the image"
@@ -284,6 +319,8 @@ class Relaxations:
             most[at] = amount + max(0, most[at])
         if dimension == "memory_mb":
             most -= frame.config.instance_overhead_mb
+        if dimension == "disk_gb":
+            most -= beside_root_gb(self.request)
         if getattr(self.request.exclusive, dimension):  # the node's counter gets the same at every size
             most = np.where(self.query.short_of(dimension, frame.headroom(dimension)), -1, COLUMN_MAX)
         if dimension == "cpus":
@@ -389,6 +426,7 @@ class Relaxations:
         }
         stages = {*STAGE_DIMENSIONS, *map(stage_of, self.request.resource_needs), *load}
         hopeless = self._unknown(stages) | explanation.never_fits(query, frame)
+        hopeless |= self._offline_pools()
 
         def edit(at: int, node: str) -> Edit:
             frees = explanation.lacking_on(query, frame, at)

@@ -3,6 +3,8 @@
 The count is exact for its snapshot, if each placement is charged and stays pending until the next sample.
 """
 
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -14,11 +16,11 @@ from fleet.model.resources import LOCKED_MEMORY
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.explain import cells
-from fleet.placement.explain.explanation import all_drops
+from fleet.placement.explain.explanation import Drop, all_drops
 from fleet.placement.explain.supply_count import count_needs
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
-from fleet.placement.stages import failure_reserve
+from fleet.placement.stages import failure_reserve, resources
 
 STAGE_DIMENSIONS: Final = {
     "sufficient_idle_cpu": "cpus",
@@ -95,7 +97,7 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
     for drop in all_drops(query, frame):
         parts = {STAGE_DIMENSIONS.get(drop.stage, drop.stage): drop.nodes}
         if drop.stage == "resources":
-            parts = {need.resource: drop.nodes & short for need, short in cells.short(query, frame).items()} | parts
+            parts = _by_resource(query, frame, drop) | parts
         for name, nodes in parts.items():
             counts[nodes] = 0
             bound[left & nodes] = len(bounds)
@@ -103,15 +105,9 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
             left &= ~nodes
 
     storages = frame.nodes.coded("storage")
-    disk = fits["disk_gb"]
-    for storage in filter(None, storages.present()):
-        # An instance on one node takes disk from all nodes of the storage. The tightest node is filled first.
-        taken = 0
-        for at in sorted(np.flatnonzero(storages.equal(storage) & left).tolist(), key=lambda at: disk[at]):
-            if disk[at] < min(UNBOUNDED, taken + int(counts[at])):
-                counts[at] = disk[at] - taken
-                bound[at] = DIMENSIONS.index("disk_gb")
-            taken += int(counts[at])
+    counters = {"disk_gb": np.where(storages.equal(""), 0, storages.codes + 1)}
+    counters |= {need.resource: frame.supplies.counters(need.name) for need in needs}
+    _share_out(counters, fits, counts, bound)
     locking = Locking(
         instances=int(counts.sum()),
         locked=int(counts[locked_mb > 0].sum()),
@@ -119,6 +115,39 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
     )
     reserve = _within_reserve(query, frame, counts, locking) if config.survive == "node" else None
     return ShapeCount(counts=counts, bound=bound, bounds=bounds, reserve=reserve, locking=locking)
+
+
+def _by_resource(query: PlacementQuery, frame: FleetColumns, drop: Drop) -> dict[str, Mask]:
+    """Split the dropped nodes by the resource to which the reason applies."""
+    parts = {}
+    for need, short in cells.short(query, frame).items():
+        nodes = drop.nodes & short
+        if drop.reason == resources.POOL_MISSING.code:
+            nodes &= ~frame.supplies.declaring(need.name)
+        if drop.reason == resources.POOL_OFFLINE.code:
+            nodes &= stocks.offline(frame, [need])
+        parts[need.resource] = nodes
+    return parts
+
+
+def _share_out(counters: Mapping[str, Ints], fits: Mapping[str, Ints], counts: Ints, bound: Ints) -> None:
+    """Lower `counts`, and set `bound`, where an instance on one node takes from all nodes with the same counter.
+
+    `counters` numbers them for each resource; 0 is a node's own. The tightest node is filled first.
+    """
+    tightest = np.min([np.where(numbers > 0, fits[name], UNBOUNDED) for name, numbers in counters.items()], axis=0)
+    nodes = np.flatnonzero((tightest < UNBOUNDED) & (counts > 0))
+    positions = {name: position for position, name in enumerate(fits)}
+    taken: Counter[tuple[str, int]] = Counter()
+    for at in nodes[np.argsort(tightest[nodes], kind="stable")].tolist():
+        drawn_on = [(name, int(numbers[at])) for name, numbers in counters.items() if numbers[at]]
+        for name, number in drawn_on:
+            room = max(0, int(fits[name][at]) - taken[name, number])
+            if room < counts[at]:
+                counts[at] = room
+                bound[at] = positions[name]
+        for counter in drawn_on:
+            taken[counter] += int(counts[at])
 
 
 def _under_falling_limit(query: PlacementQuery, frame: FleetColumns, locked_mb: Ints, at_most: Ints) -> Ints:

@@ -1,4 +1,4 @@
-"""The sentences of a refusal for lack of cores, huge pages, lockable memory, devices or custom resources."""
+"""The sentences of a refusal for lack of cores, huge pages, lockable memory, devices, custom resources or pools."""
 
 from collections.abc import Mapping, Sequence
 
@@ -6,12 +6,13 @@ import numpy as np
 
 from fleet.model.custom_resources import is_custom
 from fleet.model.hardware import page_size_of
-from fleet.model.resources import CELL_MEMORY, CORES, LOCKED_MEMORY
+from fleet.model.resources import CELL_MEMORY, CORES, LOCKED_MEMORY, amount_text
+from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Need
 from fleet.placement import stocks
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import cells
-from fleet.placement.explain.explanation import abbreviate, cheapest, counted, largest, names_of
+from fleet.placement.explain.explanation import abbreviate, cheapest, counted, largest, names_of, such_as
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 
@@ -20,7 +21,8 @@ def describe(query: PlacementQuery, frame: FleetColumns, among: Mask, *, transie
     """Say what the nodes `among` lack: now if waiting can help, or else even without any guest."""
     needs = stocks.relevant(frame, query.request.resource_needs)
     supplied = among & ~stocks.short_of(query, frame, query.request.needs)
-    if supplied.any() and not all(is_custom(need.name) for need in needs):  # an earlier stage has dropped them
+    needs_hardware = not all(is_custom(need.name) or pool_of(need.name) for need in needs)
+    if supplied.any() and needs_hardware:  # an earlier stage has dropped them
         where = f"the hardware is free on {abbreviate(names_of(frame, supplied))}, but something else is short there"
         return [where, *of_lost_overcommit(query, frame, supplied)]
     # A resize keeps what it holds, even above a lowered count.
@@ -39,6 +41,13 @@ def describe(query: PlacementQuery, frame: FleetColumns, among: Mask, *, transie
     for need in needs:
         if need in absent:
             sentences.append(absent[need])
+        elif pool := pool_of(need.name):
+            offline = among & stocks.offline(frame, [need])
+            online = among & frame.supplies.declaring(need.name) & ~offline
+            if need in everywhere and online.any():
+                sentences += _of_amount(query, frame, need, online, transient=transient)
+            if offline.any():
+                sentences.append(_of_offline_pool(frame, pool, offline))
         elif need.name == LOCKED_MEMORY:
             others = [other for other in query.request.needs if other != need]
             suitable = among & ~stocks.short_of(query, frame, others)
@@ -82,9 +91,17 @@ def _not_offered(frame: FleetColumns, need: Need, among: Mask) -> str | None:
         return f"{subject} dedicated cores; an operator sets them with NODE_DEDICATED_CPUS (sf_node_dedicated_cpus)"
     if size_mb := page_size_of(need):
         return f"{subject} huge pages of {page_size_text(size_mb)}; an operator reserves them with sf_node_huge_pages"
+    if pool := pool_of(need.name):
+        return f"{subject} storage pool {pool}; an operator adds it with NODE_STORAGE_POOLS (sf_node_storage_pools)"
     if need.name == LOCKED_MEMORY:
         return None
     return f"asked: {need.amount} {need.name}; {abbreviate(names)} declare{ending} no {need.name}"
+
+
+def _of_offline_pool(frame: FleetColumns, pool: str, nodes: Mask) -> str:
+    names = names_of(frame, nodes)
+    causes = dict(frame.nodes.attributes[frame.nodes.index[names[0]]].offline_pools)
+    return f"pool {pool} is offline on {such_as(names[0], len(names))} ({causes[pool]})"
 
 
 def _of_amount(query: PlacementQuery, frame: FleetColumns, need: Need, among: Mask, *, transient: bool) -> list[str]:
@@ -92,7 +109,7 @@ def _of_amount(query: PlacementQuery, frame: FleetColumns, need: Need, among: Ma
     if amounts[among].max() >= need.amount:
         return []
     _, text = largest(frame, np.where(stocks.applying(frame, need), amounts, 0), among)
-    asked = f"asked: {need.amount} {need.name}"
+    asked = f"asked: {amount_text(need.amount, need.name)}"
     if need.name == LOCKED_MEMORY:
         asked = f"the guest needs {need.amount} MiB of lockable memory, which is never overcommitted"
     return [f"{asked}; {'the most free' if transient else 'the most'} on one node is {text}"]

@@ -76,7 +76,8 @@ def with_arrival(
         for name in ("used_disk_gb", "pending_disk_gb"):
             ledger[LEDGER_AT[name], node_index.coded("storage").equal(storage)] += size.disk_gb
         frame = replace(frame, ledger=ledger)
-    frame, _ = stocks.taking(frame, at, needs, "planned", held if source is None else only_shared(held))
+    kept = held if source is None else stocks.of_node(frame, at).reachable(held)
+    frame, _ = stocks.taking(frame, at, needs, "planned", kept)
     return frame
 
 
@@ -88,7 +89,7 @@ def with_departure(frame: FleetColumns, at: int, size: Amounts, held: Sequence[H
     for name, amount in (("cpu_total_instance_vcpus", size.cpus), ("memory_total_instance_actual", size.memory_mb)):
         running = frame.sample.column(name)[at]
         figures[name] = max(min(running, 0), running - amount)  # an unknown figure stays unknown
-    return stocks.leaving(with_figures(frame, at, **figures), at, held)
+    return stocks.leaving(with_figures(frame, at, **figures), at, held, kept=only_shared(held))
 
 
 def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetColumns:

@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Final, NamedTuple, cast
 
 import numpy as np
@@ -20,29 +21,35 @@ import numpy as np
 from fleet.model.affinity import TagMatch
 from fleet.model.arch import effective_arch
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.neighbour_rules import Tag, matching_tags
 from fleet.model.node import NodeAbilities
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.rules import Node, Operator, Resource, Rule, leaves
-from fleet.model.supply import Holding
+from fleet.model.storage_pools import resource_name
+from fleet.model.supply import Holding, Need, totals_of
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.moves.groups import find_groups
 from fleet.placement.moves.layout import WITHOUT_RULES
-from fleet.placement.moves.receivers import Way, can_receive, disk_survives, way_after_loss
+from fleet.placement.moves.receivers import Way, can_receive, mounts_of, surviving_pools, way_after_loss
 
+ORIGINS_CACHED_MAX: Final = 1024
 UNUSED_TAG: Final = {"": ""}  # no instance has an empty tag
 
 
 class Needs:
     """A guest's request for a restart, without its name and tags. Equal guests share one object."""
 
-    def __init__(self, request: PlacementRequest, config: ClusterConfig) -> None:
+    def __init__(self, request: PlacementRequest, config: ClusterConfig, disks: Sequence[Disk] = ()) -> None:
+        """`disks` are those that it has now, if the request adds some."""
         self.request = request
+        self.disks = tuple(disks or request.disks)
+        self.pools = frozenset(disk.pool for disk in self.disks)
         self.exclusive = request.exclusive
         self.without_rules = request.model_copy(update=WITHOUT_RULES)
-        self.shape = self.without_rules.model_dump_json(exclude={"namespace", "strategy"})
+        self.shape = self.without_rules.model_dump_json(exclude={"namespace", "strategy"}) + repr(disks)
         rules = list(request.placement_rules) if config.enforces_rules else []
         if spec := request.affinity_spec:
             rules += [_as_rule(entry, Operator.HAS) for entry in spec.require_with]
@@ -75,38 +82,83 @@ class Guest:
 
 
 class Origin(NamedTuple):
-    source: NodeAbilities  # without what tells one such node from another
-    way: Way
+    source: NodeAbilities  # without what tells one such node from another, and without storages that only it has
+    way: Way  # of a guest without data disks
     arch: str
     key: str  # stands for the fields above, and is much faster to hash
+    surviving: frozenset[str]  # pools
+
+    def of_guests(self, guests: Sequence[Guest]) -> "Origin":
+        """Leave out the pools in which these guests have no disk, so that their receivers need not reach them."""
+        if not self.source.shared_pools:
+            return self
+        return _with_pools(self, frozenset(pool for guest in guests for pool in guest.needs.pools))
+
+    def lost_disks(self, guest: Guest) -> list[str]:
+        return [disk.name for disk in guest.needs.disks if disk.pool not in self.surviving]
+
+    def kept_by(self, guest: Guest) -> tuple[Holding, ...]:
+        """Return what the guest's surviving disks hold of further pools, also before it is admitted."""
+        sizes_gb = gb_by_pool(guest.needs.disks)
+        mounts = sorted(self.source.shared_pools)
+        return tuple(
+            Holding(resource_name(pool), sizes_gb[pool], shared=counter) for pool, counter in mounts if sizes_gb[pool]
+        )
+
+    def taken_by(self, guest: Guest) -> tuple[Need, ...]:
+        """Return what a restart needs beyond what the guest keeps."""
+        needs = guest.needs.request.needs
+        if not self.source.shared_pools:
+            return needs
+        kept = totals_of(self.kept_by(guest))
+        return tuple(
+            need._replace(amount=need.amount - kept[need.name]) for need in needs if need.amount > kept[need.name]
+        )
+
+
+@lru_cache(maxsize=ORIGINS_CACHED_MAX)
+def _origin(source: NodeAbilities, arch: str) -> Origin:
+    way = way_after_loss(source, is_shared=bool(source.storage))
+    surviving = frozenset(pool for pool, _ in mounts_of(source))
+    return Origin(source=source, way=way, arch=arch, key=f"{source} {way} {arch}", surviving=surviving)
+
+
+@lru_cache(maxsize=ORIGINS_CACHED_MAX)
+def _with_pools(origin: Origin, pools: frozenset[str]) -> Origin:
+    mounts = frozenset((pool, counter) for pool, counter in origin.source.shared_pools if pool in pools)
+    return _origin(replace(origin.source, shared_pools=mounts), origin.arch)
 
 
 def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, Origin]:
-    by_storage = defaultdict(list)
+    witnesses = defaultdict(list)  # two nodes of a storage show as much as all of them
     for node in nodes:
-        by_storage[node.storage].append(node)
+        for mount in mounts_of(node):
+            witnesses[mount].append(node)
     found = {}
     for node in nodes:
         if node.name not in node_index.index:
             continue
-        is_shared = bool(node.storage) and disk_survives(node, by_storage[node.storage])
-        way = way_after_loss(node, is_shared=is_shared)
-        source = replace(node, node_id=0, name="", landing=None, storage=node.storage if is_shared else "")
+        mounts = mounts_of(node)
+        peers = (peer for mount in mounts for peer in witnesses[mount][:2])
+        surviving = surviving_pools(node, peers, (pool for pool, _ in mounts))
+        storage = node.storage if DEFAULT_POOL in surviving else ""
+        source = replace(node, node_id=0, name="", landing=None, storage=storage)
         arch = effective_arch(node_index.attributes[node_index.index[node.name]].arch)
-        found[node.name] = Origin(source=source, way=way, arch=arch, key=f"{source} {way} {arch}")
+        found[node.name] = _with_pools(_origin(source, arch), surviving)
     return found
 
 
 class Unit:
     def __init__(self, guests: Sequence[Guest], origin: Origin) -> None:
         self.guests = tuple(guests)
-        self.origin = origin
+        self.origin = origin.of_guests(guests)
         self.home = guests[0].home
         self.namespace = guests[0].namespace
         self.amounts = sum((guest.amounts for guest in guests[1:]), guests[0].amounts)
-        self.has_needs = any(guest.needs.request.needs for guest in guests)  # of GPUs or other supplies
+        self.taken = tuple(map(self.origin.taken_by, guests))  # of GPUs and other supplies, by each guest
+        self.has_needs = any(self.taken)
         self.size = sum((guest.size for guest in guests), Amounts()) if self.has_needs else self.amounts
-        self.shape = (tuple(guest.needs.shape for guest in guests), origin.key)
+        self.shape = (tuple(guest.needs.shape for guest in guests), self.origin.key)
         self.rules = tuple(rule for guest in guests if guest.needs.rules for rule in self._rules_among_mates(guest))
         self.links = _links(self.rules)
         # These hold on every node that no matching instance is near.
@@ -243,14 +295,17 @@ class Census:
 
     def why_left(self, guest: Guest) -> str | None:
         """Return why an evacuation would leave the guest behind even if there were room."""
-        if guest.protected and not guest.unrecoverable and not self.origins[guest.home].source.storage:
-            return "no other node has its disk, and a protected instance is never rebuilt"
+        if guest.protected and not guest.unrecoverable and (lost := self.origins[guest.home].lost_disks(guest)):
+            disk = "disk" if len(guest.needs.disks) == 1 else f"disk {lost[0]}"
+            return f"no other node has its {disk}, and a protected instance is never rebuilt"
         return guest.unrecoverable
 
     def receivers(self, origin: Origin, node_index: NodeIndex) -> Mask:
         if (origin, node_index) not in self._receivers:
             nodes = map(self.abilities.get, node_index.names)
-            able = [node is not None and can_receive(origin.source, node, origin.way) for node in nodes]
+            able = [
+                node is not None and can_receive(origin.source, node, origin.way, origin.surviving) for node in nodes
+            ]
             self._receivers[origin, node_index] = np.array(able, dtype=np.bool_)
         return self._receivers[origin, node_index]
 

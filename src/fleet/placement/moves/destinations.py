@@ -7,6 +7,7 @@ restart. What several guests take from one node is added up in the rows of `free
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
+from itertools import chain
 from typing import Final
 
 import numpy as np
@@ -129,9 +130,19 @@ class Destinations:
 
     def independent(self, unit: Unit, nodes: Mask) -> Mask:
         """Keep the nodes that stay open to the unit when another guest goes to some other node, apart from links."""
-        if sum(1 for guest in unit.guests if guest.needs.request.needs) > 1:
+        if sum(1 for needs in unit.taken if needs) > 1:
             return np.zeros_like(nodes)  # `fitting` has not added up their GPUs and custom resources
+        if unit.has_needs:
+            nodes = nodes & ~self.drawing_on_shared(unit)
         return nodes & ~self.on_shared_storage if unit.takes_disk else nodes
+
+    def drawing_on_shared(self, unit: Unit) -> Mask:
+        """Return the nodes on which the unit would take room in a shared pool: there, it gets a lost disk anew."""
+        nodes = np.zeros(len(self.frame), dtype=np.bool_)
+        if self.frame.supplies.shared:
+            for need in chain(*unit.taken):
+                nodes |= self.frame.supplies.counters(need.name) > 0
+        return nodes
 
     def pool_size(self, unit: Unit) -> int:
         """Count the independent nodes that could take the unit if no instance that it must avoid were near."""
@@ -145,6 +156,8 @@ class Destinations:
             rules = with_links(guest.needs.rules, lambda _link: True)
             alone = unit if len(unit.guests) == 1 else Unit([guest], unit.origin)
             nodes |= self.fitting(alone) & self._satisfying(rules, unit.namespace, ())
+        if unit.has_needs and (nodes & self.drawing_on_shared(unit)).any():
+            return np.ones_like(nodes)  # any node may have that storage, under any name
         if unit.takes_disk:
             nodes |= self.frame.nodes.coded("storage").groups_of(np.flatnonzero(nodes & self.on_shared_storage))
         return nodes
@@ -163,7 +176,7 @@ class Destinations:
         for limits, (name, amount) in zip(when_empty, guest.amounts.as_dict().items(), strict=True):
             if name != "disk_gb" or unit.takes_disk:
                 nodes &= limits >= amount
-        nodes &= stocks.large_enough(frame, request.needs)
+        nodes &= stocks.large_enough(frame, unit.taken[0])
         nodes[frame.nodes.index[guest.home]] = False
         return bool(nodes.any())
 
@@ -171,7 +184,7 @@ class Destinations:
         frame = self.frame
         request = guest.needs.without_rules
         request = request.model_copy(update={"instance": guest.uuid, "arch": request.arch or origin.arch})
-        record = InstanceRecord(uuid=guest.uuid, node=guest.home, amounts=guest.amounts)
+        record = InstanceRecord(uuid=guest.uuid, node=guest.home, amounts=guest.amounts, holdings=origin.kept_by(guest))
         query = PlacementQuery.of(request, frame.with_instances(InstanceIndex([record])))
         # The result must hold for every guest of this shape and origin, whichever node it is on.
         query = replace(query, growth={}, source=-1, disk_growth=query.disk_growth if origin.source.storage else {})

@@ -12,6 +12,7 @@ from fleet.model.hardware import is_device, locked_mb_of
 from fleet.model.neighbour_rules import NeighbourRules, Tag
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import Operator, Resource, leaves
+from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Holding, only_shared
 from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Indexes, Ints, Mask
@@ -108,7 +109,9 @@ class Layout:
         origin = self.origin[instance]
         if id(request) not in self._shapes:
             self._shapes[id(request)] = request.model_dump_json(exclude=_NOT_SHAPE)
-        return self._shapes[id(request)], self.nodes.attributes[origin].storage, self.group[origin]
+        held = self._records[instance].holdings
+        shared = only_shared(held) if held else ()
+        return self._shapes[id(request)], self.nodes.attributes[origin].storage, self.group[origin], shared
 
     def fitting(self, instance: int, frame: FleetColumns) -> Mask:
         """Return the nodes that pass all stages but those for rules. The instance's own node may be among them."""
@@ -188,11 +191,13 @@ class Layout:
         return bool(record.tags and self.neighbourhood.newly_broken(replace(record, node=self.nodes.names[to])))
 
     def ties(self, instance: int, to: int) -> set[Hashable]:
-        """Return the tags and storages through which the move can affect moves between other nodes."""
+        """Return the tags and storages through which a move that was made can affect moves between other nodes."""
         searched = (self._searched_with.get(key, ()) for key in _tag_keys(self._records[instance]))
         storages = {
             self.nodes.attributes[at].storage for at in (self.origin[instance], to) if self.copies_disk(instance, to)
         }
+        before = self._records[instance].holdings
+        storages |= {holding.shared for holding in set(before) ^ set(self._holdings.get(instance, before))}
         return set[Hashable](filter(None, storages)).union(_searched_keys(self.residents[instance]), *searched)
 
     def neighbours(self, request: PlacementRequest) -> set[int]:
@@ -241,6 +246,35 @@ class Layout:
         storage = self.nodes.attributes[to].storage
         return not storage or storage != self.nodes.attributes[self.origin[instance]].storage
 
+    def copied_gb(self, instance: int, nodes: Indexes) -> Ints:
+        """Return the size of the disks that a move to each node would copy."""
+        record = self._records[instance]
+        copied_gb = np.full(len(nodes), record.amounts.disk_gb)
+        if storage := self.nodes.attributes[self.origin[instance]].storage:
+            copied_gb[self.nodes.coded("storage").equal(storage)[nodes]] = 0
+        for holding in record.holdings:
+            if pool_of(holding.name):
+                copied_gb[~self.start.supplies.reaching(holding)[nodes]] += holding.amount
+        return copied_gb
+
+    def local_gb(self, instance: int) -> int:
+        """Return the size of the disks that every move copies."""
+        record = self._records[instance]
+        default_gb = 0 if self.nodes.attributes[self.origin[instance]].storage else record.amounts.disk_gb
+        return default_gb + sum(held.amount for held in record.holdings if pool_of(held.name) and not held.shared)
+
+    def kept(self, instance: int, to: int) -> tuple[Holding, ...]:
+        """Return the shared holdings that a move neither gives back nor takes anew."""
+        held = self._records[instance].holdings
+        return stocks.of_node(self.start, to).reachable(held) if held else ()
+
+    def has_shared_room(self, instance: int, to: int) -> bool:
+        """Whether a node that `fitting` found is still open after the moves to other nodes of its pools."""
+        if not self.start.supplies.shared:
+            return True
+        needs = self.residents[instance].request.resource_needs
+        return stocks.of_node(self._stocked, to).fit(needs, self.kept(instance, to)) is not None
+
     def sharing(self, at: int) -> int | Indexes:
         """Return the nodes that have the same disk counter as this one."""
         storage = self.nodes.attributes[at].storage
@@ -250,9 +284,9 @@ class Layout:
         """Move an instance away from its original node. A plan moves each instance at most once."""
         self._transfer(instance, to, 1)
         resident = self.residents[instance]
-        held = resident.record.holdings
-        arrived, taken = stocks.taking(self._stocked, to, resident.request.resource_needs, "", only_shared(held))
-        self._stocked = stocks.leaving(arrived, self.origin[instance], held)
+        kept = self.kept(instance, to)
+        arrived, taken = stocks.taking(self._stocked, to, resident.request.resource_needs, "", kept)
+        self._stocked = stocks.leaving(arrived, self.origin[instance], resident.record.holdings, kept)
         self._holdings[instance] = taken
         self.home[instance] = to
         self.movable[instance] = False

@@ -31,8 +31,12 @@ RACK_LABEL = "rack"
 class Restart(NamedTuple):
     guest: Guest
     destination: str | None
-    local_disk: bool  # the disk is lost with the node, so the destination is for a rebuild
+    lost_disks: Sequence[str]  # by name; with any, the destination is for a rebuild
     why: str | None  # set if there is no destination
+
+    @property
+    def local_disk(self) -> bool:
+        return bool(self.lost_disks)
 
 
 def failure_domains(frame: FleetColumns, kind: str) -> dict[str, list[int]]:
@@ -113,9 +117,9 @@ class Loss:
         """Whether its node matters to a later restart for more than room: for a link, or a resource that both need."""
         (guest,) = unit.guests
         if unit.has_needs:
-            others = (self._units[uuid].guests[0] for uuid in self._plan if uuid != guest.uuid)
-            resources = totals_of(stocks.relevant(self._destinations.frame, guest.needs.request.needs))
-            if any(need.resource in resources for other in others for need in other.needs.request.needs):
+            others = (self._units[uuid] for uuid in self._plan if uuid != guest.uuid)
+            resources = totals_of(stocks.relevant(self._destinations.frame, unit.taken[0]))
+            if any(need.resource in resources for other in others for need in other.taken[0]):
                 return True
         return any(
             guest.matches(link, other.namespace)
@@ -140,7 +144,7 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
     loss = Loss(destinations, lost, without=set(moved))
 
     def decide(guest: Guest, avoided: Collection[str] = ()) -> Decision:
-        origin = census.origins[guest.home]
+        origin = census.origins[guest.home].of_guests([guest])
         able = census.receivers(origin, frame.nodes) & ~frame.mask([index[name] for name in avoided])
         request = guest.needs.request.model_copy(
             update={
@@ -149,7 +153,13 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
                 "destinations": None if able.all() else [frame.nodes.names[at] for at in np.flatnonzero(able).tolist()],
             }
         )
-        own = InstanceRecord(uuid=guest.uuid, namespace=guest.namespace, node=guest.home, amounts=guest.amounts)
+        own = InstanceRecord(
+            uuid=guest.uuid,
+            namespace=guest.namespace,
+            node=guest.home,
+            amounts=guest.amounts,
+            holdings=origin.kept_by(guest),
+        )
         neighbours = [
             InstanceRecord(
                 uuid=place.uuid, namespace=guest.namespace, node=moved.get(place.uuid, place.node), tags=tags
@@ -186,19 +196,22 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
             originals.append(original)
             neighbourhood.put(replace(original, node=moved[uuid]))
         loss.settle(uuid, moved[uuid])
-        request = guest.needs.request
+        taken = census.origins[guest.home].taken_by(guest)
         frame = what_if.with_arrival(
-            frame, index[guest.home], index[moved[uuid]], guest.amounts, request.needs, sleepy=request.is_sleepy
+            frame, index[guest.home], index[moved[uuid]], guest.amounts, taken, sleepy=guest.needs.request.is_sleepy
         )
     for original in originals:
         neighbourhood.put(original)
 
     restarts = []
     for guest in guests:
+        origin = census.origins[guest.home].of_guests([guest])
         why = census.why_left(guest)
         if why is None and guest.uuid not in moved:
             decision = decide(guest)
             why = decision.summary if decision.refused else "the instances that it must run with have no room"
+            if origin.source.shared_pools:
+                why += f"; its destination must share the storage of pool {' and '.join(sorted(origin.surviving))}"
         destination = None if why else moved[guest.uuid]
-        restarts.append(Restart(guest, destination, local_disk=not census.origins[guest.home].source.storage, why=why))
+        restarts.append(Restart(guest, destination, lost_disks=origin.lost_disks(guest), why=why))
     return restarts

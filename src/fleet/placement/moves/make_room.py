@@ -7,6 +7,7 @@ runs out of steps.
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -17,9 +18,10 @@ from fleet.model.hardware import exclusive_of, locked_mb_of
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import amount_text
 from fleet.model.stock import Stock
+from fleet.model.storage_pools import pool_of
 from fleet.model.supply import held_of
 from fleet.placement import stocks
-from fleet.placement.columns import Indexes, Ints
+from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.explain.explanation import too_small
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.layout import WITHOUT_RULES, Layout, PlannedMove
@@ -57,9 +59,10 @@ def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     stages = [stage for stage in all_stages() if stage.name not in FREED_BY_MOVES]
     left = walk_stages(stages, query, frame, explain=False).left
     left &= stocks.large_enough(frame, request.resource_needs) & ~too_small(query, frame)
+    left &= ~stocks.offline(frame, request.resource_needs)
     for need in request.resource_needs:
         if not need.only_with:  # moves free nothing in the fleet as a whole
-            left &= stocks.free(frame, need).sum() >= need.amount
+            left &= stocks.free_in_fleet(frame, need) >= need.amount
     return np.flatnonzero(left & (size <= free).all())
 
 
@@ -80,6 +83,15 @@ def plan_room(layout: Layout, request: PlacementRequest) -> RoomPlan:
     return RoomPlan(search.best, is_proven=is_exhaustive or meets_bounds)
 
 
+def _fewest(frees: Ints, short: Ints) -> int:
+    """Return how many rows of `frees` it takes at least to cover each figure of `short`."""
+    if (frees.sum(axis=0) < short).any():
+        return MOVES_MAX + 1
+    freed = np.sort(frees, axis=0)[::-1].cumsum(axis=0)
+    too_few = np.count_nonzero(freed < short, axis=0)  # by figure: this many of the largest do not suffice
+    return int(np.where(short > 0, too_few + 1, too_few).max())
+
+
 class _Search:
     def __init__(self, layout: Layout, request: PlacementRequest) -> None:
         self._layout = layout
@@ -97,6 +109,7 @@ class _Search:
         self._movable_on: dict[int, list[int]] = defaultdict(list)
         for instance in np.flatnonzero(layout.movable).tolist():
             self._movable_on[layout.origin[instance]].append(instance)
+        self._held_of: dict[str, tuple[Indexes, Ints]] = {}  # by shared counter, for `_holders`
         self.best: list[PlannedMove] | None = None
 
     @property
@@ -122,18 +135,17 @@ class _Search:
         return bool(left.any())
 
     def bound(self, target: _Target) -> int:
-        """Return a lower bound for the number of instances that must still leave the target."""
-        short = self._shortfall(target)
+        """Return a lower bound for the number of instances that must still leave the target, or its shared pools."""
         (_, frees) = self._evictable(target)
-        if (frees.sum(axis=0) < short).any():
-            return MOVES_MAX + 1
-        freed = np.sort(frees, axis=0)[::-1].cumsum(axis=0)
-        too_few = np.count_nonzero(freed < short, axis=0)  # by figure: this many of the largest do not suffice
-        return int(np.where(short > 0, too_few + 1, too_few).max())
+        bounds = [_fewest(frees, self._shortfall(target))]
+        for counter, short in self._shared_shortfalls(target).items():
+            (_, amounts) = self._holders(counter)
+            bounds.append(_fewest(amounts[:, None], np.array([short])))
+        return max(bounds)
 
     def greedy(self, target: _Target) -> None:
         while len(self._path) + max(1, self.bound(target)) < self.shortest:
-            move = next(self._moves(self._helpful(target)), None)
+            move = next(chain(self._moves_off_pools(target), self._moves(self._helpful(target))), None)
             if move is None:
                 break
             self._push(*move)
@@ -151,7 +163,7 @@ class _Search:
         if bound < depth:
             self.steps -= len(self._layout.home) // 100  # looking at all instances takes time even if none can move
             candidates = [*dict.fromkeys(candidates + np.flatnonzero(self._layout.movable).tolist())]
-        for move in self._moves(candidates):
+        for move in chain(self._moves_off_pools(target), self._moves(candidates)):
             state = frozenset([*self._path, move])
             if state not in seen:
                 seen.add(state)
@@ -170,7 +182,7 @@ class _Search:
         instance, _ = self._path.pop()
         self._layout.undo(instance)
 
-    def _moves(self, candidates: list[int]) -> Iterator[tuple[int, int]]:
+    def _moves(self, candidates: list[int], among: Mask | None = None) -> Iterator[tuple[int, int]]:
         """Yield the allowed moves. The tightest destination comes first, which keeps large gaps for later moves."""
         layout = self._layout
         frame = self._layout.frame
@@ -187,11 +199,44 @@ class _Search:
                 return
             if shape not in fitting:
                 nodes = np.flatnonzero(layout.fitting(instance, frame))
-                fitting[shape] = nodes[np.lexsort((frame.headroom_memory[nodes], frame.headroom_cpus[nodes]))]
-            for to in layout.within_rules(instance, fitting[shape]).tolist():
+                keys = (layout.copied_gb(instance, nodes), frame.headroom_memory[nodes], frame.headroom_cpus[nodes])
+                fitting[shape] = nodes[np.lexsort(keys)]
+            nodes = fitting[shape] if among is None else fitting[shape][among[fitting[shape]]]
+            for to in layout.within_rules(instance, nodes).tolist():
                 self.steps -= 1
                 if self.steps > 0 and to != layout.origin[instance] and not layout.disturbs(instance, to):
                     yield instance, to
+
+    def _moves_off_pools(self, target: _Target) -> Iterator[tuple[int, int]]:
+        """Yield the moves that free room in a shared pool of the target. They may start on any node of that pool."""
+        supplies = self._layout.start.supplies
+        short = self._shared_shortfalls(target)
+        for supply in supplies.of_node(target.at):
+            if supply.shared in short:
+                (instances, _) = self._holders(supply.shared)
+                yield from self._moves(instances.tolist(), among=~supplies.reaching(supply.holding(0)))
+
+    def _shared_shortfalls(self, target: _Target) -> dict[str, int]:
+        stock = stocks.of_node(self._layout.frame, target.at)
+        return {
+            supply.shared: int(stock.figure(need).shortfall)
+            for need in self._needs
+            for supply in stock.supplies_for(need)
+            if supply.shared and supply.free < need.amount
+        }
+
+    def _holders(self, counter: str) -> tuple[Indexes, Ints]:
+        """Return the instances that can still leave a shared counter, and what each holds, the largest first."""
+        layout = self._layout
+        if counter not in self._held_of:
+            holdings = (resident.record.holdings for resident in layout.residents)
+            sums = [sum(holding.amount for holding in own if holding.shared == counter) for own in holdings]
+            held = np.array(sums, dtype=np.int64)
+            order = np.argsort(-held, kind="stable")[: np.count_nonzero(held)]
+            self._held_of[counter] = (order, held[order])
+        (instances, amounts) = self._held_of[counter]
+        movable = layout.movable[instances]
+        return instances[movable], amounts[movable]
 
     def _shortfall(self, target: _Target) -> Ints:
         """Return what the node lacks: the four amounts of the ledger, measured memory and disk, then each need."""
@@ -202,6 +247,8 @@ class _Search:
         applicable = stocks.of_node(frame, at).applicable(self._needs)
         lost_mb = limit_loss_mb(stock.locked_mb, locked_mb_of(applicable), frame.config.ram_overcommit_ratio)
         is_local = not frame.nodes.attributes[at].storage  # moves from other nodes can also free a shared disk
+        shared = {supply.name for supply in stock.supplies if supply.shared}
+        own = [need for need in applicable if need.name not in shared]
         short = (
             size.cpus - frame.headroom_cpus[at] if size.cpus else 0,
             size.memory_mb + lost_mb - frame.headroom_memory[at] if size.memory_mb else 0,
@@ -209,7 +256,7 @@ class _Search:
             size.instances - frame.headroom_instances[at],
             size.memory_mb - frame.measured_memory[at] if size.memory_mb else 0,
             size.disk_gb - frame.measured_disk[at] if is_local else 0,
-            *(stock.figure(need).shortfall if need in applicable else 0 for need in self._needs),
+            *(stock.figure(need).shortfall if need in own else 0 for need in self._needs),
         )
         return np.maximum(np.array(short, dtype=np.int64), 0)
 
@@ -243,11 +290,13 @@ class _Search:
         }
 
     def _helpful(self, target: _Target) -> list[int]:
-        """Order the target's instances by how much of the shortfall they cover, then by the memory to copy."""
+        """Order the target's instances by how much of the shortfall they cover, then by what a move must copy."""
         short = self._shortfall(target)
         (instances, frees) = self._evictable(target)
         covered = (np.minimum(frees, short) / np.maximum(short, 1)).sum(axis=1)
-        order = [at for at in np.lexsort((frees[:, 1], -covered)) if covered[at] or instances[at] in self._neighbours]
+        local_gb = [self._layout.local_gb(instance) for instance in instances.tolist()]
+        copied_mb = frees[:, 1] + 1024 * np.array(local_gb)
+        order = [at for at in np.lexsort((copied_mb, -covered)) if covered[at] or instances[at] in self._neighbours]
         return [int(instances[at]) for at in order]
 
     def _why(self, instance: int, target: int) -> str:
@@ -261,4 +310,6 @@ class _Search:
         freed = [amount_text(size.cpus, "cpus"), f"{size.memory_mb} MiB"]
         needed = self._needed_of(instance, stocks.of_node(layout.start, source))
         freed += [f"{amount} {name}" for name, amount in needed.items() if amount and is_custom(name)]
+        kept = {holding.name for holding in layout.kept(instance, int(layout.home[instance]))}
+        freed += [amount_text(gb, name) for name, gb in needed.items() if gb and pool_of(name) and name not in kept]
         return f"frees {' and '.join(freed)} on {layout.nodes.names[source]} for {purpose}"

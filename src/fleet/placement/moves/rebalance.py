@@ -88,7 +88,7 @@ def plan_rebalance(layout: Layout, *, min_gain_percent: float, max_moves: int) -
 
 
 class _Ranking(NamedTuple):
-    """The nodes that can take one shape of instance, the cheapest first."""
+    """The nodes that can take one shape of instance, the cheapest first, and then those that copy least."""
 
     nodes: Indexes
     costs: Ints
@@ -259,6 +259,8 @@ class _Planner:
         size = self._sizes[instance]
         source = int(layout.home[instance])
         for to in layout.within_rules(instance, nodes)[:DESTINATIONS_TRIED_MAX].tolist():
+            if not layout.has_shared_room(instance, to):
+                continue
             if self._loads.suits_imbalance(source, to, size, self._min_gain) and not layout.disturbs(instance, to):
                 return to, int(relief - self._loads.cost(to, size))
         return None
@@ -272,7 +274,7 @@ class _Planner:
         size = self._sizes[instance]
         nodes = np.flatnonzero(self._layout.fitting(instance, self._frame) & self._loads.counted)
         costs = self._loads.cost(nodes, size)
-        order = np.argsort(costs, kind="stable")
+        order = np.lexsort((self._layout.copied_gb(instance, nodes), costs))
         ranking = _Ranking(nodes[order], costs[order], self._loads.after(nodes[order], size))
         members = self._members[shape]
         self._cheapest[members] = np.maximum(self._cheapest[members], costs.min(initial=BEYOND_ALL))

@@ -26,13 +26,13 @@ class Way(Enum):
 
 
 def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way, surviving: Collection[str] = ()) -> bool:
-    if surviving and not reachable_pools(source, node).issuperset(surviving):
-        return False
     if way is Way.MIGRATE:
         group = migration_group(source)
         return group is not None and group == migration_group(node)
     if way is Way.PLACE:
         return not node.has_worker and node.is_simulated is source.is_simulated
+    if surviving and not reachable_pools(source, node).issuperset(surviving):
+        return False
     if way is Way.RESTART and not shares_storage(source, node):
         return False
     return node.is_simulated if source.is_simulated else node.evacuates

@@ -84,7 +84,7 @@ class Repairer:
         size = layout.sizes[instance, :2]
         nodes = nodes[layout.fitting(instance, layout.frame)[nodes] & (nodes != source)]
         nodes, affinity = layout.scored_within_rules(instance, nodes)
-        order = np.lexsort((self._loads.cost(nodes, size), -affinity))
+        order = np.lexsort((layout.copied_gb(instance, nodes), self._loads.cost(nodes, size), -affinity))
         for to in nodes[order[:DESTINATIONS_TRIED_MAX]].tolist():
             if not layout.disturbs(instance, to):
                 layout.move(instance, to)

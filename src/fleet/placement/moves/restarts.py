@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import chain
 from types import MappingProxyType
 from typing import Final
 
 import numpy as np
 
 from fleet.model.stock import Stock
+from fleet.model.supply import with_shared_use
 from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import NodeIndex
@@ -180,11 +183,12 @@ class Packing:
         self._limits: Ints = frame.limits[0:2].clip(1, FREE_MAX)
         self._untouched = np.ones(len(frame), dtype=np.bool_)  # there, the stages have the last word
         self._stocks: dict[int, Stock] = {}  # of the nodes on which some were taken
+        self._shared: dict[str, int] = {}  # the use of the shared counters from which some was taken
         self.restarts: dict[str, int] = {}
 
     def copy(self) -> Packing:
         other = copy.copy(self)
-        for name in ("_free", "_starting", "_untouched", "_stocks", "restarts"):
+        for name in ("_free", "_starting", "_untouched", "_stocks", "_shared", "restarts"):
             setattr(other, name, getattr(self, name).copy())
         return other
 
@@ -201,6 +205,9 @@ class Packing:
         needed, taken = self._destinations.amounts(unit)
         has_room = self._untouched | (self._free >= needed[:, None]).all(axis=0)
         fits = self._destinations.allowed(unit, self.restarts) & self._alive & has_room
+        if self._shared:  # spares the loop below from trying every node of a full pool
+            frame = self._destinations.frame
+            fits &= stocks.fitting(frame.with_supplies(frame.supplies.with_shared(self._shared)), unit.taken[0])
         if hint is not None and fits[hint] and self._has_stock(unit, hint):
             yield hint
         nodes = np.flatnonzero(fits)
@@ -229,6 +236,10 @@ class Packing:
             self._free[DISK_ROWS, sharing] -= taken[DISK_ROWS, None]
         if unit.has_needs and (stock := self._stock_after(unit, at)) is not None:
             self._stocks[at] = stock
+            names = {need.name for need in chain(*unit.taken)}
+            self._shared |= {
+                supply.shared: supply.used for supply in stock.supplies if supply.shared and supply.name in names
+            }
         for guest in unit.guests:
             self.restarts[guest.uuid] = at
 
@@ -240,14 +251,16 @@ class Packing:
         """Return the nodes on which the unit takes no room from those that were put, even if it starts first."""
         spare: Mask = ~np.logical_or.reduce(self._overdrawn_by(unit))
         spare[[at for at in self._stocks if not self._has_stock(unit, at)]] = False
-        return spare | self._untouched
+        spare |= self._untouched
+        # Each node compares a shared counter with its own total, so room on this node proves none on the others.
+        return spare & ~self._destinations.drawing_on_shared(unit) if self._shared else spare
 
     def short_for(self, unit: Unit, nodes: Sequence[int]) -> list[str]:
         """Return the resources of which some of these nodes have too little to spare for the unit."""
         rows = self._overdrawn_by(unit)[:, nodes]
         short = [resource for resource, row in zip(ROWS.values(), rows, strict=True) if row.any()]
-        taken_from = [self._stocks[at] for at in nodes if at in self._stocks]
-        needs = [need for guest in unit.guests for need in guest.needs.request.needs]
+        taken_from = [self._stock_of(at) for at in nodes if at in self._stocks or self._shared]
+        needs = chain(*unit.taken)
         short += [need.resource for need in needs if any(stock.fit([need]) is None for stock in taken_from)]
         return list(dict.fromkeys(short))
 
@@ -260,11 +273,15 @@ class Packing:
     def _has_stock(self, unit: Unit, at: int) -> bool:
         return not unit.has_needs or self._stock_after(unit, at) is not None
 
+    def _stock_of(self, at: int) -> Stock:
+        stock = self._stocks.get(at) or stocks.of_node(self._destinations.frame, at)
+        return replace(stock, supplies=with_shared_use(stock.supplies, self._shared)) if self._shared else stock
+
     def _stock_after(self, unit: Unit, at: int) -> Stock | None:
         """Return the node's stock after the unit has taken what it needs, or None if too little is free."""
-        stock = self._stocks.get(at) or stocks.of_node(self._destinations.frame, at)
-        for guest in unit.guests:
-            holdings = stock.fit(guest.needs.request.needs)
+        stock = self._stock_of(at)
+        for guest, needs in zip(unit.guests, unit.taken, strict=True):
+            holdings = stock.fit(needs)
             if holdings is None:
                 return None
             stock = stock.taking(holdings, guest.uuid)

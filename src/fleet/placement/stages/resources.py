@@ -1,11 +1,17 @@
-"""resources: keep the nodes with enough free dedicated cores, huge pages, devices and custom resources.
+"""resources: keep the nodes with enough free cores, huge pages, devices, custom resources and room in storage pools.
 
 A guest's pages come from one NUMA cell. So do a dedicated guest's cores, memory and devices. Memory that the guest
 locks must fit the physical memory.
 
+Data disks outside the pool `default` need their pool online. A move within a shared pool takes no room in it.
+
 A resize is checked only for its increase, so a lowered count takes nothing from an instance.
 """
 
+from collections.abc import Sequence
+
+from fleet.model import storage_pools
+from fleet.model.supply import Need
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -15,12 +21,35 @@ NAME = "resources"
 UNDECLARED = DropReason("resource_undeclared", "the node does not declare a requested resource")
 OTHER_CORES = DropReason("other_threads_per_core", "its cores have another number of threads than those of the guest")
 TOO_LITTLE = DropReason("resource_short", "too little of a requested resource is free on the node")
+POOL_MISSING = DropReason("pool_missing", "the node lacks the storage pool of a data disk")
+POOL_OFFLINE = DropReason("pool_offline", "the storage pool of a data disk is offline on the node")
+POOL_FULL = DropReason("pool_full", "the storage pool of a data disk has too little room on the node")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
     needs = stocks.relevant(frame, query.request.resource_needs)
     if not needs:
         return None
+    pools = [need for need in needs if storage_pools.pool_of(need.name)]
+    others = [need for need in needs if need not in pools]
+    found = list(_of_others(query, frame, others)) if others else []
+    return [*found, *_of_pools(query, frame, pools)] if pools else found
+
+
+def _of_pools(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Drops:
+    missing = frame.mask([])
+    offline = frame.mask([])
+    full = frame.mask([])
+    for need in needs:
+        short = stocks.short_of(query, frame, [need])
+        if short.any():
+            missing |= short & ~frame.supplies.declaring(need.name)
+            offline |= short & stocks.offline(frame, [need])
+            full |= short
+    return (POOL_MISSING, missing), (POOL_OFFLINE, offline), (POOL_FULL, full)
+
+
+def _of_others(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Drops:
     short = stocks.short_of(query, frame, needs)
     undeclared = frame.mask([])
     other_cores = frame.mask([])
@@ -61,10 +90,17 @@ _TWO_CELLS = {
 }
 _DEDICATED = {"dedicated": True, "huge_pages_mb": 2, "cpus": 2, "memory_mb": 2048}
 _DEVICE = {"custom_resources": {"nvme": 1}}
+_DISK = {"data_disks": [{"name": "data", "size_gb": 10, "pool": "bulk"}]}
+_POOL = {"name": "pool/bulk", "total": 100, "used": 90, "shared": "storage/nfs"}
+_FULL = {"resources": [{**_POOL, "used": 91}]}
+_OFFLINE = {"resources": [{**_POOL, "total": 0}], "offline_pools": {"bulk": "it is not mounted"}}
+_PEER = [{"name": "n2", **_FULL}]
+_ON_PEER = [{"uuid": "i1", "node": "n2", "holdings": [{"name": "pool/bulk", "amount": 10, "shared": "storage/nfs"}]}]
+_MOVE = {**_DISK, "reason": "migrate", "instance": "i1"}
 
 STAGE = Filter(
     order=17.5,
-    reasons=(UNDECLARED, OTHER_CORES, TOO_LITTLE),
+    reasons=(UNDECLARED, OTHER_CORES, TOO_LITTLE, POOL_MISSING, POOL_OFFLINE, POOL_FULL),
     drops=drops,
     figures=figures,
     capacity=True,
@@ -99,5 +135,10 @@ STAGE = Filter(
             "a running guest from a host without SMT", OTHER_CORES, {**_DEDICATED, "threads_per_core": 1}, _TWO_CELLS
         ),
         Example("a device, and more memory than can be locked", TOO_LITTLE, {**_DEVICE, "memory_mb": 4097}, _TWO_CELLS),
+        Example("a data disk that fills its pool", request=_DISK, node={"resources": [_POOL]}),
+        Example("one GiB less is free", POOL_FULL, _DISK, _FULL),
+        Example("only another node has the pool", POOL_MISSING, _DISK, others=_PEER),
+        Example("a move within a full shared pool", None, _MOVE, _FULL, others=_PEER, instances=_ON_PEER),
+        Example("the same while it is offline here", POOL_OFFLINE, _MOVE, _OFFLINE, others=_PEER, instances=_ON_PEER),
     ),
 )

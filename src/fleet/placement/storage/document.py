@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, create_model, model_validator
 
+from fleet.model import storage_pools
 from fleet.model.body_problems import problems_of
 from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
@@ -189,6 +190,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     sleepy_pool: bool = False
     storage: str = ""
     resources: list[_SupplyJson] = Field(default_factory=list)
+    offline_pools: dict[str, Annotated[str, Field(min_length=1)]] = Field(default_factory=dict)  # the causes
     worker: bool = False  # the following fields count only if this is true
     networks: list[str] = Field(default_factory=list)
     machines: list[str] = Field(default_factory=list)
@@ -207,9 +209,10 @@ class _NodeJson(_InventoryJson, extra="forbid"):
             user_networks=tuple(self.user_networks),
             cpu_features=tuple(self.cpu_features),
         )
+        pools = {name: {"offline": cause} for name, cause in self.offline_pools.items()}
         return NodeRecord(
             **{name: getattr(self, name) for name in same},
-            metrics=vars(self.metrics),
+            metrics={**vars(self.metrics), storage_pools.METRIC: pools},
             sample_at_us=None if self.sample_age_seconds is None else now_us - int(self.sample_age_seconds * 1_000_000),
             gpu=self.inventory(),
             supplies=tuple(Supply(**vars(supply)) for supply in self.resources),
@@ -405,6 +408,8 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     }
     if supplies := frame.supplies.of_node(at):
         form["resources"] = [supply._asdict() for supply in supplies]
+    if attributes.offline_pools:
+        form["offline_pools"] = dict(attributes.offline_pools)
     if attributes.offer is not None:
         form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
     if frame.nodes.node_ids[at]:

@@ -155,6 +155,8 @@ def encode_base(snapshot: Snapshot) -> bytes:
         "ledger": [[name, *writer.column(ledger[at])] for at, name in enumerate(LEDGER)],
         "sample": [[name, *writer.column(frame.sample.matrix[at])] for at, name in enumerate(SAMPLE)],
     }
+    if offline := [[at, node.offline_pools] for at, node in enumerate(node_index.attributes) if node.offline_pools]:
+        header["offline_pools"] = offline
     return writer.finish(BASE, header) + _encode_supplies(frame.supplies)
 
 
@@ -306,6 +308,8 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = replace(attributes[at], offer=offers[code])
     for at, problem in header.get("storage_problems", []):
         attributes[at] = replace(attributes[at], storage_problem=problem)
+    for at, causes in header.get("offline_pools", []):
+        attributes[at] = replace(attributes[at], offline_pools=tuple(map(tuple, causes)))
     node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
     frame = FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus))

@@ -13,6 +13,7 @@ from fleet.ledger.nodes import abilities, guest_rows
 from fleet.ledger.nodes.guest_rows import GuestRow, Version
 from fleet.ledger.records import images
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool
 from fleet.model.errors import InvalidRequest
 from fleet.model.hardware import is_device, options_of
 from fleet.model.lifecycle import Origin
@@ -82,10 +83,11 @@ class CensusReader:
         if not restart.get("dedicated") and not restart.get("huge_pages_mb"):
             restart["cpus"] = amounts.cpus
             restart["memory_mb"] = max(1, amounts.memory_mb - config.instance_overhead_mb)  # the stages add it again
+        beside_root_gb = gb_by_pool(disks_from_json(body.get("data_disks")))[DEFAULT_POOL]
         restart |= {
             "namespace": namespace,
             "reason": str(Reason.EVACUATE),
-            "disk_gb": amounts.disk_gb,
+            "disk_gb": max(0, amounts.disk_gb - beside_root_gb),
             "placement": {"labels": (body.get("placement") or {}).get("labels", {})},  # a pin moves along
         }
         text = json.dumps(restart, sort_keys=True)

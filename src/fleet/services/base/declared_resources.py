@@ -7,6 +7,7 @@ from fleet.ledger.nodes import supplies
 from fleet.model.custom_resources import is_custom, undeclared, without_zeros
 from fleet.model.input_errors import invalid
 from fleet.model.request import InstanceRequest
+from fleet.model.storage_pools import pool_of
 
 
 def require_declared(db: Database, field: str, names: Collection[str], *, known: Collection[str]) -> None:
@@ -14,7 +15,8 @@ def require_declared(db: Database, field: str, names: Collection[str], *, known:
     unknown = set(names) - set(known)
     declared = supplies.declared_names(db) if unknown else []
     if misspelled := sorted(unknown.difference(declared)):
-        raise invalid(field, undeclared(misspelled[0], [*known, *filter(is_custom, declared)]))
+        is_alike = pool_of if pool_of(misspelled[0]) else is_custom
+        raise invalid(field, undeclared(misspelled[0], [*known, *(name for name in declared if is_alike(name))]))
 
 
 def drop_zero_amounts(db: Database, request: InstanceRequest, field: str = "custom_resources") -> InstanceRequest:

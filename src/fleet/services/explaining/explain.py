@@ -20,12 +20,12 @@ from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement import stocks
-from fleet.placement.cause import undeclared_resource
+from fleet.placement.cause import undeclared_resource, unknown_pool
 from fleet.placement.choice import as_tried, best_node
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.moves.receivers import Way, disk_survives, receivers, way_after_loss
+from fleet.placement.moves.receivers import Way, receivers, surviving_pools, way_after_loss
 from fleet.placement.pipeline import decide
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.snapshot import Snapshot
@@ -123,10 +123,12 @@ def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> Plac
     source = nodes.get(home)
     if source is None:
         return request
-    way = way_after_loss(source, is_shared=disk_survives(source, nodes.values()))
+    pools = {disk.pool for disk in request.disks}
+    surviving = surviving_pools(source, nodes.values(), pools if request.reason is Reason.EVACUATE else ())
+    way = way_after_loss(source, is_shared=surviving == pools)
     if request.reason is not Reason.EVACUATE and way is not Way.PLACE:
         way = Way.MIGRATE
-    unable = nodes.keys() - {home, *receivers(source, nodes.values(), way)}
+    unable = nodes.keys() - {home, *receivers(source, nodes.values(), way, surviving)}
     if not unable:
         return request
     named = nodes if request.destinations is None else request.destinations
@@ -257,8 +259,11 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
     frame = ctx.snapshots.peek().frame
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
-    if problem := undeclared_resource(PlacementQuery.of(request, frame), frame):
+    query = PlacementQuery.of(request, frame)
+    if problem := undeclared_resource(query, frame):
         raise invalid("resource", problem)
+    if problem := unknown_pool(query, frame):
+        raise invalid("data_disk", problem)
     payer = claim_headroom.headroom_of(ctx.database, namespace, config)
     found = count_shape(request, frame)
     return Capacity(frame, found, payer_check.count(payer, request, config.instance_overhead_mb, found))

@@ -27,6 +27,7 @@ _STORED: Final = {
     "cpus",
     "memory_mb",
     "disk_gb",
+    "data_disks",
     "arch",
     "image",
     "image_needs",

@@ -15,7 +15,9 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from fleet.model import storage_pools
 from fleet.model.admission import Stage
+from fleet.model.disks import disks_from_json
 from fleet.model.resources import CORES, HUGE_PAGES, noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import refusal_counts
@@ -34,6 +36,7 @@ _OPEN_CODES: Final = {
 _OPEN_STAGES: Final = {
     ("invalid_request", "networks"),
     ("invalid_request", "custom_resources"),
+    ("invalid_request", "data_disks"),
     ("out_of_capacity", "image"),
     ("out_of_capacity", "failure_reserve"),
 }
@@ -126,6 +129,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
     **dict.fromkeys(("cpu_features", "dedicated", "huge_pages_mb", "threads_per_core", "device_names"), plain),
     "custom_resources": whole,
+    "data_disks": whole,
     **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep"), plain),
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
     **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
@@ -203,7 +207,8 @@ def decision(document: Document, request: Document | None = None) -> Document:
     shown: Document = _DECISION(document)
     # A record does not say which resources were short, so its summary names all that were requested.
     hardware = [name for name, option in ((CORES, "dedicated"), (HUGE_PAGES, "huge_pages_mb")) if request.get(option)]
-    requested = {"short_resources": [*hardware, *request.get("custom_resources", ())]}
+    pools = [need.name for need in storage_pools.needs_of(disks_from_json(request.get("data_disks")))]
+    requested = {"short_resources": [*hardware, *request.get("custom_resources", ()), *pools]}
     shown["summary"] = tenant_summary(document["summary"], requested | document.get("record", {}) | document)
     if "record" in document:
         shown["record"] = decision(document["record"], request)
@@ -250,6 +255,7 @@ _PAYLOAD: Final = fields(
     *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
     *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name"),
+    *("disk", "disks", "pool", "size_gb", "previous_size_gb", "left_out_disks"),
     "session",  # of an attached console
     # namespaces, claims and keys
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
@@ -257,6 +263,7 @@ _PAYLOAD: Final = fields(
     *("budget", "failures", "window_seconds"),
     limit_resources=whole,
     custom_resources=whole,
+    data_disks=whole,
     claim_dimensions=_PAYER_FIGURES,
     current=fields(*_SIZES),
     target=fields(*_SIZES),

@@ -11,6 +11,7 @@ none of them has taken. A stored decision replays like any other, and its walk s
 | any other                                        | runs the stages, and takes the order of the first      |
 """
 
+from collections import Counter
 from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -24,12 +25,12 @@ from fleet.services.base.snapshots import View
 from fleet.services.scheduling.decided import Applicant, Decided, decide
 
 # The fields that a create may set. A new field is left out until someone has checked that it cannot make a charge on
-# one node matter for another, as a resource that nodes share does. Hardware and custom resources belong to one node.
+# one node matter for another. Hardware and custom resources belong to one node; `_has_shared_room` covers pools.
 PLAIN_FIELDS: Final = frozenset(
     {
         *("name", "namespace", "tags", "metadata", "cpus", "memory_mb", "disk_gb", "max_cpus", "max_memory_mb"),
         *("image", "image_needs", "networks", "region", "arch", "restart", "external", "wait_for_capacity_seconds"),
-        *("snapshot_every_seconds", "snapshot_keep", "custom_resources", "dedicated", "huge_pages_mb"),
+        *("snapshot_every_seconds", "snapshot_keep", "custom_resources", "dedicated", "huge_pages_mb", "data_disks"),
     }
 )
 _other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))
@@ -55,6 +56,7 @@ class SharedRanking:
         self._unseen: list[AddCharge] = []  # planned, but not in the view: only a decision of its own needs them
         self._ranked: list[_Ranked] = []
         self._taken: set[int] = set()  # the indexes of the nodes that were chosen since the ranking began
+        self._needed: Counter[str] = Counter()  # by the creates that chose them
 
     def decide(self, applicant: Applicant, around: View) -> Decided:
         """Decide the next create, which will take its first node. `around` is the batch's view with its neighbours."""
@@ -65,11 +67,23 @@ class SharedRanking:
             if is_plain and not decided.refused:
                 self._ranked = [_Ranked.of(decided)]
                 self._taken = set()
+                self._needed = Counter()
         if not decided.refused:
             at = decided.first_try.index
             self._taken.add(at)
-            self._unseen.append(decided.charge(at))
+            charge = decided.charge(at)
+            self._unseen.append(charge)
+            for need in charge.resources:
+                self._needed[need.name] += need.amount
         return decided
+
+    def _has_shared_room(self, decided: Decided, at: int) -> bool:
+        """Whether the node's shared pools have room for a create, even if all earlier ones have drawn on them."""
+        if not self._needed or not decided.frame.supplies.shared:
+            return True
+        free = {supply.name: supply.free for supply in decided.frame.supplies.of_node(at) if supply.shared}
+        needs = (need for need in decided.request.resource_needs if need.name in free)
+        return all(self._needed[need.name] + need.amount <= free[need.name] for need in needs)
 
     def _view_with_charges(self) -> View:
         for charge in self._unseen:
@@ -92,7 +106,7 @@ class SharedRanking:
         choice = ranked.decided.choice
         within_reach = choice.nodes[: ranked.takeable + 1]
         place = next((place for place, node in enumerate(within_reach) if node not in self._taken), None)
-        if place is None:
+        if place is None or not self._has_shared_room(ranked.decided, int(within_reach[place])):
             return None
         self._ctx.decided(self._ctx.elapsed() - began, ranked.decided.decision.outcome)
         return replace(ranked.decided.for_equal(applicant), choice=choice.after_taken(place))

@@ -63,5 +63,6 @@ def _public(restart: Restart) -> dict[str, Any]:
         "from": restart.guest.home,
         "to": restart.destination,
         "local_disk": restart.local_disk,
+        "lost_disks": list(restart.lost_disks),
         "why": restart.why,
     }

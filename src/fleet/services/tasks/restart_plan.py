@@ -1,14 +1,18 @@
 """The restart planner's part in an evacuation. The task stores the plan, so that later steps keep to it."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.nodes import neighbours
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.data_disks import as_requested
+from fleet.model.disks import Disk
 from fleet.model.resources import noun_of
 from fleet.model.task import Move, Task
 from fleet.placement.explain.explanation import not_enough
-from fleet.placement.moves.census import Place
+from fleet.placement.moves.census import Guest, Needs, Place
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.loss import Loss
 from fleet.services.base.census import CensusReader
@@ -17,13 +21,28 @@ from fleet.services.base.context import Context
 PARAMETER: Final = "restarts"
 
 
-def plan(ctx: Context, task: Task, node: NodeView, restarting: Collection[str]) -> Loss:
-    """Plan the restarts of these uuids. Only the node's own guests are read, and the neighbours that they refer to."""
+def plan(
+    ctx: Context,
+    task: Task,
+    node: NodeView,
+    restarting: Collection[str],
+    restored: Mapping[str, Sequence[Disk]] | None = None,
+) -> Loss:
+    """Plan the restarts of these uuids. Only the node's own guests are read, and the neighbours that they refer to.
+
+    `restored` has, by uuid, the data disks that an instance will have once its snapshot is restored.
+    """
     frame = ctx.snapshots.peek().frame
     reader = CensusReader(ctx.database, frame)
     reader.read([node.node_id])
     census = reader.census
     guests = census.guests.get(node.name, ())
+    if restored and guests:
+        guests = [
+            _with_disks(guest, restored[guest.uuid], census.config) if guest.uuid in restored else guest
+            for guest in guests
+        ]
+        census.put(node.name, guests)
     for namespace in {guest.namespace for guest in guests if guest.needs.rules}:
         for neighbour in neighbours.everyone(ctx.database, namespace).found:
             # One that is on its way counts only where it arrives: the others can wait until it has.
@@ -34,6 +53,12 @@ def plan(ctx: Context, task: Task, node: NodeView, restarting: Collection[str]) 
     without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
     lost = [node.name] if guests else []
     return Loss(Destinations(frame, census), lost, without, task.params.get(PARAMETER, ()))
+
+
+def _with_disks(guest: Guest, data_disks: Sequence[Disk], config: ClusterConfig) -> Guest:
+    request = guest.needs.request.model_copy(update={"data_disks": as_requested(data_disks)})
+    amounts = replace(guest.amounts, disk_gb=request.amounts().disk_gb)
+    return replace(guest, amounts=amounts, needs=Needs(request, config, guest.needs.disks))
 
 
 def room_is_needed(loss: Loss, uuid: str) -> str:

@@ -14,9 +14,12 @@ from fleet.ledger.records import instances, migration, operations, tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
+from fleet.model import storage_pools
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operation import MigrationStep, OperationView, disk_wait
+from fleet.model.supply import totals_of
 from fleet.model.task import (
     DEADLINE_SECONDS,
     PARALLEL,
@@ -198,7 +201,8 @@ def in_words(refusal: Refusal, size: drains.NodeResident | InstanceView) -> str:
             if count and reason not in {MIGRATION_SOURCE, NOT_A_DESTINATION}:
                 reasons.append(f"{reason.meaning} ({count} node{'' if count == 1 else 's'})")
     why = "; ".join(reversed(reasons)) or "none can receive guests from this node"
-    amounts = {"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": size.disk_gb}
+    amounts = {"cpus": size.cpus, "memory_mb": size.memory_mb, "disk_gb": gb_by_pool(size.disks)[DEFAULT_POOL]}
+    amounts |= totals_of(storage_pools.needs_of(size.disks))
     needs = amounts_text({**amounts, **size.custom_resources})
     return f"no destination fits: {why}; the instance needs {needs}"
 

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from fleet.model.disks import Disk
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.placement.stage import all_strategies
@@ -110,8 +111,8 @@ def lend_lifetimes(requests: Sequence[PastRequest], seed: int) -> list[PastReque
     return completed
 
 
-def _size(request: PlacementRequest) -> tuple[Amounts, Amounts, int]:
-    return request.amounts(), request.exclusive, request.gpus
+def _size(request: PlacementRequest) -> tuple[Amounts, Amounts, int, tuple[Disk, ...]]:
+    return request.amounts(), request.exclusive, request.gpus, request.disks
 
 
 def ignored_features(request: PlacementRequest, nodes: Collection[str]) -> Iterator[str]:

@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import numpy as np
 
-from fleet.model import capacity, supply
+from fleet.model import capacity, storage_pools, supply
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
 from fleet.model.gpu_inventory import with_all_free
@@ -173,6 +173,10 @@ class ModelFleet:
 def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
     """Return the node up, open and idle, with the limits that `config` gives it."""
     limits = capacity.node_limits(measured_of(node.metrics, config), config.ratios, node.max_instances).limits
+    pools_gb = {
+        storage_pools.resource_name(name): pool.limit_gb(config.disk_overcommit_ratio)
+        for name, pool in storage_pools.pools_in(node.metrics).items()
+    }
     return replace(
         node,
         state=NodeState.ACTIVE,
@@ -181,5 +185,5 @@ def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
         capacity=CapacityRow(limits, Amounts()),
         metrics={**node.metrics, "queue_waiting": 0, "disk_busy_ms_per_second": 0},
         gpu=with_all_free(node.gpu),
-        supplies=tuple(own._replace(used=0) for own in node.supplies),
+        supplies=tuple(own._replace(used=0, total=pools_gb.get(own.name) or own.total) for own in node.supplies),
     )
