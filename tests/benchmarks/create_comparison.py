@@ -19,6 +19,7 @@ from fleet.client import Client
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import cluster_config
 from fleet.model.sample import SampleIn
+from fleet.model.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks import bare_transaction
 from tests.benchmarks.creates import CLIENTS, WARM_SECONDS, Pace, bare_program
@@ -49,12 +50,15 @@ APART_IN_RACK = "apart within a rack"
 LABELLED = "a label selector"
 WITH_GPU = "one GPU"
 WITH_RESOURCE = "a custom resource"
+WITH_DISK = "a data disk in a second pool"
+WITH_SHARED_DISK = "a data disk in a shared pool"
 GROUP = 8
 RACKS = 125
 CARDS = 8
 NAMESPACES = 4
 EQUAL = "equal requests"
 MIXED = f"{len(SIZES)} sizes from {NAMESPACES} namespaces"
+POOL_GB = 1_000_000  # more than all creates of a run take
 LICENCES = 100  # more than the creates that fit on a node
 
 
@@ -159,6 +163,21 @@ def with_custom_resource(server: MariaDBServer, pace: Pace) -> list[Figure]:
         }
         measured = in_turns(server, variants, CLIENTS, pace)
     return [*measured[PLAIN], *measured[WITH_RESOURCE], _share(measured, WITH_RESOURCE, PLAIN, at_least=0.7)]
+
+
+def with_data_disk(server: MariaDBServer, pace: Pace, nodes: int = 1000) -> list[Figure]:
+    """Each node has a second pool: its own, or one that all share. Each variant has its own fleet."""
+    body = {**BODY, "data_disks": [{"name": "data", "size_gb": 10, "pool": "bulk"}]}
+    storages = {WITH_DISK: "", WITH_SHARED_DISK: "nfs"}
+    with ExitStack() as stack:
+        variants = {PLAIN: start(stack, stack.enter_context(stage(server)), nodes)}
+        for name, storage in storages.items():
+            built = stack.enter_context(stage(server))
+            built.pools["bulk"] = PoolSample(storage=storage, total_gb=POOL_GB, free_gb=POOL_GB, foreign_gb=0)
+            variants[name] = replace(start(stack, built, nodes), bodies=lambda *_: body)
+        measured = in_turns(server, variants, CLIENTS, pace)
+    figures = [figure for pair in measured.values() for figure in pair]
+    return [*figures, _share(measured, WITH_DISK, PLAIN, at_least=0.7), _share(measured, WITH_SHARED_DISK, PLAIN)]
 
 
 def _in_some_rack(client: int, nth: int) -> dict[str, Any]:

@@ -79,6 +79,7 @@ NAMES = (
     "rules",
     "gpus",
     "resources",
+    "data-disk",
     "hardware",
     "drain",
     "reconcile",
@@ -131,6 +132,8 @@ class Bench:
                 self._measure(lambda: create_comparison.with_gpus(server, self._pace))
             if "resources" in self._only:
                 self._measure(lambda: create_comparison.with_custom_resource(server, self._pace))
+            if "data-disk" in self._only:
+                self._measure(lambda: create_comparison.with_data_disk(server, self._pace))
             if "hardware" in self._only:
                 self._measure(lambda: hardware.plain_creates(server, self._pace))
             if "peer" in self._only:

@@ -6,7 +6,7 @@ import contextlib
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +19,10 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import cluster_config
+from fleet.model import storage_pools
 from fleet.model.hardware import HardwareOffer
 from fleet.model.sample import SampleIn
+from fleet.model.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import MariaDBServer
 
@@ -63,6 +65,7 @@ class Stage:
     nodes: int = 0
     names: list[str] = field(default_factory=list)
     hardware: dict[str, HardwareOffer] = field(default_factory=dict)  # by node
+    pools: dict[str, PoolSample] = field(default_factory=dict)  # of every node
 
     def grow(self, to: int) -> None:
         """Grow the fleet to `to` nodes, all with a fresh sample."""
@@ -77,7 +80,9 @@ class Stage:
     def refresh(self) -> None:
         """Publish a sample for every node, so that none goes stale during a measurement."""
         config = cluster_config.load(self.database)
-        fresh = [SampleIn(name, METRICS, hardware=self.hardware.get(name)) for name in self.names]
+        pools = {name: asdict(pool) for name, pool in self.pools.items()}
+        metrics = {**METRICS, storage_pools.METRIC: pools} if pools else METRICS
+        fresh = [SampleIn(name, metrics, hardware=self.hardware.get(name)) for name in self.names]
         samples.publish(self.database, fresh, config)
 
     def forget_instances(self) -> None:
