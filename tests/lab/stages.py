@@ -4,7 +4,7 @@
 |---|---|---|
 | `disk` | `images.machine_root` | the wheel with its dependencies and their byte code; nothing has booted yet |
 | `local` | `disk` | `site.yml`, with local disks; the images `tiny` and `tiny-uefi` |
-| `nfs` | `local` | the NFS server, its export on both hypervisors, and `site.yml` again with `sf_node_storage` |
+| `nfs` | `local` | the NFS server, and `site.yml` again: `default` and `fast` are its exports, `bulk` is local |
 
 A running lab writes only to copies and overlays. A change of `INPUTS` builds all stages anew. Any other change of
 fleet's code is copied into the lab after its boot.
@@ -40,6 +40,8 @@ INPUTS = (
 )
 BUILDS_KEPT = 3  # each takes about 2 GiB
 NFS_MOUNT = "/mnt/nfs-1"
+FAST_MOUNT = "/mnt/nfs-2"
+BULK_FOLDER = "/srv/bulk"
 LEASE_SECONDS = 240
 """The NFS server keeps a dead host's locks for this long: until well after fleet has seen that the host is missing."""
 
@@ -84,15 +86,20 @@ done
 EXPORT = rf"""
 printf '[nfsd]\nvers3=n\nlease-time={LEASE_SECONDS}\ngrace-time={LEASE_SECONDS}\n' |
     install -D -m 644 /dev/stdin /etc/nfs.conf.d/lab.conf
-install -d /srv/nfs-1
-echo '/srv/nfs-1 192.0.2.0/24(rw,sync,no_subtree_check,no_root_squash)' >>/etc/exports
+install -d /srv/nfs-1 /srv/nfs-2
+mke2fs -q -t ext4 -i 262144 /srv/nfs-2.img 10G
+echo '/srv/nfs-2.img /srv/nfs-2 ext4 loop 0 0' >>/etc/fstab
+mount /srv/nfs-2
+printf '/srv/%s 192.0.2.0/24(rw,sync,no_subtree_check,no_root_squash)\n' nfs-1 nfs-2 >>/etc/exports
 systemctl enable --now nfs-server
 """
 MOUNT = f"""
-install -d {NFS_MOUNT}
+install -d {NFS_MOUNT} {FAST_MOUNT}
 echo 's1:/srv/nfs-1 {NFS_MOUNT} nfs4 hard,retry=10,x-systemd.mount-timeout=600 0 0' >>/etc/fstab
+echo 's1:/srv/nfs-2 {FAST_MOUNT} nfs4 hard,retry=10,x-systemd.mount-timeout=600 0 0' >>/etc/fstab
 systemctl daemon-reload
 mount {NFS_MOUNT}
+mount {FAST_MOUNT}
 """
 
 
@@ -187,7 +194,12 @@ def build_nfs(disk: Path, local: Path, target: Path) -> None:
         lab.server.run(EXPORT)
         for machine in lab.hypervisors.values():
             machine.run(MOUNT)
-        storage = {"sf_node_storage": "nfs-1", "sf_instances_path": f"{NFS_MOUNT}/instances"}
+        storage = {
+            "sf_node_storage": "nfs-1",
+            "sf_instances_path": f"{NFS_MOUNT}/instances",
+            "sf_node_storage_pools": {"bulk": BULK_FOLDER, "fast": f"{FAST_MOUNT}@nfs-2"},
+            "sf_pools_on_any_file_system": ["bulk"],
+        }
         (lab.site.inventory / "group_vars/hypervisors.json").write_text(json.dumps(storage))
         lab.roll_out()
         save(lab, [lab.h1, lab.h2, lab.server], target)
