@@ -98,8 +98,8 @@ def check_space(space: Space, job: CreateJob, download_bytes: int) -> Unfit | No
         disk_gb = default_gb if space.is_one_disk else 0
         needs.append(("below_blobs_reservation", space.blobs_free_gb, disk_gb + math.ceil(download_bytes / 2**30)))
     for reason, free, needed in needs:
-        if figures := disk_shortage(needed, free, space.disk_reserved_gb):
-            return Unfit(reason, figures)
+        if shortage := disk_shortage(needed, free, space.disk_reserved_gb):
+            return Unfit(reason, shortage)
     return None
 
 
