@@ -13,11 +13,12 @@ import pytest
 from fleet.hypervisor.contract import DomainSpec, HypervisorError
 from fleet.hypervisor.disk_export import SOCKETS_FOLDER
 from fleet.hypervisor.firmware import read_variables
+from fleet.model.disks import Disk
 from fleet.model.image import Firmware
 from fleet.model.sizes import Size
 from tests.hypervisor import unprivileged_worker
 from tests.hypervisor.conftest import STOP_SECONDS_MAX, TinyImage
-from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny
+from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_firmware, put_tiny
 from tests.hypervisor.system_libvirt import system_libvirt
 from tests.provision import DNSMASQ, IPTABLES, required
 from tests.servers import wait_until
@@ -81,6 +82,7 @@ def test_no_host_takes_shared_files_from_a_guest(host_packages, hosts_folder, ti
 
     def owners():
         files = [shared / "guests" / UUID / name for name in ("disk.raw", "seed.iso", "nvram.fd")]
+        files += shared.glob(f"fast/{UUID}/data.*")
         return {(file.stat().st_uid, file.stat().st_gid) for file in files}
 
     load_binding(host_packages)
@@ -91,10 +93,15 @@ def test_no_host_takes_shared_files_from_a_guest(host_packages, hosts_folder, ti
     ):
         hosts_folder.chmod(0o711)
         put_firmware(host_packages, shared)
-        first, second = (open_driver(uri, shared, migration_uri=uri, shared=shared) for uri in (first_uri, second_uri))
+        fast = marked_pool(shared / "fast", "nfs-2")
+        first, second = (
+            open_driver(uri, shared, migration_uri=uri, shared=shared, fast=fast) for uri in (first_uri, second_uri)
+        )
         image = replace(put_tiny(tiny_image, shared), firmware=Firmware.UEFI)
         spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=96, disk_gb=1, boot=image)
+        spec = replace(spec, data_disks=(Disk("data", 1, "fast"),))
         first.create(spec)
+        assert first.add_disk(UUID, Disk("logs", 1, "fast"))
         assert owners() == {(0, QEMU_ID)}
 
         with pytest.raises(HypervisorError, match="lock"):

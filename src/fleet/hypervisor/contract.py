@@ -80,14 +80,6 @@ def refused(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail)
 
 
-def asleep() -> HypervisorError:
-    return refused("the guest is asleep; start it first")
-
-
-def disk_in_use(name: str, cause: str) -> HypervisorError:
-    return HypervisorError(Fault.DISK_IN_USE, f"the guest has not released disk {name}: {cause}", by_request=True)
-
-
 def unfit_request(detail: str) -> HypervisorError:
     return HypervisorError(Fault.REFUSED, detail, by_request=True)
 
@@ -189,7 +181,7 @@ class DomainSpec:
         if actual != wanted or not domain.owned or domain.adopted:
             text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {}; asked for {}, {}, {}, {}"
             raise HypervisorError(Fault.DOMAIN_DIFFERS, text.format(self.uuid, *actual, *wanted))
-        if set(domain.data_disks) != set(self.data_disks):
+        if {disk.name: disk.pool for disk in domain.disks} != {disk.name: disk.pool for disk in self.disks}:
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {self.uuid} exists with other data disks")
 
 
@@ -388,7 +380,7 @@ class Hypervisor(Protocol):
         """Read the domain's size now and after its next start."""
 
     def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
-        """Read the size in GiB from each disk, by uuid and name. One that cannot be read now is left out."""
+        """Read each disk's GiB, by uuid and name. A data disk without a file has 0; an unreadable one is left out."""
         return {}
 
     def add_disk(self, uuid: str, disk: Disk) -> bool:
@@ -473,6 +465,10 @@ class Hypervisor(Protocol):
         A repeat with the same suffix leaves the disks that have replaced them.
         """
         return {}
+
+    def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
+        """Undo `set_aside_disks`, on any node of that storage. A disk that returns deletes its replacement."""
+        return
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""

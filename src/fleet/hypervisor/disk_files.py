@@ -4,6 +4,7 @@ A data disk is always a qcow2 file without a base, so a restore or a move never 
 """
 
 import os
+import stat
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +21,8 @@ OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
 _OVERLAY: Final = "disk.qcow2"
 _EMPTY_DISK: Final = "disk.raw"
 IMAGE_DISKS: Final = (_OVERLAY, _EMPTY_DISK)
+_BLANK_BYTES: Final = 4 << Qcow2Header().cluster_bits  # the tables of a disk up to 4 TiB; any write appends to them
+_FOLDER_MODE: Final = 0o711  # QEMU runs as another user
 
 
 def data_path(folder: Path, name: str) -> Path:
@@ -43,10 +46,15 @@ def all_disk_files(folder: Path) -> list[Path]:
     return [*files_of(folder, ROOT), *files_of(folder, "*")]
 
 
+def make_folder(folder: Path) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    if stat.S_IMODE(folder.stat().st_mode) != _FOLDER_MODE:
+        folder.chmod(_FOLDER_MODE)
+
+
 def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
     """A file of an earlier attempt stays, because its guest may be running."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.parent.chmod(0o711)  # QEMU runs as another user
+    make_folder(path.parent)
     if path.name == _EMPTY_DISK:
         write_once(path, lambda draft: os.truncate(draft, size_gb * GIB))
     else:
@@ -54,12 +62,16 @@ def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
 
 
 def is_blank(path: Path) -> bool:
-    """Whether a data disk that is not in use has never been written. One that libvirt has taken over may have been."""
-    with suppress(PermissionError), path.open("rb") as file:
-        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-        file.seek(header.l1_offset)
-        return header.magic == QCOW2_MAGIC and not any(file.read(header.l1_entries * 8))
-    return False
+    """Whether a disk that is not in use has never been written."""
+    if path.name == _EMPTY_DISK:
+        return False
+    try:
+        with path.open("rb") as file:
+            header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+            file.seek(header.l1_offset)
+            return header.magic == QCOW2_MAGIC and not any(file.read(header.l1_entries * 8))
+    except PermissionError:  # libvirt has given it to root, for example after a snapshot
+        return path.stat().st_size == _BLANK_BYTES
 
 
 def virtual_bytes(path: Path) -> int:

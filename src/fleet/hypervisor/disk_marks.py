@@ -1,16 +1,19 @@
 """The marks in a guest's folder that detect shared storage."""
 
 import hashlib
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.contract import file_errors, refused
+from fleet.hypervisor.contract import HypervisorError, file_errors, refused
+from fleet.hypervisor.disk_files import all_disk_files, files_of, make_folder
 from fleet.hypervisor.file_presence import files_in
+from fleet.model.disks import DEFAULT_POOL
 
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
-_NOT_SHARED: Final = "both nodes have the same NODE_STORAGE but do not share {}; check the mount of INSTANCES_PATH"
+_NOT_SHARED: Final = "both nodes have the same {} but do not share {}; check the mount of {}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,7 @@ class DiskMarks:
 
     folder: Path
     node: str  # its migration URI
+    pool: str = DEFAULT_POOL
 
     def is_own_copy(self) -> bool:
         return _mark_name(_COPY, self.node) in self._files()
@@ -32,14 +36,19 @@ class DiskMarks:
         """Prepare a create on shared storage. A disk that another node began may be in use, and so loses its mark."""
         self._set(_COPY if self._is_free() else None)
 
-    def receiving(self, *, shared: bool) -> None:
-        """Prepare the destination: it must see the guest's disk exactly if the storage is `shared`."""
-        if shared and not self._has_disk():
-            raise refused(_NOT_SHARED.format(self.folder))
+    def disown(self) -> None:
+        """The folder is about to get a disk that is no copy."""
+        self._set(None)
+
+    def receiving(self, names: Iterable[str], *, shared: bool) -> None:
+        """Prepare the destination: it must see the disks of these names exactly if the storage is `shared`."""
+        with file_errors("the guest's folder cannot be used"):
+            if shared and not all(files_of(self.folder, name) for name in names):
+                raise self._not_shared()
         if not shared and not self._is_free():
             raise refused(
                 f"{self.folder} holds a disk of the guest already; give nodes that share this folder the same "
-                "NODE_STORAGE, or remove the folder if it is an old copy"
+                f"{self._setting}, or remove the folder if it is an old copy"
             )
         self._set(_SHARED if shared else _COPY)
 
@@ -48,15 +57,24 @@ class DiskMarks:
         files = self._files()
         if shared:
             if _mark_name(_SHARED, destination) not in files:
-                raise refused(_NOT_SHARED.format(self.folder))
+                raise self._not_shared()
         elif files & {_mark_name(_COPY, destination), _mark_name(_SHARED, destination)}:
             self._set(None)
-            raise refused(f"both nodes share {self.folder}; give them the same NODE_STORAGE")
+            raise refused(f"both nodes share {self.folder}; give them the same {self._setting}")
         else:
             self._set(_COPY)
 
+    @property
+    def _setting(self) -> str:
+        return "NODE_STORAGE" if self.pool == DEFAULT_POOL else f"@STORAGE for {self.pool} in NODE_STORAGE_POOLS"
+
+    def _not_shared(self) -> HypervisorError:
+        mount = "INSTANCES_PATH" if self.pool == DEFAULT_POOL else self.folder.parent
+        return refused(_NOT_SHARED.format(self._setting, self.folder, mount))
+
     def _has_disk(self) -> bool:
-        return any(name.startswith("disk.") for name in self._files())
+        with file_errors("the guest's folder cannot be used"):
+            return bool(all_disk_files(self.folder))
 
     def _is_free(self) -> bool:
         return not self._has_disk() or self.is_own_copy()
@@ -70,7 +88,7 @@ class DiskMarks:
         """Replace all marks by this node's mark of that kind, if any."""
         kept = None if kind is None else self.folder / _mark_name(kind, self.node)
         with file_errors("the guest's folder cannot be used"):
-            self.folder.mkdir(parents=True, exist_ok=True)
+            make_folder(self.folder)
             for mark in set(files_in(self.folder, "*.mark")) - {kept}:
                 mark.unlink(missing_ok=True)
             if kept is not None:

@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import hardware_xml
 from fleet.hypervisor.contract import DomainSpec, refused
+from fleet.hypervisor.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.disk_xml import SEED_TARGET, DiskFile, disk_element, disk_files_in, list_disks, listed_disks
 from fleet.hypervisor.hardware_xml import ALL_CPUS, Gpus, SharedCpus
 from fleet.hypervisor.host import AARCH64, Host
@@ -127,6 +128,7 @@ def domain_xml(
         # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
         add(add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
+    add_ports(devices, kind.get("machine", ""))
     return ET.tostring(domain, encoding="unicode")
 
 
@@ -239,6 +241,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         disk_gb=root.size_gb,
         data_disks=tuple(data_disks),
         detached_disks=tuple(disk.name for disk in data_disks if disk.name not in attached),
+        has_free_port=has_free_port(domain),
         gpu_uuids=tuple(marks.get("gpu_uuids", "").split()),
         free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
         request={**request, "namespace": marks.get("namespace", "")},

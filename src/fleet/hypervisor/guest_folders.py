@@ -1,11 +1,16 @@
 """Where a node keeps its guests' files. A guest has the folder POOL/UUID in each storage pool that it uses."""
 
+import shutil
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
+from fleet.hypervisor import shared_files
+from fleet.hypervisor.contract import DomainSpec, file_errors, refused
+from fleet.hypervisor.disk_files import files_of, remove_outdated_disks
 from fleet.hypervisor.disk_marks import DiskMarks
+from fleet.hypervisor.host import Host
 from fleet.model.disks import DEFAULT_POOL
 from fleet.pool_folders import PoolFolders
 
@@ -30,8 +35,39 @@ class GuestFolders:
         return [DEFAULT_POOL, *filter(self.pools.is_online, self.pools.further)]
 
     def marks(self, uuid: str, pool: str = DEFAULT_POOL) -> DiskMarks:
-        return DiskMarks(self.of(uuid, pool), self.node)
+        return DiskMarks(self.of(uuid, pool), self.node, pool)
 
     def begin_create(self, uuid: str, pools: Iterable[str]) -> None:
         for pool in filter(self.pools.is_shared, pools):
             self.marks(uuid, pool).creating()
+
+    def require_data(self, spec: DomainSpec) -> None:
+        """A blank file must never stand in for a disk that held data."""
+        for disk in spec.disks_with_data:
+            folder = self.of(spec.uuid, disk.pool)
+            with file_errors("the guest's folder cannot be used"):
+                if disk.name not in spec.unconfirmed_disks and not files_of(folder, disk.name):
+                    raise refused(f"disk {disk.name} of {spec.name} is not in {folder}; check what is mounted there")
+
+    def undo_create(self, spec: DomainSpec) -> None:
+        """Remove the folders that hold no data, and that no other node may use."""
+        for pool in set(spec.pools) - {disk.pool for disk in spec.disks_with_data}:
+            if not self.pools.is_shared(pool) or self.marks(spec.uuid, pool).is_own_copy():
+                shutil.rmtree(self.of(spec.uuid, pool), ignore_errors=True)
+
+    def begin_receive(self, spec: DomainSpec, shared_pools: frozenset[str]) -> dict[str, Path]:
+        """Return the folders that get a copy, by pool. No file goes before the marks of all pools agree."""
+        folders = self.online(spec.uuid, spec.pools)
+        confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
+        for pool in folders:
+            names = [disk.name for disk in confirmed if disk.pool == pool]
+            self.marks(spec.uuid, pool).receiving(names, shared=pool in shared_pools)
+        unshared = {pool: folder for pool, folder in folders.items() if pool not in shared_pools}
+        for folder in unshared.values():
+            remove_outdated_disks(folder, own_disk=spec.own_disk)
+        return unshared
+
+    def keep_owners(self, xml: str, uuid: str, pools: Iterable[str], host: Host) -> str:
+        for pool in filter(self.pools.is_shared, pools):
+            xml = shared_files.keep_owners(xml, self.of(uuid, pool), host)
+        return xml

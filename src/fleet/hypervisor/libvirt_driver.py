@@ -44,15 +44,16 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.cpu import CpuFeatures
-from fleet.hypervisor.disk_files import remove_outdated_disks
+from fleet.hypervisor.disk_sizes import read_disk_sizes
 from fleet.hypervisor.domain_list import read_domains
-from fleet.hypervisor.domain_xml import domain_xml, moved_definition
+from fleet.hypervisor.domain_xml import domain_xml, moved_definition, read_definition
 from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.guest_addresses import read_guest
-from fleet.hypervisor.guest_copies import GuestCopies
+from fleet.hypervisor.guest_disks import GuestDisks
 from fleet.hypervisor.guest_files import (
     SEED_FILE,
     for_present_disk,
+    write_disks,
     write_guest_files,
 )
 from fleet.hypervisor.guest_folders import GuestFolders
@@ -81,7 +82,7 @@ T = TypeVar("T")
 
 
 @dataclass(eq=False)
-class LibvirtHypervisor(GuestCopies):
+class LibvirtHypervisor(GuestDisks):
     uri: str
     pools: PoolFolders
     networks: Sequence[NodeNetwork]
@@ -102,6 +103,7 @@ class LibvirtHypervisor(GuestCopies):
         self._confinement = Confinement(self._link, self.dedicated_cpus)
         self._hardware = GuestHardware(self._link, self._confinement)
         self._file_limit = TimeLimit(ANSWER_SECONDS)
+        self._pool_limit = TimeLimit(ANSWER_SECONDS)  # a further pool that hangs must not block the default one
 
     def domains(self) -> Sequence[Domain]:
         listed = self._link.call(partial(read_domains, self._link, needs_pins=bool(self.dedicated_cpus)))
@@ -139,6 +141,7 @@ class LibvirtHypervisor(GuestCopies):
                 uri=self.migration_uri,
                 guests=str(self.folder),
                 images=str(self.images.folder),
+                pools={pool: str(self.pools.path_of(pool)) for pool in self.pools.further},
                 networks=networks,
                 shared_cpus=self._confinement.shared_cpus(connection).cpus,
                 unshared_cells=self._confinement.unshared_cells(connection),
@@ -146,7 +149,7 @@ class LibvirtHypervisor(GuestCopies):
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
-            features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE]
+            features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS]
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -210,21 +213,26 @@ class LibvirtHypervisor(GuestCopies):
             return host
 
         host = self._link.call(check, START_SECONDS)
-        if host is None:
-            return
-        folder = self._folders.of(spec.uuid)
+        if host is not None:
+            self._create_new(spec, host, [networks[name] for name in names], progress)
+        for disk in spec.disks_with_data:
+            if disk.name in spec.unconfirmed_disks:
+                self.grow_disk(spec.uuid, disk.name, disk.size_gb)
+
+    def _create_new(self, spec: DomainSpec, host: Host, attached: Sequence[NodeNetwork], progress: Progress) -> None:
+        folders = self._folders.online(spec.uuid, spec.pools)
+        folder = folders[DEFAULT_POOL]
+        self._folders.require_data(spec)
         spec = for_present_disk(folder, spec)
         with self.images.holding(spec.needed_image, progress) as image:
             self._folders.begin_create(spec.uuid, spec.pools)
-            attached = [networks[name] for name in names]
             shared = self._shared_cpus(spec.hardware.cell)
             xml = ""
             try:
-                files = write_guest_files(self._folders.online(spec.uuid, spec.pools), spec, image)
+                files = write_guest_files(folders, spec, image)
                 files = replace(files, uefi=firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
-                if self.pools.is_shared(DEFAULT_POOL):
-                    xml = shared_files.keep_owners(xml, folder, host)
+                xml = self._folders.keep_owners(xml, spec.uuid, spec.pools, host)
                 self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
                 self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
@@ -233,11 +241,8 @@ class LibvirtHypervisor(GuestCopies):
                         self._link, host, spec, attached, folder, self.firmware_descriptors, shared=shared
                     )
                 with suppress(HypervisorError):  # without an answer, the domain may exist and need its files
-                    is_own = not spec.reuses_disk and (
-                        not self.pools.is_shared(DEFAULT_POOL) or self.has_own_copy(spec.uuid)
-                    )
-                    if is_own and not self._exists(spec.uuid):
-                        shutil.rmtree(folder, ignore_errors=True)
+                    if not self._exists(spec.uuid):
+                        self._folders.undo_create(spec)
                 raise
         self._confinement.follow(spec.hardware)
 
@@ -304,7 +309,11 @@ class LibvirtHypervisor(GuestCopies):
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         self.sizes(uuid)  # refuses a missing domain
-        change = partial(resizing.resize, self._link, self._confinement, target=target, cancelled=cancelled)
+
+        def change(domain: Any) -> None:
+            self._prepare_files(domain)
+            resizing.resize(self._link, self._confinement, domain, target, cancelled)
+
         try:
             self._link.on_domain(uuid, change, START_SECONDS, lane=Lane.JOB, cancelled=cancelled)
         finally:
@@ -319,7 +328,7 @@ class LibvirtHypervisor(GuestCopies):
 
     def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
         self._require_answer()
-        return self._link.call(partial(resizing.read_disk_sizes, self._link))
+        return read_disk_sizes(self._link, self._folders, self._pool_limit)
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         marks = {"name": name, "namespace": namespace}
@@ -361,15 +370,16 @@ class LibvirtHypervisor(GuestCopies):
                     domain.undefineFlags(self._link.qemu_flags(flags | keep_tpm | nvram))
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
+        folders = {} if keep_disks else self._folders.online(uuid, pools)
         self._link.call(remove, DESTROY_SECONDS)
         self._host_names.pop(uuid, None)
         self._link.changed(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
             self.discard_copy(uuid)
-            if not keep_disks and DEFAULT_POOL in pools:
+            self._abandon_fork(uuid, folders.keys())
+            for folder in folders.values():
                 with suppress(FileNotFoundError):
-                    self._abandon_fork(uuid, [DEFAULT_POOL])
-                    shutil.rmtree(self._folders.of(uuid))
+                    shutil.rmtree(folder)
         self._confinement.follow()
 
     def receive(
@@ -378,11 +388,9 @@ class LibvirtHypervisor(GuestCopies):
         if self._exists(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         with self.images.holding(spec.needed_image, progress) as image:
-            shared = DEFAULT_POOL in shared_pools
-            self._folders.marks(spec.uuid).receiving(shared=shared)
-            if not shared:
-                remove_outdated_disks(self._folders.of(spec.uuid), own_disk=spec.own_disk)
-                write_guest_files(self._folders.online(spec.uuid, spec.pools), spec, image)
+            unshared = self._folders.begin_receive(spec, shared_pools)
+            write = write_guest_files if DEFAULT_POOL in unshared else write_disks
+            write(unshared, spec, image)
             firmware.prepare_uefi(self._folders.of(spec.uuid), spec, self._host(), self.firmware_descriptors)
 
     def hand_out_variables(self, uuid: str) -> bytes:
@@ -393,28 +401,29 @@ class LibvirtHypervisor(GuestCopies):
             uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
             travelling_variables.take_in(self._folders.of(uuid), packed, uefi)
 
-    def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
-        folder = self._folders.of(uuid)
-        kept = folder.with_name(f"{folder.name}.{suffix}")
-        with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
-            if is_present(folder) and not is_present(kept):
-                folder.rename(kept)
-            return str(kept) if is_present(kept) else None
-
-    def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
-        return self._folders.marks(uuid).is_own_copy()
-
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
-            folders = {self.folder: spec.landing.guests, self.images.folder: spec.landing.images}
-            if not spec.shared_pools:
-                xml = shared_files.without_labels(xml, self._folders.of(spec.uuid))
+            folders = {}
+            remote_pools = {DEFAULT_POOL: spec.landing.guests, **spec.landing.pools}
+            for pool in read_definition(xml).domain.pools:
+                if pool not in remote_pools:
+                    raise refused(f"the other node has no pool {pool}")
+                folder = self._folders.of(spec.uuid, pool)
+                folders[folder] = str(Path(remote_pools[pool], folder.name))
+                if pool not in spec.shared_pools:
+                    xml = shared_files.without_labels(xml, folder)
+            folders[self.images.folder] = spec.landing.images
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
-        if self.pools.is_shared(DEFAULT_POOL):  # a stopped guest is started for the move
-            self._link.on_domain(spec.uuid, self._renew_labels)
-        OutgoingMigration(self._link, spec, self._folders.marks(spec.uuid), rewrite, self._confinement).run()
+        OutgoingMigration(
+            link=self._link,
+            spec=spec,
+            folders=self._folders,
+            prepare=self._prepare_files,
+            rewrite=rewrite,
+            confinement=self._confinement,
+        ).run()
         self._link.changed(spec.uuid)
         self._confinement.follow()
 
@@ -480,12 +489,7 @@ class LibvirtHypervisor(GuestCopies):
 
     def _prepare_start(self, domain: Any) -> None:
         self._hardware.prepare_start(domain)
-        self._renew_labels(domain)
-
-    def _renew_labels(self, domain: Any) -> None:
-        if self.pools.is_shared(DEFAULT_POOL):
-            host = self._link.host(domain.connect())
-            shared_files.renew_labels(self._libvirt, domain, self._folders.of(domain.UUIDString()), host)
+        self._prepare_files(domain)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)

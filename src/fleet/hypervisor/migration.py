@@ -1,7 +1,7 @@
 """Sending a guest to another host's libvirt.
 
 libvirtd runs the migration and continues if the worker dies; the next attempt then finds the job running. A stopped
-guest is started paused and without its hardware, so that the same mechanism copies its disk.
+guest is started paused and without its hardware, so that the same mechanism copies its disks.
 """
 
 import threading
@@ -17,16 +17,21 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qs, urlsplit
 
+from fleet.hypervisor import disk_changes
 from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, refused
+from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, file_errors, refused
 from fleet.hypervisor.cpu import with_plain_cpu
-from fleet.hypervisor.disk_marks import DiskMarks
+from fleet.hypervisor.disk_files import is_blank
+from fleet.hypervisor.disk_rules import lacks_disk
+from fleet.hypervisor.domain_xml import read_definition
+from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.hardware_xml import NO_GPUS, SharedCpus, carrier_xml, with_hardware
 from fleet.hypervisor.host import newer_flag
 from fleet.hypervisor.pki import TLS
 from fleet.hypervisor.travelling_variables import require_sent
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.hardware import Assignment
 from fleet.model.progress import ProgressReport
 
@@ -44,11 +49,12 @@ MEMORY_CONNECTIONS: Final = 2
 MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt them
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class OutgoingMigration:
     link: LibvirtConnection
     spec: MigrationSpec
-    marks: DiskMarks
+    folders: GuestFolders
+    prepare: Callable[[Any], None]  # gets the domain before QEMU works on its files
     rewrite: Callable[[str], str]  # adapts the paths and networks of a definition to the destination
     confinement: Confinement
 
@@ -66,7 +72,8 @@ class OutgoingMigration:
         definition = link.on_domain(uuid, link.definition)
         if definition is None:
             return
-        gib = definition.domain.memory_mb / 1024 + (0 if self.spec.shared_pools else definition.domain.disk_gb)
+        copied_gb = sum(disk.size_gb for disk in definition.domain.disks if disk.pool not in self.spec.shared_pools)
+        gib = definition.domain.memory_mb / 1024 + copied_gb
         began = time.monotonic()
         limit = SECONDS_PER_GIB * max(1.0, gib)
         call: Future[None] | None = None
@@ -134,9 +141,12 @@ class OutgoingMigration:
 
     def _migrate(self, domain: Any) -> None:
         lib = self.link.libvirt
-        is_saved = not domain.isActive() and bool(domain.hasManagedSaveImage())
+        is_saved = disk_changes.is_saved(domain)
         hardware = hardware_on_arrival(self.link.definition(domain).domain, self.spec, is_saved=is_saved)
-        self.marks.sending(self.spec.landing.uri, shared=bool(self.spec.shared_pools))
+        self.prepare(domain)
+        for pool in read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE)).domain.pools:
+            marks = self.folders.marks(self.spec.uuid, pool)
+            marks.sending(self.spec.landing.uri, shared=pool in self.spec.shared_pools)
         state = domain.state()[0]
         if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
             domain.pMWakeup()
@@ -146,13 +156,23 @@ class OutgoingMigration:
             domain.destroy()
         if not domain.isActive() and self.spec.running:
             raise refused("the guest has just stopped")
-        if not self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
-            require_sent(self.marks.folder)
+        if DEFAULT_POOL not in self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+            require_sent(self.folders.of(self.spec.uuid))
         if not domain.isActive():
             # This definition holds only until the guest stops again.
             carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
             carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
             domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
+        disk_changes.attach(lib, domain)
+        self._send(domain, hardware)
+
+    def _send(self, domain: Any, hardware: Assignment) -> None:
+        lib = self.link.libvirt
+        # If the guest releases a disk from now on, libvirt refuses this definition.
+        live_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)
+        self._require_all_data(domain, live_xml)
+        disks = read_definition(live_xml).disks
+        copied = [disk.target for disk in disks if disk.pool not in self.spec.shared_pools]
         flags = (
             lib.VIR_MIGRATE_LIVE
             | lib.VIR_MIGRATE_PEER2PEER
@@ -160,16 +180,17 @@ class OutgoingMigration:
             | lib.VIR_MIGRATE_UNDEFINE_SOURCE
             | lib.VIR_MIGRATE_AUTO_CONVERGE
         )
-        if not self.spec.shared_pools:
-            flags |= lib.VIR_MIGRATE_NON_SHARED_INC
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
-        live_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
-        parameters: dict[str, str | int] = {
+        parameters: dict[str, str | int | list[str]] = {
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
         }
+        if copied:
+            flags |= lib.VIR_MIGRATE_NON_SHARED_INC
+        if copied and self.spec.shared_pools:  # by default, libvirt would also copy each shared disk onto itself
+            parameters[lib.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = copied
         address = urlsplit(self.spec.landing.uri)
         if address.scheme == TLS:
             flags |= lib.VIR_MIGRATE_TLS
@@ -190,11 +211,11 @@ class OutgoingMigration:
             if self.spec.shared_pools:
                 # libvirt never treats a local folder as shared. This is safe because both hosts use one page cache.
                 flags |= lib.VIR_MIGRATE_UNSAFE
-            else:
+            if copied:
                 parameters[lib.VIR_MIGRATE_PARAM_DISKS_URI] = f"unix://{socket}.d"
         # Holding the guest's writes to the speed of the copy lets the copy of a busy disk end.
         synchronous = newer_flag(lib, domain.connect(), "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES")
-        if synchronous and not self.spec.shared_pools:
+        if synchronous and copied:
             try:
                 domain.migrateToURI3(self.spec.landing.uri, parameters, flags | synchronous)
                 return
@@ -203,6 +224,13 @@ class OutgoingMigration:
                 if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
                     raise
         domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
+
+    def _require_all_data(self, domain: Any, live_xml: str) -> None:
+        """QEMU copies only the disks that it has. For any other, the destination has a blank file."""
+        for file in disk_changes.detached_files(self.link.libvirt, domain, live_xml):
+            with file_errors(f"disk {file.name} cannot be read"):
+                if file.pool not in self.spec.shared_pools and not is_blank(file.path):
+                    raise lacks_disk(file.name)
 
     def _for_destination(self, xml: str, hardware: Assignment) -> str:
         landing = self.spec.landing

@@ -11,19 +11,20 @@ from functools import partial
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor import disk_changes
 from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import LibvirtConnection
-from fleet.hypervisor.contract import Cancelled, never, refused
+from fleet.hypervisor.contract import Cancelled, never
+from fleet.hypervisor.disk_sizes import whole_gb
+from fleet.hypervisor.disk_xml import ROOT_TARGET
 from fleet.hypervisor.domain_xml import STATS_SECONDS, can_unplug_vcpus, read_definition, set_next_size
 from fleet.hypervisor.hardware_rules import require_threads
-from fleet.hypervisor.hardware_xml import SharedCpus, carrier_xml, gpus_in, put_hardware
-from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.hardware_xml import gpus_in, put_hardware
 from fleet.hypervisor.xml_parts import NAMESPACE, marks_of
 from fleet.model.disks import ROOT
 from fleet.model.sizes import GuestSizes, Size, live_size
 from fleet.telemetry import get_logger
 
-DISK: Final = "vda"
 GUEST_SECONDS: Final = 5.0  # for each answer of the guest; libvirt waits as long for a vCPU
 BALLOON_WAITS_MAX: Final = 8
 POLL_SECONDS: Final = 0.1
@@ -35,27 +36,14 @@ _log = get_logger(__name__)
 
 
 def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
-    disk_gb = _whole_gb(domain.blockInfo(DISK)[0])
+    disk_gb = whole_gb(domain.blockInfo(ROOT_TARGET)[0])
 
     def size(xml: str) -> Size:
         defined = read_definition(xml).domain
         return Size(defined.vcpus, defined.memory_mb, disk_gb)
 
-    current = domain.managedSaveGetXMLDesc(0) if _is_saved(domain) else domain.XMLDesc(0)
+    current = domain.managedSaveGetXMLDesc(0) if disk_changes.is_saved(domain) else domain.XMLDesc(0)
     return GuestSizes(size(current), size(domain.XMLDesc(link.libvirt.VIR_DOMAIN_XML_INACTIVE)))
-
-
-def read_disk_sizes(link: LibvirtConnection, connection: Any) -> dict[str, dict[str, int]]:
-    lib = link.libvirt
-    # With NOWAIT, a busy or hanging guest lacks its figures instead of blocking the others.
-    flags = link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
-    sizes = {}
-    for domain, stats in connection.getAllDomainStats(lib.VIR_DOMAIN_STATS_BLOCK, flags):
-        for number in range(stats.get("block.count", 0)):
-            size_bytes = stats.get(f"block.{number}.capacity")
-            if size_bytes and stats.get(f"block.{number}.name") == DISK:
-                sizes[domain.UUIDString()] = {ROOT: _whole_gb(size_bytes)}
-    return sizes
 
 
 def resize(
@@ -63,14 +51,10 @@ def resize(
 ) -> None:
     lib = link.libvirt
     connection = domain.connect()
-    if _is_saved(domain):
-        raise refused("the guest is asleep; start it first")
+    disk_changes.require_awake(domain)
     defined = link.definition(domain).domain
     require_threads(defined, target.cpus)
-    disk_gb = read_sizes(link, domain).current.disk_gb
-    if target.disk_gb > disk_gb:
-        disk_gb = target.disk_gb
-        _grow_disk(lib, domain, disk_gb, confinement.shared_cpus(connection))
+    disk_gb = disk_changes.grow(lib, domain, ROOT, target.disk_gb, confinement.shared_cpus(connection))
     definition = ET.fromstring(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
     set_next_size(definition, target._replace(disk_gb=disk_gb), defined.request, link.host(connection))
     shared = confinement.shared_cpus(connection, defined.hardware.cell)
@@ -164,24 +148,3 @@ def _wait_until(condition: Callable[[], bool]) -> bool:
     while not (is_met := condition()) and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
     return is_met
-
-
-def _whole_gb(size_bytes: int) -> int:
-    return -(-size_bytes // GIB)
-
-
-def _is_saved(domain: Any) -> bool:
-    return not domain.isActive() and bool(domain.hasManagedSaveImage(0))
-
-
-def _grow_disk(lib: Any, domain: Any, disk_gb: int, shared: SharedCpus) -> None:
-    """QEMU grows the disk, so a stopped guest is started paused. libvirt destroys it again if the worker dies."""
-    is_stopped = not domain.isActive()
-    if is_stopped:
-        carrier = carrier_xml(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE), shared)
-        domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY)
-    try:
-        domain.blockResize(DISK, disk_gb * GIB, lib.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
-    finally:
-        if is_stopped:
-            domain.destroy()

@@ -25,7 +25,6 @@ from fleet.hypervisor.contract import (
     Progress,
     SizeCheck,
     any_size,
-    disk_in_use,
     file_errors,
     never,
     no_progress,
@@ -33,6 +32,7 @@ from fleet.hypervisor.contract import (
     refused,
     unfit_request,
 )
+from fleet.hypervisor.disk_rules import disk_in_use, require_data_disk
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
@@ -279,6 +279,7 @@ class SimulatedHypervisor(Hypervisor):
                 self._count_occupied(state, uuid)
 
     def release_disk(self, uuid: str, name: str, cancelled: Cancelled = never) -> None:
+        require_data_disk(name)
         self._wait("release_disk", "waiting for the guest", no_progress, cancelled)
         with self._call("release_disk", delayed=False) as state:
             domain = state.domains.get(uuid)
@@ -291,6 +292,7 @@ class SimulatedHypervisor(Hypervisor):
                 raise disk_in_use(name, "it is paused; start or stop it first")
 
     def delete_disk(self, uuid: str, disk: Disk) -> None:
+        require_data_disk(disk.name)
         with self._call("delete_disk") as state:
             domain = state.domains.get(uuid)
             if domain is not None and domain.disk_named(disk.name) is not None:

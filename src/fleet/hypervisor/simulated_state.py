@@ -9,9 +9,9 @@ from typing import Final
 from fleet.hypervisor.contract import (
     Fault,
     HypervisorError,
-    asleep,
     file_errors,
 )
+from fleet.hypervisor.disk_rules import asleep
 from fleet.model.disks import ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
 from fleet.model.sizes import GuestSizes, Size, live_size
@@ -86,8 +86,8 @@ class SimulatedState:
     def disk_sizes(self, uuid: str) -> dict[str, int]:
         root, *data_disks = self.get(uuid).disks
         files = self.data_files.get(uuid, {})
-        present = [root, *(files[disk.name] for disk in data_disks if disk.name in files)]
-        return {disk.name: disk.size_gb for disk in present if disk.size_gb}
+        sizes_gb = {disk.name: files[disk.name].size_gb if disk.name in files else 0 for disk in data_disks}
+        return {ROOT: root.size_gb, **sizes_gb} if root.size_gb else sizes_gb
 
     def require_awake(self, uuid: str) -> None:
         if self.get(uuid).stopped_by == StopCause.SAVED:

@@ -1,0 +1,21 @@
+"""What every driver refuses to do with a disk."""
+
+from fleet.hypervisor.contract import Fault, HypervisorError, refused, unfit_request
+from fleet.model.disks import ROOT
+
+
+def asleep() -> HypervisorError:
+    return refused("the guest is asleep; start it first")
+
+
+def disk_in_use(name: str, cause: str) -> HypervisorError:
+    return HypervisorError(Fault.DISK_IN_USE, f"the guest has not released disk {name}: {cause}", by_request=True)
+
+
+def require_data_disk(name: str) -> None:
+    if name == ROOT:
+        raise unfit_request("the root disk cannot be removed")
+
+
+def lacks_disk(name: str) -> HypervisorError:
+    return unfit_request(f"disk {name} may hold data, but the running guest lacks it; stop the guest first")
