@@ -6,7 +6,7 @@ A create with an unknown outcome keeps its charge and its node until that node p
 from fleet.agent import restore
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.model.errors import FencedOff
 from fleet.model.operation import WorkResult
 from fleet.services.operations import clean, create, held_operation
@@ -51,7 +51,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         may_leave = not job.pinned and error.fault is not Fault.TIMED_OUT and attempt.domain_exists() is False
         if may_leave and spec.own_disk:
             # A bad snapshot is bad on every node.
-            may_leave = (lacks_hardware or not error.by_request) and _remove_disk(attempt)
+            may_leave = (lacks_hardware or not error.by_request) and _remove_disks(attempt, spec)
         if may_leave and attempt.call(create.decline, f"hypervisor_{error.fault}"):
             attempt.worker.remote_fault("worker_after_redirect")
             return WorkResult.REDIRECTED
@@ -70,11 +70,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
         raise
 
 
-def _remove_disk(attempt: OperationAttempt) -> bool:
-    """Remove the disk that an attempt has made from a snapshot, for a domain that does not exist."""
+def _remove_disks(attempt: OperationAttempt, spec: DomainSpec) -> bool:
+    """Remove the disks that an attempt has made from a snapshot, for a domain that does not exist."""
     attempt.renew_lease()
     with logged_errors(_log, "disk.left_over", instance_id=attempt.instance_uuid, node=attempt.leased.node):
-        attempt.driver.delete(attempt.instance_uuid)
+        attempt.driver.delete(spec.uuid, pools=spec.pools)
         return True
     return False
 

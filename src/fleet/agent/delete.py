@@ -2,6 +2,7 @@
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, WorkResult
 from fleet.services.operations import delete
 
@@ -9,13 +10,14 @@ from fleet.services.operations import delete
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
     uuid = attempt.instance_uuid
-    result = attempt.begin(delete.begin)
-    if result is not None:
-        return result
+    job = attempt.begin(delete.begin)
+    if isinstance(job, WorkResult):
+        return job
+    pools = job.pools if job else [DEFAULT_POOL]
     attempt.fault("worker_before_hypervisor_delete")
     try:
         kept = attempt.driver.delete_adopted_disks(uuid) if leased.step == DELETE_DISKS else {}
-        attempt.driver.delete(uuid, keep_disks=leased.step == KEEP_DISKS or bool(kept))
+        attempt.driver.delete(uuid, keep_disks=leased.step == KEEP_DISKS or bool(kept), pools=pools)
     except HypervisorError as error:
         if error.transient or attempt.may_retry:
             return attempt.retry(error.detail)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from fleet.agent import update
+from fleet.agent import repair_disks, update
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import ComparedNode, Domain
@@ -81,3 +81,7 @@ class Comparison:
         if domains and self.writes_records:
             known = self.control.call(guests.listing, node.name)
             update.write_outdated(self.control, self.drivers(node.name), known, domains)
+            by_uuid = {domain.uuid: domain for domain in domains}
+            for guest in known:
+                if guest.uuid in by_uuid:
+                    repair_disks.request_if_needed(self.control, guest, by_uuid[guest.uuid])

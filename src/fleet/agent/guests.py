@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from fleet.agent import panics, resize, update
+from fleet.agent import panics, repair_disks, resize, update
 from fleet.agent.attempt import guest_info
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
-from fleet.model.disks import ROOT
+from fleet.model.disks import with_root
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
@@ -35,6 +35,7 @@ class _Sight(NamedTuple):
     has_rebooted: bool
     size: tuple[int, int]
     revision: int | None
+    detached_disks: tuple[str, ...]
 
 
 class GuestWatcher:
@@ -115,10 +116,12 @@ class GuestWatcher:
         return not any(self._domains[guest.uuid].contradicts(guest.hardware) for guest in known)
 
     def match_disks(self) -> bool:
-        """Whether no guest of the last poll has a disk of another size than the ledger says."""
-        charged = {guest.uuid: guest.disk_gb for guest in self.report.guests if guest.disk_gb and not guest.adopted}
-        real = self.driver.disk_sizes() if charged else {}
-        return all(real[uuid].get(ROOT, charged[uuid]) == charged[uuid] for uuid in real.keys() & charged.keys())
+        """Whether no guest of the last poll has other disks, or disks of another size, than the ledger says."""
+        managed = [guest for guest in self.report.guests if not guest.adopted and guest.uuid in self._domains]
+        real = self.driver.disk_sizes() if any(guest.disk_gb or guest.data_disks for guest in managed) else {}
+        return all(
+            _has_listed_disks(guest, self._domains[guest.uuid], real_gb.get(guest.uuid, {})) for guest in managed
+        )
 
     def expect_change(self) -> bool:
         """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""
@@ -153,6 +156,7 @@ class GuestWatcher:
             has_rebooted=self.driver.has_rebooted(domain.uuid),
             size=(domain.vcpus, domain.memory_mb),
             revision=domain.revision,
+            detached_disks=domain.detached_disks,
         )
 
     def _time_shutdowns(self, domains: Sequence[Domain]) -> None:
@@ -169,6 +173,8 @@ class GuestWatcher:
     def _report(self, guest: Guest, domain: Domain) -> bool:
         """Report what differs from the ledger. True: poll again soon."""
         differed = self._report_state(guest, domain)
+        if not differed:  # an open repair would keep the state from being recorded
+            differed = repair_disks.request_if_needed(self.control, guest, domain)
         self._report_sizes(guest, domain)
         if guest.lost_user_data_sha256:  # before the facts, for which a migration waits
             user_data = self.driver.user_data(guest.uuid)
@@ -223,6 +229,17 @@ class GuestWatcher:
         if guest.state is InstanceState.STOPPED and domain.paused_by == PauseReason.USER:
             return None
         return domain.paused_by
+
+
+def _has_listed_disks(guest: Guest, domain: Domain, real_gb: Mapping[str, int]) -> bool:
+    """`real_gb` lacks a disk whose size is unknown. An unconfirmed disk is left to its operation."""
+    listed = {(disk.name, disk.pool) for disk in guest.data_disks}
+    defined = {(disk.name, disk.pool) for disk in domain.data_disks}
+    differing = {name for name, _pool in listed ^ defined}
+    for disk in with_root(guest.disk_gb or 0, guest.data_disks):
+        if disk.size_gb and real_gb.get(disk.name, disk.size_gb) != disk.size_gb:
+            differing.add(disk.name)
+    return differing.issubset(guest.unconfirmed_disks)
 
 
 def _state_differs(guest: Guest, domain: Domain) -> bool:

@@ -10,6 +10,7 @@ from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import disk_waits, power
 from fleet.services.operations.hardware import Equipment
+from fleet.services.operations.power import PowerJob
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -43,7 +44,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.driver.stop(uuid, force=leased.forced, cancelled=attempt.cancelled)
         elif leased.forced:
             _cycle_power(attempt, job.equipment)
-        elif job.sizes and job.sizes.is_pending:  # only a new QEMU process reads the new definition
+        elif _awaits_start(attempt, job):  # only a new QEMU process reads the new definition
             attempt.driver.stop(uuid, cancelled=attempt.cancelled)
             hardware.start(attempt, job.equipment)
         else:
@@ -59,6 +60,14 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if job.sizes:
         resize.follow_domain(attempt.control, attempt.driver, uuid, leased.node_id, during=leased.uuid)
     return attempt.settle(power.done, attempt.guest())
+
+
+def _awaits_start(attempt: OperationAttempt, job: PowerJob) -> bool:
+    """Whether the guest has a pending resize, or a disk that it had no port for."""
+    if job.sizes and job.sizes.is_pending:
+        return True
+    domain = attempt.domain() if job.equipment and job.equipment.spec.data_disks else None
+    return domain is not None and bool(domain.detached_disks)
 
 
 def _cycle_power(attempt: OperationAttempt, equipment: Equipment | None) -> None:

@@ -4,17 +4,20 @@ The request has charged the larger of the old and the new size. However the oper
 from the domain and lowers the charge to them. While the hypervisor does not answer, the larger charge stays.
 """
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from fleet.agent import hardware, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Hypervisor, HypervisorError, refused
+from fleet.model.disks import Disk, with_root
 from fleet.model.domain import StopCause
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import resize
+from fleet.services.operations.hardware import Equipment
 from fleet.services.operations.resize import ResizeJob
 from fleet.telemetry import get_logger, logged_errors
 
@@ -63,7 +66,7 @@ def _change_domain(attempt: OperationAttempt, job: ResizeJob) -> str | None:
     attempt.renew_lease()
     try:
         if job.running:
-            _keep_restart(attempt, job, size)
+            keep_restart(attempt, job.equipment, with_root(size.disk_gb))
             attempt.worker.free_slot()  # the guest may be slow to give up vCPUs and memory
         elif job.equipment is not None:
             driver.assign(job.equipment.spec)
@@ -76,14 +79,16 @@ def _change_domain(attempt: OperationAttempt, job: ResizeJob) -> str | None:
     return None
 
 
-def _keep_restart(attempt: OperationAttempt, job: ResizeJob, size: Size) -> None:
+def keep_restart(attempt: OperationAttempt, equipment: Equipment | None, wanted: Sequence[Disk]) -> None:
     """Growing the disk of a stopped guest erases why it stopped, so the guest watcher would not restart it."""
     domain = attempt.domain()
     if domain is None:
         return
+    sizes_gb = {disk.name: disk.size_gb for disk in domain.disks}
+    grows = any(disk.size_gb > sizes_gb.get(disk.name, disk.size_gb) for disk in wanted)
     if domain.stopped_by == StopCause.HOST:
-        hardware.start(attempt, job.equipment)
-    elif domain.stopped_by == StopCause.CRASHED and domain.restarts and size.disk_gb > domain.disk_gb:
+        hardware.start(attempt, equipment)
+    elif domain.stopped_by == StopCause.CRASHED and domain.restarts and grows:
         # Starting it here would bypass the delay and the limit of its restarts.
         raise refused("the guest has just crashed; resize it again after its restart")
 

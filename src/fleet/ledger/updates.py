@@ -32,7 +32,7 @@ from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
-from fleet.model.operation import EvacuationMethod
+from fleet.model.operation import CHANGING_STEP, EvacuationMethod
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
 from fleet.placement.rules import Constraints, pin_constraint
@@ -124,6 +124,9 @@ def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceV
 def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
     """Its worker may have begun, so protection could not keep its promise. A later rebuild finds the new revision."""
     for operation in operations.unfinished(conn, instance.uuid):
+        if operation.kind is OperationKind.REMOVE_DISK and operation.step == CHANGING_STEP:
+            problem = "a disk of the instance is being deleted; wait for that, then protect it"
+            raise Conflict(problem, state=str(instance.state), operation=operation.uuid)
         method = operation.params.get("method")
         if method == EvacuationMethod.REBUILD:
             problem = "an evacuation is rebuilding the instance without its data"

@@ -45,6 +45,10 @@ class OperationKind(StrEnum):
     SLEEP = "sleep"
     SNAPSHOT = "snapshot"
     RESTORE = "restore"  # replaces the disk with a snapshot
+    ADD_DISK = "add_disk"
+    RESIZE_DISK = "resize_disk"
+    REMOVE_DISK = "remove_disk"
+    REPAIR_DISKS = "repair_disks"  # makes a guest's data disks match the ledger again
     CLEAN = "clean"  # removes what a migration left on a node
 
 

@@ -15,6 +15,8 @@ FORCED = "force"  # a stop or a reboot that does not ask the guest
 SCHEDULED = "scheduled"  # a snapshot that no user asked for
 REPLACING_STEP = "replace"  # of a restore: from now on, the guest may have the new disk
 RESTORE_IN_DOUBT: Final = "an earlier attempt may have replaced the disk, so restore it again"
+CHANGING_STEP = "change"  # of an operation on a data disk: from now on, its file may have changed
+NEXT_START = "next_start"  # of a finished add of a disk: the running guest had no free port
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row

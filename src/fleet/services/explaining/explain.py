@@ -66,7 +66,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
-    explanation = _explain(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
+    explanation = explain_request(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
     return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request)))
 
 
@@ -105,7 +105,7 @@ def explain_again(
         if pin and node is None and reason is Reason.MIGRATE:
             is_allowed = destinations is None or pin in destinations
             request = request.model_copy(update={"destinations": [pin] if is_allowed else []})
-    explanation = _explain(ctx, _among_receivers(ctx, subject.node, request), None, added)
+    explanation = explain_request(ctx, _among_receivers(ctx, subject.node, request), None, added)
     if reason is Reason.MIGRATE:
         try:
             require_movable(subject.instance, node)
@@ -135,7 +135,7 @@ def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> Plac
     return request.model_copy(update={"destinations": [name for name in named if name not in unable]})
 
 
-def _explain(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
+def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
     """`added` is negative where a resize lowers the charge."""
     now = ctx.elapsed()
     snapshot = Snapshot(ctx.snapshots.with_mix(ctx.snapshots.peek().frame, [request.strategy]))

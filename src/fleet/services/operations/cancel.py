@@ -95,6 +95,7 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
         state=state,
         on_node=operation.node_id,
         lease_number=None if undo_plan is undo.nothing else operation.lease_number,  # a later lease can void an undo
+        at_step=operation.step if undo_plan is undo.disk_change else None,
         by_operator=state is OperationState.CANCELLED,
     )
     old = {"state": str(operation.state), "attempts": operation.attempts}

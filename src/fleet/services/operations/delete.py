@@ -1,5 +1,6 @@
 """Deleting an instance: the request, and the reports of its node."""
 
+from dataclasses import dataclass
 from typing import Final
 
 from fleet.ledger.db.database import Database
@@ -9,6 +10,7 @@ from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
+from fleet.model.disks import gb_by_pool
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
@@ -123,9 +125,14 @@ def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -
 # The reports of the node
 
 
+@dataclass(frozen=True, slots=True)
+class DeleteJob:
+    pools: list[str]  # a repeat finds no definition that names them
+
+
 @operation_call("delete.begin", OperationKind.DELETE)
-def begin(operation: HeldOperation) -> WorkResult | None:
-    """None: the worker deletes the domain now."""
+def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
+    """None: the job for a guest without data disks. compat(0.2.0): its workers know no other."""
     charged_node = operation.leased.charged_node_id
     if operation.leased.others:
         # The other operations end first, because they could still create a domain.
@@ -139,7 +146,8 @@ def begin(operation: HeldOperation) -> WorkResult | None:
         return operation.hand_over(charged_node)
     if operation.awaits_fork():
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
-    return None
+    instance = operation.instance()
+    return DeleteJob(list(gb_by_pool(instance.disks))) if instance and instance.data_disks else None
 
 
 def _others(operation: HeldOperation) -> list[OperationView]:

@@ -14,6 +14,7 @@ from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.plan import Guards, Plan, ReplaceHardware
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted, Charge, Refused
+from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import FencedOff
 from fleet.model.hardware import Assignment, is_device, is_replaceable, unit_size_of
 from fleet.model.lifecycle import OperationKind, Origin
@@ -71,6 +72,7 @@ def _problem_of(holding: Holding, offered: Sequence[Supply]) -> str | None:
     OperationKind.REBOOT,
     OperationKind.RESIZE,
     OperationKind.MIGRATE,
+    *DISK_KINDS,
 )
 def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float) -> Equipment | None:
     """Replace the cores and pages of a domain without a process. None: ask again, a newer sample may help."""

@@ -20,6 +20,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
 from fleet.model import cpu_features
+from fleet.model.admission import Busy, Refused
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
@@ -140,14 +141,14 @@ class HeldOperation:
                 payload = {"node": self.leased.node, "error": error.public_message, "operation": self.leased.uuid}
                 events.log_only("instance", self.instance_uuid, "instance placement release failed", payload, "error")
             raise
-        if isinstance(outcome, Outdated):
+        if isinstance(outcome, Outdated | Refused | Busy):  # the last two: its charge is no longer as it was read
             raise FencedOff
         self.has_ended = state is not OperationState.PENDING
 
-    def settle(self, plan: Plan, state: OperationState = OperationState.DONE) -> WorkResult:
+    def settle(self, plan: Plan, state: OperationState = OperationState.DONE, *, step: str | None = None) -> WorkResult:
         """Commit a successful result."""
         before, after = settle_points(self.leased)
-        self.commit(replace(plan, fault=before), state)
+        self.commit(replace(plan, fault=before), state, step=step)
         self.ctx.fault(after)
         if plan.operation is not None:
             self.ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
@@ -223,6 +224,8 @@ class HeldOperation:
             cpus=instance.cpus,
             memory_mb=instance.memory_mb,
             disk_gb=instance.disk_gb,
+            data_disks=instance.data_disks,
+            unconfirmed_disks=instance.unconfirmed_disks,
             image=instance.image,
             gpus=instance.request.get("gpus", 0),
             gpu_profile=instance.request.get("gpu_profile", ""),

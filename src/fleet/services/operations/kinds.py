@@ -21,6 +21,7 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
+from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
@@ -51,6 +52,14 @@ class Kind:
 _NOTHING: Final = frozenset[OperationKind]()
 _ANYTHING: Final = frozenset(OperationKind)
 _WORK_ON_A_GUEST: Final = _ANYTHING - {OperationKind.DELETE, OperationKind.EVACUATE}
+_POWER: Final = frozenset({OperationKind.START, OperationKind.STOP, OperationKind.REBOOT, OperationKind.SLEEP})
+_DISK_CHANGE: Final = Kind(
+    module="data_disks",
+    cancel=Cancel.ANY_TIME,
+    undo=undo.disk_change,
+    waits_behind=_POWER.union(DISK_KINDS),  # but not behind a change of the same disk
+    instead_of_retry="the disks may have changed since; request the change again instead",
+)
 
 KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.CREATE: Kind(module="create", cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
@@ -106,7 +115,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         module="migrate",
         cancel=Cancel.ANY_TIME,
         undo=undo.migrate,
-        waits_behind=_WORK_ON_A_GUEST,
+        waits_behind=_WORK_ON_A_GUEST.difference(DISK_KINDS),  # its reservation would freeze the charge
         instead_of_retry="a failed move has released its destination; migrate again instead",
     ),
     OperationKind.EVACUATE: Kind(
@@ -131,6 +140,16 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         undo=undo.unless_begun,
         waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
         instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
+    ),
+    OperationKind.ADD_DISK: _DISK_CHANGE,
+    OperationKind.RESIZE_DISK: _DISK_CHANGE,
+    OperationKind.REMOVE_DISK: _DISK_CHANGE,
+    OperationKind.REPAIR_DISKS: Kind(
+        module="repair_disks",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.nothing,
+        waits_behind=_NOTHING,
+        instead_of_retry="the worker asks for another repair by itself, within ten minutes",
     ),
     OperationKind.CLEAN: Kind(module="clean", cancel=Cancel.UNLESS_HELD, undo=undo.nothing, waits_behind=_ANYTHING),
 }

@@ -86,7 +86,7 @@ from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import allowed_destinations, reported_abilities
 from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.node_queries import Copy, ask_variables, copy_on, take_console
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_confirmed
 from fleet.services.operations.undo import Leftovers, abort_move
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
@@ -170,6 +170,7 @@ def begin_migration(
             destinations = allowed_destinations(ctx, instance, node, among, replaces_devices=replaces_devices)
             continue
         require_place_in_queue(OperationKind.MIGRATE, queue)
+        require_confirmed(current.instance, queue)
         data_lost = hardware_moves.data_left_behind(ctx.database, instance)
         planner = partial(make_plan, current, queue)
         chosen = reschedule.place_again(ctx, current, request, current.charge.amounts, planner)

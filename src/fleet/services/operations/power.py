@@ -10,6 +10,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
+from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, RestartPolicy
@@ -125,7 +126,8 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     | forced stop | a start, reboot or graceful stop  | A stop ends too. The others could start the guest afterwards.|
     | hard reboot | likewise                          | The worker of a stop or reboot is asked to give up.          |
 
-    A forced stop and a hard reboot also end a snapshot, whose copy can take hours.
+    A forced stop and a hard reboot also end a snapshot, whose copy can take hours. They ask a change of a data disk
+    to give up, because it may be waiting for the guest, a fork or a storage.
     """
     if not force:
         why = f"a {kind} was asked for"
@@ -136,6 +138,8 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
     for earlier in queue:
         if earlier.kind is OperationKind.SNAPSHOT:
             changes.append(Ending(earlier.uuid, why, overtakes=True, optional=True))
+        if earlier.kind in DISK_KINDS:
+            changes.append(CancelRequest(earlier.uuid))
         stops = earlier.kind is OperationKind.STOP
         if earlier.kind not in RESULTS or (stops and earlier.forced) or STALE_MEMORY in earlier.params:
             continue

@@ -46,7 +46,7 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.operations.refit import Refit, refit_of, require_no_process
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_confirmed
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
@@ -303,6 +303,7 @@ class _Request:
     def _destinations(self) -> Sequence[str] | None:
         """Return the instance's own node and those that it can move to; None: all."""
         try:
+            require_confirmed(self.instance, ())
             reachable = allowed_destinations(self.ctx, self.instance, None, None)
         except Conflict:
             reachable = []

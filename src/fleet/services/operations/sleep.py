@@ -8,6 +8,7 @@ from fleet.ledger.records import sleepy
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.disk_change import DISK_KINDS
 from fleet.model.idleness import AwakeInstance
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import WorkResult
@@ -76,7 +77,7 @@ def failed(operation: HeldOperation, error: Text) -> WorkResult:
     return operation.end(state, why)
 
 
-@operation_call("sleep.restored", *RESULTS, OperationKind.MIGRATE)
+@operation_call("sleep.restored", *RESULTS, *DISK_KINDS, OperationKind.MIGRATE)
 def restored(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     """Queue the operation again, which then finds a running instance."""
     operation.require_charge()

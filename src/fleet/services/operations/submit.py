@@ -14,8 +14,9 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Handover
+from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.errors import Conflict, NoSuch
-from fleet.model.lifecycle import InstanceState
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.model.sizes import GuestSizes
 from fleet.queue.jobs import WakeUp
@@ -51,6 +52,22 @@ def require_machine(instance: InstanceView) -> None:
     if instance.external:
         problem = "the instance is external: fleet only reserves its capacity, so it can only be deleted"
         raise Conflict(problem, state=str(instance.state))
+
+
+def unconfirmed_problem(instance: InstanceView, queue: Sequence[OperationView]) -> str | None:
+    """Return why the instance's disks cannot be copied. A disk that an open operation changes is no reason."""
+    if any(operation.kind is OperationKind.RESTORE for operation in queue):
+        return None
+    changing = {DiskChange.of(operation.params).disk.name for operation in queue if operation.kind in CHANGE_KINDS}
+    names = ", ".join(name for name in instance.unconfirmed_disks if name not in changing)
+    if not names:
+        return None
+    return f"a change of disk {names} ended without a report; wait until the instance's node has repaired it"
+
+
+def require_confirmed(instance: InstanceView, queue: Sequence[OperationView]) -> None:
+    if problem := unconfirmed_problem(instance, queue):
+        raise Conflict(problem)
 
 
 def settled_sizes(instance: InstanceView, queue: Sequence[OperationView]) -> GuestSizes:

@@ -6,15 +6,16 @@ Each function for a kind returns None if the node may have changed something tha
 from enum import Enum, auto
 from uuid import UUID, uuid5
 
-from fleet.ledger.capacity import guest_sizes
+from fleet.ledger.capacity import disk_charges, guest_sizes
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges
 from fleet.ledger.records import instances, migration
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import OperationUpdate
-from fleet.model.lifecycle import InstanceState
-from fleet.model.operation import MigrationStep, OperationView
+from fleet.model.disk_change import DiskChange
+from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.operation import CHANGING_STEP, MigrationStep, OperationView, StoredOperation
 from fleet.model.sizes import GuestSizes
 from fleet.services.operations import clean
 
@@ -46,6 +47,13 @@ def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
     return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(_never_created(uuid, why),))
 
 
+def disk_as_before(db: Database, instance: InstanceView, operation: StoredOperation) -> Plan:
+    """Return the plan for a change of a data disk that has left the file as it was."""
+    change = DiskChange.of(operation.params)
+    unconfirmed = {*instance.unconfirmed_disks} - {change.disk.name}
+    return disk_charges.plan_for(db, instance, change.undone_in(instance.data_disks), unconfirmed)
+
+
 def nothing(db: Database, operation: OperationView, why: str) -> Plan | None:
     return Plan()
 
@@ -68,6 +76,13 @@ def resize(db: Database, operation: OperationView, why: str) -> Plan | None:
     if operation.was_leased or instance is None:
         return None
     return guest_sizes.following(db, instance, GuestSizes.from_json(operation.params["before"]))
+
+
+def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None:
+    instance = instances.get(db, operation.instance_uuid)
+    if operation.step == CHANGING_STEP or instance is None:
+        return None
+    return Plan() if operation.kind is OperationKind.REMOVE_DISK else disk_as_before(db, instance, operation)
 
 
 def migrate(db: Database, operation: OperationView, why: str) -> Plan | None:

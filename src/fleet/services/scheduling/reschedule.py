@@ -19,6 +19,7 @@ from fleet.model import cpu_features
 from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.custom_resources import amounts_of
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment, locked_mb_of
@@ -54,6 +55,11 @@ class ChargedInstance:
     @property
     def overhead_mb(self) -> int:
         return self.charge.size.memory_mb - self.instance.memory_mb
+
+    @property
+    def data_gb(self) -> int:
+        """What its data disks add to the charge's `disk_gb`."""
+        return gb_by_pool(self.instance.data_disks)[DEFAULT_POOL]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +106,10 @@ def resize_request(
         raise InvalidRequest("; ".join(f"{item['field']} {item['message']}" for item in problems), errors=problems)
     current = subject(ctx, uuid)
     memory_mb = max(0, target.memory_mb + current.overhead_mb)
-    size = replace(target, memory_mb=memory_mb, instances=current.charge.amounts.instances)
+    disk_gb = target.disk_gb + current.data_gb
+    size = replace(target, memory_mb=memory_mb, disk_gb=disk_gb, instances=current.charge.amounts.instances)
     body = request_body(ctx, current, Reason.RESIZE, size)
-    body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
+    body["cpu_features"] = scarce_cpu_features(ctx, current.instance)
     if resources is not None:
         body["custom_resources"] = dict(resources)
     if hardware_options is not None:
@@ -133,7 +140,7 @@ def leaving_request(
     body = request_body(ctx, current, reason, current.charge.size)
     body["destinations"] = None if destinations is None else list(destinations)
     if reason is Reason.MIGRATE:  # an evacuated guest boots anew
-        body["cpu_features"] = _scarce_cpu_features(ctx, current.instance)
+        body["cpu_features"] = scarce_cpu_features(ctx, current.instance)
     source = None if body.get("arch") else node_registry.get(ctx.database, current.node)
     if source:
         body["arch"] = effective_arch(source.arch)  # the guest now has the architecture of its node
@@ -142,7 +149,7 @@ def leaving_request(
     return parse_placement_request(body)
 
 
-def _scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
+def scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
     """Return those of the guest's CPU features that some node lacks.
 
     The request is stored and shown. Among equal nodes it so stays short, and release 0.1.0 can read it.
@@ -169,7 +176,7 @@ def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
 
 
 def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: Amounts) -> dict[str, Any]:
-    """`size` includes the instance's overhead, its dedicated vCPUs and its huge pages."""
+    """`size` is that of a charge: with the overhead, the dedicated vCPUs, the huge pages and `data_gb`."""
     body = original_request(ctx, current.instance)
     placement = dict(body.get("placement") or {})
     if reason is not Reason.RESIZE or placement.get("node") != current.node:
@@ -192,7 +199,7 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
         "reason": str(reason),
         "cpus": size.cpus,
         "memory_mb": max(1, size.memory_mb - overhead_mb),
-        "disk_gb": size.disk_gb,
+        "disk_gb": max(0, size.disk_gb - current.data_gb),
         "gpus": current.charge.gpus.count,
         "gpu_kind": current.charge.gpus.kind,
         "gpu_profile": current.charge.gpus.profile,
@@ -206,7 +213,7 @@ def resize_plan(ctx: Context, current: ChargedInstance, on: Candidate) -> Plan:
     if on.node_id != current.charge.node_id:
         return move_plan(current, Reason.RESIZE, on)
     uuid = current.instance.uuid
-    size = on.charge.size - Amounts(memory_mb=current.overhead_mb)
+    size = on.charge.size - Amounts(memory_mb=current.overhead_mb, disk_gb=current.data_gb)
     demand_per_vcpu = ctx.configuration().scheduler_demand_per_vcpu
     charge = ResizeCharge.of(on.charge, demand_per_vcpu=demand_per_vcpu, sets_resources=True)
     return Plan(

@@ -29,6 +29,7 @@ from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.migration_destinations import allowed_destinations
+from fleet.services.operations.submit import require_confirmed
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
@@ -241,6 +242,8 @@ def _foresee_group(
         try:
             queue = operations.unfinished(ctx.database, move.instance_uuid)
             require_place_in_queue(OperationKind.MIGRATE, queue)
+            if instance := instances.get(ctx.database, move.instance_uuid):
+                require_confirmed(instance, queue)
         except (Conflict, RateLimited) as error:
             return _all_waiting(group, move, error.detail), []
         try:

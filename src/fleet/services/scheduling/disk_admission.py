@@ -1,0 +1,99 @@
+"""Admitting more disk for an instance. To placement this is a resize that may not leave its node."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import Final
+
+from fleet.ledger.capacity import disk_charges
+from fleet.ledger.nodes import abilities
+from fleet.ledger.plan import Outdated, Plan
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.admission import Stage
+from fleet.model.data_disks import as_stored
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.request import PlacementRequest, Reason, parse_placement_request
+from fleet.model.resources import Amounts
+from fleet.placement.moves.receivers import Way, can_receive
+from fleet.placement.pipeline import decide
+from fleet.placement.snapshot import Snapshot
+from fleet.services.base.context import Context
+from fleet.services.scheduling import reschedule
+from fleet.services.scheduling.decided import Candidate
+from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
+
+NODES_NAMED_MAX: Final = 5
+_GUARDS_OF_FLEET: Final = frozenset({Stage.CLAIM, Stage.CLUSTER, Stage.RESERVE})
+
+
+def admit_disks(
+    ctx: Context,
+    instance: InstanceView,
+    data_disks: Sequence[Disk],
+    unconfirmed: Collection[str],
+    rest: Plan,
+    *,
+    names_nodes: bool = False,
+) -> Chosen | Refusal | Outdated:
+    """Give the instance these data disks, which are more or larger than its present ones, and write `rest` with them.
+
+    `names_nodes`: the caller may learn which other nodes have room.
+    """
+    current = reschedule.subject(ctx, instance.uuid)
+    if current.instance.updated_at_us != instance.updated_at_us:
+        return Outdated("instance")
+    request, added = growth_request(ctx, current, data_disks)
+    charging = disk_charges.plan_for(ctx.database, instance, data_disks, unconfirmed)
+
+    def make_plan(on: Candidate) -> Plan:
+        return replace(
+            rest,
+            charge=charging.charge,
+            guards=replace(on.guards, rules=None),  # rules apply only to a new node
+            changes=(*charging.changes, *rest.changes),
+            decision=on.decision,
+        )
+
+    chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan)
+    if isinstance(chosen, Refusal):
+        refusal = replace(chosen, remedies=None)  # they are those of a resize, which may move its guest
+        return with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
+    if isinstance(chosen, Chosen) and chosen.decision_id is None:  # another request has just added as much
+        return Outdated("instance")
+    return chosen
+
+
+def growth_request(
+    ctx: Context, current: ChargedInstance, data_disks: Sequence[Disk]
+) -> tuple[PlacementRequest, Amounts]:
+    """Return the placement request, and what it adds to the amounts of the charge."""
+    body = reschedule.request_body(ctx, current, Reason.RESIZE, current.charge.size)
+    body["cpu_features"] = reschedule.scarce_cpu_features(ctx, current.instance)
+    body["data_disks"] = as_stored(data_disks)
+    body["destinations"] = [current.node]
+    added = Amounts(disk_gb=gb_by_pool(data_disks)[DEFAULT_POOL] - current.data_gb)
+    return parse_placement_request(body), added
+
+
+def with_nodes_with_room(
+    ctx: Context, current: ChargedInstance, request: PlacementRequest, refusal: Refusal
+) -> Refusal:
+    """Name the best nodes that could take the whole instance with its new disks, unless no other node can help."""
+    is_of_fleet = refusal.stage == "failure_reserve" or refusal.extra.get("failing_stage") in _GUARDS_OF_FLEET
+    if is_of_fleet or refusal.code == "placement_busy":
+        return refusal
+    nodes = {node.name: node for node in abilities.listing(ctx.database)}
+    home = nodes.pop(current.node, None)
+    receivers = [name for name, node in nodes.items() if home and can_receive(home, node, Way.MIGRATE)]
+    unpinned = request.placement.model_copy(update={"node": None})
+    elsewhere = request.model_copy(update={"destinations": receivers, "placement": unpinned})
+    frame = ctx.snapshots.with_mix(ctx.snapshots.peek().frame, [request.strategy])
+    neighbours = ctx.neighbours.seen(frame, elsewhere, fresh_since=ctx.elapsed())
+    if neighbours is not None:
+        frame = frame.with_instances(neighbours)
+    decision = decide(elsewhere, Snapshot(frame), ctx.seed())
+    names = [frame.nodes.names[at] for at in decision.ranked_indices[:NODES_NAMED_MAX]]
+    advice = "no other node can take the instance with these disks"
+    if names:
+        advice = f"there is room on {', '.join(names)}, so migrate the instance first"
+    return replace(refusal, detail=f"{refusal.detail}; {advice}", extra={**refusal.extra, "nodes_with_room": names})
