@@ -26,6 +26,7 @@ from fleet.api.routers import (
     attach,
     backtests,
     claims,
+    data_disks,
     decisions,
     disk_snapshots,
     fencings,
@@ -65,6 +66,7 @@ THREADS: Final = 8
 _ROUTERS: Final = (
     node_calls,
     instances,
+    data_disks,
     placements,
     nodes,
     namespaces,

@@ -68,7 +68,8 @@ async def _view_for(scope: Scope, status: int) -> View | None:
     if caller is None or caller.is_admin:
         return None
     path = scope["route"].path  # the template, because a key or an instance may be called `events`
-    may_be_refusal = status >= 400 and scope["method"] == "POST" and path.startswith(("/instances", "/sf/instances"))
+    may_place = scope["method"] == "POST" or path == "/instances/{uuid}/disks/{name}"
+    may_be_refusal = status >= 400 and may_place and path.startswith(("/instances", "/sf/instances"))
     if not (describes_placements(path) or may_be_refusal) or scope.get(CODE_IN_SCOPE) == "database_unavailable":
         return None
     configuration = await run_sync(scope["app"].state.context.configuration)

@@ -119,13 +119,13 @@ def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str
     return {**content, "warnings": list(warnings)} if warnings else content
 
 
-def _sees_nodes(ctx: Context, caller: Caller) -> bool:
+def sees_nodes(ctx: Context, caller: Caller) -> bool:
     return caller.is_admin or ctx.configuration().show_nodes_to_tenants
 
 
 def _answers(ctx: Context, caller: Caller, views: list[InstanceView]) -> list[InstanceAnswer]:
     held = hardware_map.of_instances(ctx.database, views)
-    if held and not _sees_nodes(ctx, caller):
+    if held and not sees_nodes(ctx, caller):
         held = {}
     return [instance_answer(view, held.get(view.uuid)) for view in views]
 
@@ -247,7 +247,7 @@ def instance_events(
 @reads_only
 def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
     """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
-    hide_nodes = not _sees_nodes(ctx, caller)
+    hide_nodes = not sees_nodes(ctx, caller)
     return json_response(why(ctx, visible_instance(ctx, caller, uuid), expected, hide_nodes=hide_nodes).model_dump())
 
 
@@ -377,7 +377,7 @@ async def migrate(
         if isinstance(to, Refusal):
             return refused(to)
         seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
-        shown = to if _sees_nodes(ctx, caller) else None
+        shown = to if sees_nodes(ctx, caller) else None
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
         return json_response(_with_warnings(content, forecast.warnings(instance.uuid)))
 

@@ -1,0 +1,43 @@
+"""The requests that change a data disk, and their answer."""
+
+from typing import Self
+
+from pydantic import Field, model_validator
+
+from fleet.api.instance_schemas import DataDiskAnswer
+from fleet.api.schemas import ResponseModel, ShownState
+from fleet.model.body_problems import StrictModel
+from fleet.model.data_disks import DataDisk, DiskSize
+
+
+class AddDiskBody(DataDisk):
+    """An empty disk. The guest finds it at `/dev/disk/by-id/virtio-NAME`."""
+
+    size_gb: DiskSize
+    dry_run: bool = Field(default=False, description="Check the request and the room, and change nothing")
+
+
+class UpdateDiskBody(StrictModel):
+    """Omitted fields stay unchanged."""
+
+    size_gb: DiskSize | None = Field(None, description="A disk only grows")
+    snapshot: bool | None = Field(None, description="False: later snapshots leave it out")
+    dry_run: bool = Field(default=False, description="Check the request and the room, and change nothing")
+
+    @model_validator(mode="after")
+    def _check_fields(self) -> Self:
+        if self.size_gb is None and self.snapshot is None:
+            raise ValueError("needs size_gb or snapshot")
+        return self
+
+
+class DiskChangeAnswer(ResponseModel, json_schema_serialization_defaults_required=False):
+    uuid: str
+    state: ShownState
+    operation_id: str | None = Field(description="null if nothing is left to do")
+    disk: DataDiskAnswer
+    needs_restart: bool | None = Field(
+        description="Whether the running guest has no free port, and so gets the disk at its next start or reboot. "
+        "null: not known yet; the operation then ends with the step `next_start` if that is so"
+    )
+    warnings: list[str] = Field([], description="Present if `SURVIVE` cannot protect the instance")

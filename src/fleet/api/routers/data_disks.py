@@ -1,0 +1,109 @@
+"""`/instances/{uuid}/disks`."""
+
+from typing import Any, Final
+
+from anyio import sleep
+from anyio.to_thread import run_sync
+from fastapi import Request
+from starlette.responses import Response
+
+from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, RetryKeyDep
+from fleet.api.disk_schemas import AddDiskBody, DiskChangeAnswer, UpdateDiskBody
+from fleet.api.problems import errors
+from fleet.api.quotas import ExplainQuota
+from fleet.api.read_only import has_dry_run
+from fleet.api.routers.instances import POLL_SECONDS, refusal_response, sees_nodes
+from fleet.api.routing import make_router
+from fleet.api.schemas import json_response
+from fleet.services.access.authentication import Caller
+from fleet.services.base.context import Context
+from fleet.services.base.idempotency import RetryKey
+from fleet.services.explaining.disk_dry_run import foresee
+from fleet.services.operations.disk_requests import (
+    AddDisk,
+    ChangingDisk,
+    DiskRequest,
+    RemoveDisk,
+    UpdateDisk,
+    change_disk,
+    finished_add,
+)
+from fleet.services.scheduling.place import Refusal
+
+router = make_router("instances", "/instances")
+PORT_WAIT_SECONDS: Final = 5
+ACCEPTED: Final[dict[str, Any]] = {"status_code": 202, "response_model": DiskChangeAnswer}
+AT_ONCE: Final[dict[int | str, Any]] = {
+    200: {"model": DiskChangeAnswer, "description": "A dry run, or nothing is left to do"}
+}
+
+
+@router.post(
+    "/{uuid}/disks", operation_id="instance_disk_add", responses=AT_ONCE | errors(404, 409, 422, 507), **ACCEPTED
+)
+@has_dry_run
+async def add_disk(
+    request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, key: RetryKeyDep, body: AddDiskBody
+) -> Response:
+    """Add an empty data disk on the instance's node. A refusal names the nodes that have room.
+
+    The answer waits up to 5 s, to say whether a running guest has a free port. A sleeping guest is restored first.
+    """
+    wanted = AddDisk(body.disk)
+    if body.dry_run:
+        return await _dry_run(request, ctx, caller, uuid, wanted)
+    result = await run_sync(_change, ctx, caller, uuid, wanted, key)
+    for _ in range(round(PORT_WAIT_SECONDS / POLL_SECONDS)):
+        if isinstance(result, Refusal) or result.needs_restart is not None:
+            break
+        await sleep(POLL_SECONDS)
+        result = await run_sync(finished_add, ctx.database, result) or result
+    return await run_sync(_response, ctx, result)
+
+
+@router.patch(
+    "/{uuid}/disks/{name}", operation_id="instance_disk_update", responses=AT_ONCE | errors(404, 409, 507), **ACCEPTED
+)
+@has_dry_run
+async def update_disk(
+    request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, name: str, body: UpdateDiskBody
+) -> Response:
+    """Grow a data disk on the instance's node, or change whether snapshots hold it. The latter needs no operation."""
+    wanted = UpdateDisk(name, body.size_gb, body.snapshot)
+    if body.dry_run:
+        return await _dry_run(request, ctx, caller, uuid, wanted)
+    return await run_sync(lambda: _response(ctx, _change(ctx, caller, uuid, wanted, None)))
+
+
+@router.delete("/{uuid}/disks/{name}", operation_id="instance_disk_remove", responses=errors(404, 409, 422), **ACCEPTED)
+def remove_disk(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, name: str, key: RetryKeyDep) -> Response:
+    """Remove a data disk and destroy its data. A protected instance is refused.
+
+    If a running guest does not release the disk within 60 s, the operation fails and the disk stays.
+    """
+    return _response(ctx, _change(ctx, caller, uuid, RemoveDisk(name), key))
+
+
+def _change(
+    ctx: Context, caller: Caller, uuid: str, wanted: DiskRequest, key: RetryKey | None
+) -> ChangingDisk | Refusal:
+    return change_disk(
+        ctx, uuid, caller.scope, wanted, retry_key=key, names_nodes=sees_nodes(ctx, caller), by=caller.by
+    )
+
+
+async def _dry_run(request: Request, ctx: Context, caller: Caller, uuid: str, wanted: DiskRequest) -> Response:
+    def preview() -> Response:
+        return _response(ctx, foresee(ctx, uuid, caller.scope, wanted, names_nodes=sees_nodes(ctx, caller)))
+
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await quota.run(caller.namespace, preview)
+
+
+def _response(ctx: Context, result: ChangingDisk | Refusal) -> Response:
+    if isinstance(result, Refusal):
+        return refusal_response(ctx, result)
+    content = DiskChangeAnswer.of(result).model_dump(exclude=None if result.warnings else {"warnings"})
+    if result.operation_id is None:
+        return json_response(content)
+    return json_response(content, 202, {"Location": f"/operations/{result.operation_id}"})
