@@ -119,9 +119,7 @@ class GuestWatcher:
         """Whether no guest of the last poll has other disks, or disks of another size, than the ledger says."""
         managed = [guest for guest in self.report.guests if not guest.adopted and guest.uuid in self._domains]
         real = self.driver.disk_sizes() if any(guest.disk_gb or guest.data_disks for guest in managed) else {}
-        return all(
-            _has_listed_disks(guest, self._domains[guest.uuid], real_gb.get(guest.uuid, {})) for guest in managed
-        )
+        return all(_has_listed_disks(guest, self._domains[guest.uuid], real.get(guest.uuid, {})) for guest in managed)
 
     def expect_change(self) -> bool:
         """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""

@@ -1,0 +1,242 @@
+"""Data disks from their routes to a simulated node. `tests/overlap` has the changes that other work interrupts."""
+
+from dataclasses import asdict, replace
+
+import pytest
+
+from fleet.agent.dispatch import carry_out
+from fleet.agent.domain_reports import Comparison
+from fleet.agent.guests import GuestWatcher
+from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated_state import read_state
+from fleet.ledger.checks.verify import verify
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import cluster_config, instances, operations
+from fleet.model.disks import Disk
+from fleet.model.storage_pools import PoolSample
+from fleet.services.access.authentication import Caller
+from fleet.services.operations.disk_requests import AddDisk, change_disk
+from fleet.services.operations.wait_queue import WaitQueue
+from tests.support import claim_setup, fleet_setup, placement_setup
+from tests.support.api_client import client_for
+from tests.support.attempts import finish_operations, worker_of
+
+DATA = Disk("data", 10)
+ARCHIVE = Disk("archive", 20, "bulk")
+LOGS = Disk("logs", 5)
+
+
+class Site:
+    """The instance db is on the node `small`. The node `large` is empty."""
+
+    def __init__(self, db, folder):
+        self.db = db
+        self.ctx = placement_setup.context(db)
+        self.drivers = {name: simulated_hypervisor(folder, name) for name in ("small", "large")}
+        self.worker = worker_of(self.ctx, self.drivers.__getitem__)
+        self.client = client_for(self.ctx, lambda: Caller(namespace=fleet_setup.NAMESPACE, key="owner"))
+        self.small_id = self.add_node("small", 50)
+        self.uuid = self.create(DATA, ARCHIVE, name="db").uuid
+        finish_operations(db, self.worker, self.uuid)
+        self.add_node("large", 500)
+
+    def add_node(self, name, size_gb):
+        node_id = fleet_setup.register(self.db, name, backend="simulated")
+        pools = {"bulk": asdict(PoolSample(total_gb=size_gb, free_gb=size_gb, foreign_gb=0))}
+        fleet_setup.publish(self.db, name, cpus=8, cpu_max_per_instance=8, disk_gb=size_gb, storage_pools=pools)
+        self.ctx.snapshots.refresh()
+        return node_id
+
+    def create(self, *disks, **fields):
+        return placement_setup.created(self.ctx, disk_gb=2, data_disks=list(map(asdict, disks)), **fields)
+
+    def configure(self, key, value):
+        cluster_config.store(self.db, key, value)
+        self.ctx.configuration.forget()
+        self.ctx.snapshots.refresh()
+
+    def call(self, method, path, status=202, key=None, **body):
+        headers = {"Idempotency-Key": key} if key else {}
+        response = self.client.request(method, f"/instances/{self.uuid}{path}", json=body or None, headers=headers)
+        assert response.status_code == status, response.text
+        return response.json()
+
+    def files(self, node):
+        files = read_state(self.drivers[node].path).data_files.get(self.uuid, {})
+        return {(disk.name, disk.size_gb, disk.pool) for disk in files.values()}
+
+    def ends_with(self, *disks):
+        finish_operations(self.db, self.worker, self.uuid)
+        instance = instances.get(self.db, self.uuid)
+        assert (instance.data_disks, instance.unconfirmed_disks) == (disks, ())
+        assert self.files(instance.node) == {(disk.name, disk.size_gb, disk.pool) for disk in disks}
+        assert not verify(self.db).differences
+        return instance
+
+
+@pytest.fixture
+def site(db, tmp_path):
+    site = Site(db, tmp_path)
+    with site.client:
+        yield site
+
+
+def test_changes_of_different_disks_queue_and_a_delete_takes_all_disks(site):
+    added = site.call("POST", "/disks", **asdict(LOGS))
+    site.call("PATCH", "/disks/archive", size_gb=50)
+    site.call("DELETE", "/disks/data")
+
+    assert (added["disk"], added["needs_restart"]) == (asdict(LOGS), False)
+    assert site.call("DELETE", "/disks/logs", 409)["operation"] == added["operation_id"]
+    site.call("POST", "/migrate", 409)
+    instance = site.ends_with(replace(ARCHIVE, size_gb=50), LOGS)
+    assert site.drivers["small"].domains()[0].request["data_disks"] == instance.request["data_disks"]
+
+    site.call("DELETE", "")
+    finish_operations(site.db, site.worker, site.uuid)
+    assert site.files("small") == set()
+
+
+def test_repeated_request_gets_its_first_operation(site):
+    added = site.call("POST", "/disks", key="add", **asdict(LOGS))
+    assert site.call("POST", "/disks", **asdict(LOGS)) == added
+    removed = site.call("DELETE", "/disks/data", key="remove")
+    site.ends_with(ARCHIVE, LOGS)
+    site.call("POST", "/disks", **asdict(DATA))
+
+    assert site.call("POST", "/disks", key="add", **asdict(LOGS)) == added
+    assert site.call("DELETE", "/disks/data", key="remove") == removed
+    site.call("PATCH", "/disks/logs", 200, size_gb=5)
+    site.call("PATCH", "/disks/logs", 200, snapshot=False)
+    site.ends_with(ARCHIVE, replace(LOGS, snapshot=False), DATA)
+
+
+def test_invalid_input_and_dry_runs_change_nothing(site):
+    assert "has a disk data already" in site.call("POST", "/disks", 400, **asdict(DATA))["detail"]
+    assert "did you mean bulk?" in site.call("POST", "/disks", 400, name="x", size_gb=1, pool="bluk")["detail"]
+    assert "size_gb" in site.call("POST", "/disks", 400, name="x")["detail"]
+    assert "cannot shrink" in site.call("PATCH", "/disks/data", 400, size_gb=9)["detail"]
+    assert "fleet instance resize db --disk" in site.call("PATCH", "/disks/root", 400, size_gb=9)["detail"]
+    assert "did you mean data?" in site.call("DELETE", "/disks/dta", 404)["detail"]
+    site.call("POST", "/disks", 200, dry_run=True, **asdict(LOGS))
+    site.call("PATCH", "/disks/data", 200, dry_run=True, size_gb=11, snapshot=False)
+    site.call("PATCH", "", 200, protected=True)
+    assert site.call("DELETE", "/disks/data", 409)["code"] == "instance_protected"
+    site.ends_with(DATA, ARCHIVE)
+
+    for number in range(6):
+        site.call("POST", "/disks", name=f"d{number}", size_gb=1)
+    assert "at most 8" in site.call("POST", "/disks", 400, **asdict(LOGS))["detail"]
+
+
+def test_guests_that_fleet_cannot_change_are_refused(site):
+    node_registry.report_worker(site.db, "small", {"version": "9.0", "features": []})
+    assert "upgrade it" in site.call("POST", "/disks", 409, **asdict(LOGS))["detail"]
+    fleet_setup.execute(site.db, "UPDATE instances SET origin = 'adopted'")
+    assert "adopted" in site.call("POST", "/disks", 409, **asdict(LOGS))["detail"]
+    site.uuid = site.create(external=True).uuid
+    assert "external" in site.call("POST", "/disks", 409, **asdict(LOGS))["detail"]
+    fleet_setup.execute(site.db, "UPDATE instances SET namespace = 'other'")
+    site.call("POST", "/disks", 404, **asdict(LOGS))
+
+
+def test_refusal_names_nodes_with_room_unless_they_are_hidden(site):
+    requests = [(f"/disks/{name}", dry_run) for name in ("data", "archive") for dry_run in (False, True)]
+    for path, dry_run in requests:
+        refusal = site.call("PATCH", path, 507, size_gb=51, dry_run=dry_run)
+        assert "there is room on large" in refusal["detail"]
+    assert site.call("POST", "/disks", 507, name="x", size_gb=490, pool="bulk")["nodes_with_room"] == []
+
+    site.configure("SHOW_NODES_TO_TENANTS", "false")
+    for path, dry_run in requests:
+        text = str(site.call("PATCH", path, 507, size_gb=51, dry_run=dry_run))
+        assert "large" not in text
+        assert "small" not in text
+    site.ends_with(DATA, ARCHIVE)
+
+
+def test_hard_claim_refuses_a_growth(site):
+    site.configure("CLAIM_ENFORCEMENT", "hard")
+    claim_setup.granted(site.db, fleet_setup.NAMESPACE, 2, 1024, 13)
+
+    site.call("PATCH", "/disks/data", 403, size_gb=12, dry_run=True)
+    assert "nodes_with_room" not in site.call("PATCH", "/disks/data", 403, size_gb=12)
+    site.call("PATCH", "/disks/data", size_gb=11)
+
+
+def test_growth_that_no_other_node_could_restart_is_refused(site):
+    site.call("POST", "/migrate")
+    site.ends_with(DATA, ARCHIVE)
+    site.create(ARCHIVE, placement={"node": "small"})
+    site.configure("SURVIVE", "node")
+
+    assert "SURVIVE=node" in site.call("PATCH", "/disks/archive", 507, size_gb=31)["detail"]
+    site.call("PATCH", "/disks/archive", size_gb=30)
+
+
+def test_two_adds_of_one_size_that_race_are_both_charged(site):
+    other = replace(LOGS, name="other")
+    ctx = placement_setup.overtaken(site.ctx, lambda: change_disk(site.ctx, site.uuid, None, AddDisk(other)))
+
+    change_disk(ctx, site.uuid, None, AddDisk(LOGS))
+
+    site.ends_with(DATA, ARCHIVE, other, LOGS)
+
+
+def test_resize_changes_only_the_root_disk_in_place_and_with_a_move(site):
+    for disk_gb, node in ((40, "small"), (41, "large")):
+        site.call("POST", "/resize", disk_gb=disk_gb)
+
+        instance = site.ends_with(DATA, ARCHIVE)
+        assert (instance.disk_gb, instance.node) == (disk_gb, node)
+
+
+def test_waiting_create_gets_its_disks(site):
+    huge = replace(ARCHIVE, size_gb=400)
+    site.create(huge)
+    site.uuid = site.create(DATA, huge, wait_for_capacity_seconds=600).uuid
+    site.drivers["huge"] = simulated_hypervisor(site.drivers["small"].path.parent, "huge")
+    site.add_node("huge", 600)
+
+    WaitQueue(site.ctx).advance()
+
+    assert site.ends_with(DATA, huge).node == "huge"
+
+
+def test_redirected_create_takes_its_disks_along(site):
+    made = site.create(DATA, ARCHIVE)
+    site.uuid = made.uuid
+
+    placement_setup.redirected(site.db, site.ctx, made)
+
+    assert site.ends_with(DATA, ARCHIVE).node != made.node
+
+
+def test_watcher_compares_all_disks(site):
+    driver = site.drivers["small"]
+    watcher = GuestWatcher(site.worker.control, "small", driver)
+
+    def matches():
+        watcher.poll()
+        return watcher.match_disks()
+
+    assert matches()
+    driver.add_disk(site.uuid, LOGS)
+    assert not matches()
+    added = site.call("POST", "/disks", **asdict(LOGS))
+    assert matches()  # while the disk is unconfirmed
+    driver.grow_disk(site.uuid, "archive", 21)
+    assert not matches()
+
+    assert carry_out(site.worker, added["operation_id"]) == "failed"
+    assert ("logs", 5, "default") in site.files("small")  # it may hold data
+
+
+def test_guest_that_keeps_ejecting_a_disk_gets_three_repairs(site):
+    comparison = Comparison(site.worker.control, site.worker.hypervisor_of, list, writes_records=True)
+    for _ in range(5):
+        site.drivers["small"].release_disk(site.uuid, "data")
+        comparison.compare([site.small_id])
+        site.ends_with(DATA, ARCHIVE)
+
+    assert [operation.kind for operation in operations.listing(site.db, 9)].count("repair_disks") == 3
