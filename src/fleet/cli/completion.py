@@ -25,6 +25,10 @@ def snapshots(ctx: typer.Context, incomplete: str) -> list[str]:
     return _names(ctx, "/snapshots")
 
 
+def pools(ctx: typer.Context, incomplete: str) -> list[str]:
+    return _names(ctx, "/storage-pools")
+
+
 def strategies() -> list[str]:
     """List the strategies that are installed on this machine, without importing them."""
     from importlib.metadata import entry_points

@@ -36,7 +36,7 @@ from fleet.client.response import Response
 
 if TYPE_CHECKING:
     from fleet.client.client import Client
-    from fleet.client.instances import Accepted, InstanceChanges, InstanceFields
+    from fleet.client.instances import Accepted, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
         Claim,
         ConsoleText,
@@ -80,6 +80,7 @@ __all__ = [
     "ConsoleText",
     "ConstraintsBroken",
     "DataDisk",
+    "DiskChange",
     "Event",
     "Explanation",
     "Forbidden",

@@ -108,6 +108,12 @@ class Accepted:
         return Instance.of(self._session.get(instance_path(self.uuid)))
 
 
+class DiskChange(Accepted):
+    def needs_restart(self) -> bool:
+        """Say whether the running guest gets an added disk only at its next start. Ask after `wait`."""
+        return self.operation_id is not None and Operations(self._session).get(self.operation_id).step == "next_start"
+
+
 class Instances:
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -195,6 +201,40 @@ class Instances:
             huge_pages_mb=huge_pages_mb,
         )
 
+    def add_disk(
+        self,
+        instance: InstanceReference,
+        name: str,
+        *,
+        size_gb: int,
+        pool: str | None = None,
+        snapshot: bool = True,
+        dry_run: bool = False,
+    ) -> DiskChange:
+        """Add a blank disk, which must fit on the instance's node. With `snapshot=False`, snapshots leave it out."""
+        body = without_none(name=name, size_gb=size_gb, pool=pool, snapshot=snapshot, dry_run=dry_run)
+        answer = self._place(f"{instance_path(instance)}/disks", body)
+        return DiskChange(self._session, answer, _name_of(instance))
+
+    def update_disk(
+        self,
+        instance: InstanceReference,
+        name: str,
+        *,
+        size_gb: int | None = None,
+        snapshot: bool | None = None,
+        dry_run: bool = False,
+    ) -> DiskChange:
+        """Grow a data disk, or choose whether future snapshots hold it."""
+        body = without_none(size_gb=size_gb, snapshot=snapshot, dry_run=dry_run)
+        answer = self._session.request("PATCH", _disk_path(instance, name), body)
+        return DiskChange(self._session, answer, _name_of(instance))
+
+    def remove_disk(self, instance: InstanceReference, name: str) -> DiskChange:
+        """Delete a data disk with all its data, once the guest has released it."""
+        answer = self._session.request("DELETE", _disk_path(instance, name))
+        return DiskChange(self._session, answer, _name_of(instance))
+
     def migrate(self, instance: InstanceReference, *, node: str | None = None) -> Accepted:
         """Move it to the best other node. Only the admin can name one."""
         return self._act(instance, "migrate", without_none(node=node), DISK_WAIT_SECONDS)
@@ -213,12 +253,12 @@ class Instances:
         return self._act(instance, "reboot", {"hard": True} if hard else None)
 
     def fork(self, instance: InstanceReference, *, name: str | None = None) -> Accepted:
-        """Create an instance on the same node from a copy of this one's disk."""
+        """Create an instance on the same node from a copy of this one's disks."""
         answer = self._place(f"{instance_path(instance)}/fork", without_none(name=name))
         return Accepted(self._session, answer, name or f"{_name_of(instance)}-fork", DISK_WAIT_SECONDS)
 
     def restore(self, instance: InstanceReference, snapshot: str) -> Accepted:
-        """Replace the disk of a stopped instance with a snapshot."""
+        """Replace the disks of a stopped instance with those that a snapshot has."""
         return self._act(instance, "restore", {"snapshot": snapshot}, DISK_WAIT_SECONDS)
 
     def delete(self, instance: InstanceReference, *, delete_disks: bool = False) -> Accepted:
@@ -308,6 +348,10 @@ def reference_of(instance: InstanceReference) -> str:
 
 def instance_path(instance: InstanceReference) -> str:
     return f"/instances/{segment(reference_of(instance))}"
+
+
+def _disk_path(instance: InstanceReference, name: str) -> str:
+    return f"{instance_path(instance)}/disks/{segment(name)}"
 
 
 def _name_of(instance: InstanceReference) -> str:

@@ -3,6 +3,7 @@
 | request                         | after a lost answer                                       |
 |---------------------------------|-----------------------------------------------------------|
 | DELETE of an instance by name   | not sent again: a new instance may have the name by then  |
+| DELETE of a disk                | sent again only with its key, for the same reason         |
 | GET, PUT, PATCH, other DELETEs  | sent again: it names the state that it wants              |
 | a POST in `HARMLESS`            | likewise                                                  |
 | a POST in `KEYED`, with its key | sent again: the API repeats its first answer              |
@@ -17,7 +18,7 @@ from urllib.parse import quote, urlencode
 from fleet.client.errors import InvalidArgument
 
 KEYED: Final = re.compile(
-    r"/instances(/[^/]+/(fork|snapshots))?"
+    r"/instances(/[^/]+/(disks|fork|snapshots))?"
     r"|/images"
     r"|/nodes(/[^/]+/token)?"
     r"|/auth/namespaces(/[^/]+/(claims|keys|keys/[^/]+/rotate))?"
@@ -26,17 +27,19 @@ HARMLESS: Final = re.compile(
     r"/auth|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
     r"|/snapshot-imports(/check|/[^/]+/complete)?"
 )
+DISK: Final = re.compile(r"/instances/[^/]+/disks/[^/]+")
 INSTANCE_BY_NAME: Final = re.compile(r"/instances/(?![0-9a-f-]{36}$)[^/]+")
 
 
 def honours_key(method: str, path: str) -> bool:
-    return method == "POST" and KEYED.fullmatch(path.partition("?")[0]) is not None
+    keyed = {"POST": KEYED, "DELETE": DISK}.get(method)
+    return keyed is not None and keyed.fullmatch(path.partition("?")[0]) is not None
 
 
 def is_repeatable(method: str, path: str, *, has_key: bool) -> bool:
     route = path.partition("?")[0]
     if method == "DELETE":
-        return not INSTANCE_BY_NAME.fullmatch(route)
+        return has_key if DISK.fullmatch(route) else not INSTANCE_BY_NAME.fullmatch(route)
     if method != "POST" or HARMLESS.fullmatch(route):
         return True
     return has_key and honours_key(method, path)

@@ -29,6 +29,12 @@ def test_delete_of_an_instance_is_repeated_only_by_uuid():
     assert not is_repeatable("DELETE", "/instances/web?delete_disks=true", has_key=False)
 
 
+def test_removal_of_a_disk_is_repeated_only_with_its_key():
+    assert honours_key("DELETE", "/instances/db/disks/logs")
+    assert is_repeatable("DELETE", "/instances/db/disks/logs", has_key=True)
+    assert not is_repeatable("DELETE", "/instances/db/disks/logs", has_key=False)
+
+
 def test_name_cannot_address_another_route(client, api):
     client.images.delete("a/../b?c")
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
+from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, print_explanation
 from fleet.cli.console_log import print_log
 from fleet.cli.durations import duration_option
@@ -32,6 +33,7 @@ from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
 
 app = CommandGroup()
+app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
 EXAMPLES: Final = """Examples:
 
@@ -314,7 +316,7 @@ def migrate(
     to: Annotated[str | None, Option(help="The new node; default: the best", autocompletion=completion.nodes)] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the destination and the expected duration")] = False,
 ) -> None:
-    """Move an instance and its disk to another node. A running guest keeps running."""
+    """Move an instance and its disks to another node. A running guest keeps running."""
     if dry_run:
         preview = cli.api.request("POST", f"{instance_path(instance)}/migrate", {"node": to, "dry_run": True})
         _warn(cli, preview)
@@ -373,7 +375,7 @@ def fork(
     name: Annotated[str | None, Option(help="The name of the copy; default: the source's name and -fork")] = None,
     force: Annotated[bool, Option("--force", help="Fork even if the node has no room (admin only; recorded)")] = False,
 ) -> None:
-    """Start a new instance on the same node from a copy of an instance's disk. The source is not interrupted."""
+    """Start a new instance on the same node from a copy of an instance's disks. The source is not interrupted."""
     try:
         created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
     except ApiError as refusal:

@@ -1,0 +1,162 @@
+"""`fleet instance disk`."""
+
+import sys
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+from typer import Argument, Option
+
+from fleet.cli import completion
+from fleet.cli.flags import CommandGroup
+from fleet.cli.outcome import CliRefusal, Misused
+from fleet.cli.output import note, warn
+from fleet.cli.session import CliContext
+from fleet.cli.sizes import DISK, NEW_DISK, Change
+from fleet.cli.waiting import WaitOptions, wait_for
+from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.input_errors import shown
+from fleet.model.spelling import suggestion
+
+if TYPE_CHECKING:  # completion loads this module
+    from fleet.client import DataDisk, DiskChange, Instance
+
+app = CommandGroup()
+COLUMNS: Final = ("name", "size_gb", "pool", "snapshot", "state", "device")
+SNAPSHOT: Final = Option("--snapshot/--no-snapshot", help="Whether the instance's snapshots hold this disk")
+InstanceName = Annotated[str, Argument(help="The instance's name or uuid", autocompletion=completion.instances)]
+DiskName = Annotated[str, Argument(help="The disk's name")]
+
+
+@app.command("list")
+def list_disks(cli: CliContext, instance: InstanceName) -> None:
+    """List the disks of an instance, the root disk first."""
+    found = cli.api.instances.get(instance)
+    rows: list[dict[str, Any]] = [{**disk.raw, "device": _device(disk.name)} for disk in found.data_disks]
+    if found.disk_gb:
+        rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": DEFAULT_POOL, "snapshot": True, "device": None})
+    for row in rows:
+        row["state"] = "changing" if row["name"] in found.unconfirmed_disks else "ok"
+    cli.output.listing(rows, COLUMNS, title="disks")
+
+
+@app.command()
+def pools(cli: CliContext) -> None:
+    """List the storage pools that a disk can be in."""
+    cli.output.listing([{"name": name} for name in cli.api.storage_pools()], ("name",))
+
+
+@app.command()
+def add(
+    cli: CliContext,
+    instance: InstanceName,
+    disk: Annotated[str, Argument(help="The new disk's name: at most 20 of a-z, 0-9 and -")],
+    *,
+    size: Annotated[int, DISK],
+    pool: Annotated[
+        str | None, Option(help="Its storage pool; default: default", autocompletion=completion.pools)
+    ] = None,
+    snapshot: Annotated[bool, SNAPSHOT] = True,
+    waiting: WaitOptions,
+) -> None:
+    """Add a blank disk to a running or stopped instance. The guest finds it at /dev/disk/by-id/virtio-DISK."""
+    change = cli.api.instances.add_disk(instance, disk, size_gb=size, pool=pool, snapshot=snapshot)
+    answer = _follow(cli, instance, change, waiting)
+    if waiting.wait:
+        answer["needs_restart"] = change.needs_restart()
+    if answer["needs_restart"]:
+        advice = (
+            f"The running guest cannot take it, so it gets {_device(disk)} at its next start.\n"
+            f"To apply it now: fleet instance reboot {instance}"
+        )
+    elif answer["state"] == "stopped":
+        advice = f"The guest gets {_device(disk)} at its next start."
+    else:
+        advice = f"Its path in the guest is {_device(disk)}."
+    _report(cli, instance, answer, waiting, f"added, with {size} GiB in pool {answer['disk']['pool']}.\n{advice}")
+
+
+@app.command()
+def resize(
+    cli: CliContext, instance: InstanceName, disk: DiskName, size: Annotated[Any, NEW_DISK], waiting: WaitOptions
+) -> None:
+    """Grow a data disk. Afterwards, grow its file system in the guest."""
+    found = cli.api.instances.get(instance)
+    present_gb = _data_disk(found, disk).size_gb
+    size_gb = present_gb + size.by if isinstance(size, Change) else size
+    change = cli.api.instances.update_disk(found, disk, size_gb=size_gb)
+    answer = _follow(cli, instance, change, waiting)
+    if change.operation_id is None:
+        result = f"unchanged: it has {size_gb} GiB already."
+    else:
+        result = f"grown to {size_gb} GiB.\nTo use the space, grow its file system in the guest."
+    _report(cli, instance, answer, waiting, result)
+
+
+@app.command()
+def update(cli: CliContext, instance: InstanceName, disk: DiskName, snapshot: Annotated[bool, SNAPSHOT]) -> None:
+    """Choose whether future snapshots hold a data disk."""
+    change = cli.api.instances.update_disk(instance, disk, snapshot=snapshot)
+    result = "part of future snapshots." if snapshot else "left out of future snapshots."
+    _report(cli, instance, change.raw, WaitOptions(), result)
+
+
+@app.command()
+def remove(
+    cli: CliContext,
+    instance: InstanceName,
+    disk: DiskName,
+    waiting: WaitOptions,
+    yes: Annotated[bool, Option("--yes", help="Do not ask; required without a terminal")] = False,
+) -> None:
+    """Delete a data disk with all its data. Unmount it in the guest first."""
+    found = cli.api.instances.get(instance)  # its name may pass to another instance during the question
+    doomed = _data_disk(found, disk)
+    if not yes:
+        _confirm_loss(found, doomed)
+    change = cli.api.instances.remove_disk(found, disk)
+    answer = _follow(cli, instance, change, waiting)
+    _report(cli, instance, answer, waiting, "removed.")
+
+
+def _confirm_loss(instance: "Instance", disk: "DataDisk") -> None:
+    loss = f"this destroys all data on disk {disk.name} of {instance.name} ({disk.size_gb} GiB in pool {disk.pool})"
+    if not (sys.stdin and sys.stdin.isatty() and sys.stderr.isatty()):
+        raise Misused(f"{loss}, and there is no terminal to ask", "add --yes if you mean it")
+    warn(loss)
+    note("Remove it? [y/N]")
+    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        raise Misused("nothing was changed")
+
+
+def _data_disk(instance: "Instance", name: str) -> "DataDisk":
+    if name == ROOT:
+        raise Misused("the root disk is no data disk", f"to grow it: fleet instance resize {instance.name} --disk SIZE")
+    disks = {disk.name: disk for disk in instance.data_disks}
+    if name not in disks:
+        detail = f"instance {instance.name} has no disk {shown(name)}{suggestion(name, disks)}"
+        hint = f"List them: fleet instance disk list {instance.name}"
+        raise CliRefusal({"code": "not_found", "detail": detail}, hints=[hint])
+    return disks[name]
+
+
+def _device(name: str) -> str:
+    return f"/dev/disk/by-id/virtio-{name}"
+
+
+def _follow(cli: CliContext, instance: str, change: "DiskChange", waiting: WaitOptions) -> dict[str, Any]:
+    """Return the API's answer; with `--wait`, once the operation is done."""
+    for warning in change.warnings:
+        warn(warning)
+    if not waiting.wait:
+        return change.raw
+    return change.raw | {"state": wait_for(cli, instance, change.raw, waiting)["state"]}
+
+
+def _report(cli: CliContext, instance: str, answer: Mapping[str, Any], waiting: WaitOptions, result: str) -> None:
+    subject = f"Disk {answer['disk']['name']} of {instance}"
+    if not cli.output.is_human:
+        cli.output.record(answer)
+    elif waiting.wait or answer["operation_id"] is None:
+        cli.output.text(f"{subject} is {result}")
+    else:
+        cli.output.text(f"{subject} is being {result}\nProgress: fleet operation show {answer['operation_id']}")
