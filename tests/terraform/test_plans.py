@@ -78,6 +78,38 @@ def test_change_of_cores_or_pages_is_a_resize_that_needs_a_stopped_guest(change,
     assert bool(plan.warnings) == (state == "running")
 
 
+DATA = {"size_gb": 10, "pool": "bulk"}
+
+
+@pytest.mark.parametrize("disks", [None, {"data": DATA | {"snapshot": True}, "logs": None}])
+def test_disks_that_are_left_out_or_respelled_plan_nothing(disks) -> None:
+    assert INSTANCE.plan_update(stored(data_disks={"data": DATA}), config(data_disks=disks)).changed == []
+
+
+@pytest.mark.parametrize(
+    ("disks", "message"),
+    [
+        ({"data": DATA | {"size_gb": 9}}, "cannot shrink"),
+        ({"data": {"size_gb": Unknown}}, "cannot move to default"),
+        ({}, "is protected"),
+        (Unknown, "which disks stay"),
+        ({"data": Unknown}, "which disks stay"),
+    ],
+)
+def test_impossible_or_hidden_change_of_a_disk_fails_the_plan(disks, message) -> None:
+    with pytest.raises(InvalidRequest, match=message):
+        INSTANCE.plan_update(
+            stored(data_disks={"data": DATA}, protected=True), config(data_disks=disks, protected=True)
+        )
+
+
+@pytest.mark.parametrize("change", [{"data_disks": {"data": None}}, {"data_disks": {"new": DATA}}, {"image": "other"}])
+def test_plan_names_the_disk_whose_data_is_lost(change) -> None:
+    (warning,) = INSTANCE.plan_update(stored(data_disks={"data": DATA}), config(**change)).warnings
+
+    assert warning.endswith("all data on disk data (10 GiB)")
+
+
 def test_page_size_is_checked_against_the_memory_once_that_is_known() -> None:
     INSTANCE.check(config(huge_pages_mb=1024, memory_mb=Unknown))
 

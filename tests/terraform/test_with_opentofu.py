@@ -96,6 +96,52 @@ def launching(cluster: Cluster, client: Client, tmp_path: Path) -> Workspace:
     return Workspace(tmp_path, access_to(cluster.api))
 
 
+def with_arguments(*lines: str) -> str:
+    return SMALL.replace("}", "\n".join(["disk_gb = 1", *lines, "}"]))
+
+
+def test_data_disks_change_in_place(client: Client, tofu: Workspace) -> None:
+    def sizes() -> dict[str, int]:
+        return {disk.name: disk.size_gb for disk in client.instances.get(uuid).data_disks}
+
+    tofu.write(with_arguments("protected = true", "data_disks = { data = { size_gb = 1 } }"))
+    tofu.apply()
+    uuid = tofu.uuid("web")
+    tofu.edit("data = { size_gb = 1 }", "logs = { size_gb = 1, snapshot = false }, data = { size_gb = 2 }")
+    assert tofu.apply() == {"fleet_instance.web": "update"}
+    tofu.assert_no_change()
+    tofu.edit("size_gb = 2", "size_gb = 1")
+    assert "cannot shrink" in tofu.fail("plan").words
+
+    tofu.write(with_arguments("protected = true", 'tags = { role = "db" }'))
+    tofu.apply()
+    tofu.write(with_arguments(f'image = "{IMAGE}"'))
+    assert "destroys all data on disk data (2 GiB), disk logs (1 GiB)" in tofu.succeed("plan").words
+    tofu.write(with_arguments('data_disks = { new = { size_gb = 1, pool = "defualt" } }'))
+    assert "did you mean" in tofu.fail("apply", "-auto-approve").words
+    assert sizes() == {"data": 2, "logs": 1}
+
+    tofu.write(with_arguments("data_disks = { data = { size_gb = 2 } }"))
+    assert "loses all data on disk logs (1 GiB)" in tofu.succeed("plan", "-out=saved").words
+    client.instances.add_disk(uuid, "later", size_gb=1).wait(WAIT_SECONDS_MAX)
+    tofu.succeed("apply", "saved")
+    assert sizes() == {"data": 2, "later": 1}
+
+
+def test_create_from_a_snapshot_names_all_its_disks_or_none(client: Client, tofu: Workspace) -> None:
+    disks = [{"name": "data", "size_gb": 1}]
+    client.instances.create("source", cpus=1, memory_mb=64, disk_gb=1, data_disks=disks).wait(WAIT_SECONDS_MAX)
+    client.operations.wait(client.snapshots.create("source", name="both").operation_id, WAIT_SECONDS_MAX)
+
+    tofu.write(with_arguments('snapshot = "both"', "data_disks = {}"))
+    assert "lacks these disks of snapshot both: data" in tofu.fail("apply", "-auto-approve").words
+    tofu.edit("data_disks = {}", "")
+    tofu.apply()
+
+    assert tofu.stored("web")["attributes"]["data_disks"].keys() == {"data"}
+    tofu.assert_no_change()
+
+
 def test_life_of_instances_an_image_and_a_claim(cluster: Cluster, client: Client, tofu: Workspace) -> None:
     client.namespaces.create("team")
     shutil.copy(cluster.folder / IMAGE, tofu.folder / "disk.img")

@@ -13,6 +13,7 @@ Terraform destroys before it learns unknown values, and an update cannot become 
 unknown value plans an update. If it turns out to differ, the apply stops, and the next plan has the replacement.
 """
 
+from dataclasses import asdict
 from typing import Any, Final
 
 from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext, UpgradeContext
@@ -22,10 +23,11 @@ from tf.utils import Diagnostics
 from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTaken, NotFound, WaitFailed, waiting
 from fleet.client.credentials import SYSTEM
 from fleet.model.custom_resources import without_zeros
+from fleet.model.disks import ROOT
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
-from fleet.terraform import instance_arguments
+from fleet.terraform import data_disks, instance_arguments
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
 from fleet.terraform.problems import Problem, exists_already, program, report, reporting, warn
@@ -79,11 +81,18 @@ class InstanceResource(FleetResource):
                 "If the value is unknown in every plan, add -replace=ADDRESS.",
             )
         if plan.replaced_by:
+            if lost := data_disks.describe(data_disks.disks_of(prior["data_disks"]).values()):
+                summary = f"the replacement of instance {prior['name']} destroys all data on {lost}"
+                plan.warnings[summary] = f"To keep a copy: fleet snapshot create {prior['id']}"
             return plan
         if undecided:
             summary = f"only the apply will know {', '.join(undecided)} of instance {prior['name']}"
             plan.warnings[summary] = "If it differs, an update stops with an error, and the next plan is a replacement."
         _require_possible(prior, plan)
+        data_disks.require_possible(prior, plan.state)
+        if lost := data_disks.describe(data_disks.removed(prior, plan.state)):
+            summary = f"instance {prior['name']} loses all data on {lost}"
+            plan.warnings[summary] = "The apply deletes each disk that data_disks does not name. That cannot be undone."
         if prior["state"] != "stopped" and _changes_hardware(prior, plan.state):
             summary = f"instance {prior['name']} must be stopped to change its cores or huge pages"
             plan.warnings[summary] = (
@@ -104,6 +113,7 @@ class InstanceResource(FleetResource):
     @reporting
     def create(self, ctx: CreateContext, planned: State) -> State:
         instances = self.connection.client.instances
+        self._require_disks_of_snapshot(planned)
         try:
             accepted = instances.create(unique_name=True, **request_body(planned))
         except NameTaken as refusal:
@@ -116,6 +126,19 @@ class InstanceResource(FleetResource):
             report(ctx.diagnostics, error, stored, f"To keep it, run: {program()} untaint ADDRESS")
             return applied(planned, {"id": accepted.uuid})
         return applied(planned, _state_of(instance))
+
+    def _require_disks_of_snapshot(self, planned: State) -> None:
+        """A create brings all disks of its snapshot, and the next apply would delete those that are not named."""
+        if not planned["snapshot"] or planned["data_disks"] is Unknown:
+            return
+        client = self.connection.client
+        namespace = client.namespace if planned["namespace"] is Unknown else planned["namespace"]
+        snapshot = client.snapshots.get(planned["snapshot"], namespace=namespace)
+        named = {ROOT, *data_disks.disks_of(planned["data_disks"])}
+        unnamed = [disk.name for disk in (*snapshot.disks, *snapshot.left_out) if disk.name not in named]
+        if unnamed:
+            message = f"data_disks lacks these disks of snapshot {snapshot.name}: {', '.join(unnamed)}"
+            raise Problem(message, "Name them all, or leave data_disks out.")
 
     def _finish_create(self, accepted: Accepted, planned: State) -> Instance:
         client = self.connection.client
@@ -166,6 +189,8 @@ class InstanceResource(FleetResource):
         """What shrinks goes first, so that it fits where it moves. What grows goes last, and obeys the new rules."""
         diagnostics = ctx.diagnostics
         instance = self.connection.client.instances.get(current["id"])
+        if data_disks.removed(current, planned):
+            data_disks.require_pools(planned, self.connection.client.storage_pools())
         amounts = {name: planned[name] for name in Size._fields if planned[name] != current[name]}
         smaller = {name: amount for name, amount in amounts.items() if amount < (current[name] or 0)}
         larger = {name: amount for name, amount in amounts.items() if name not in smaller}
@@ -177,6 +202,7 @@ class InstanceResource(FleetResource):
             larger = {}
             more = {}
         instance = self._resize(diagnostics, instance, smaller, fewer)
+        instance = self._remove_disks(instance, current, planned)
         has_new_pin = planned["pin"] not in {"", current["pin"]}
         if has_new_pin and instance.node not in {None, planned["pin"]}:
             instance = self._move_to_pin(diagnostics, instance, current, planned)
@@ -186,10 +212,40 @@ class InstanceResource(FleetResource):
         else:
             instance = self._change(diagnostics, instance, update_body(current, planned))
         instance = self._resize(diagnostics, instance, larger, more)
+        if planned["data_disks"] != current["data_disks"]:
+            instance = self._provide_disks(diagnostics, instance, planned)
         if amounts and instance.pending_resize:
             summary = f"instance {instance.name} gets all of its new size at its next start"
             diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
         return applied(planned, _state_of(instance))
+
+    def _remove_disks(self, instance: Instance, current: State, planned: State) -> Instance:
+        """Remove only what the plan has shown. A disk that was added since then stays."""
+        instances = self.connection.client.instances
+        shown = {disk.name for disk in data_disks.removed(current, planned)}
+        names = [disk.name for disk in instance.data_disks if disk.name in shown]
+        if names and current["protected"] and not planned["protected"]:
+            instances.update(instance, protected=False)
+        for name in names:
+            instance = self._wait(instances.remove_disk(instance, name))
+        return instance
+
+    def _provide_disks(self, diagnostics: Diagnostics, instance: Instance, planned: State) -> Instance:
+        instances = self.connection.client.instances
+        present = data_disks.disks_of(_state_of(instance)["data_disks"])
+        for name, disk in data_disks.disks_of(planned["data_disks"]).items():
+            if name not in present:
+                change = instances.add_disk(instance, **asdict(disk))
+            elif disk != present[name]:
+                change = instances.update_disk(instance, name, size_gb=disk.size_gb, snapshot=disk.snapshot)
+            else:
+                continue
+            warn(diagnostics, change.warnings)
+            instance = self._wait(change)
+            if change.needs_restart():
+                summary = f"instance {instance.name} gets the disk {name} at its next start"
+                diagnostics.add_warning(summary, f"fleet instance reboot {instance.uuid}")
+        return instance
 
     def _move_to_pin(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
         """A named destination overrides all rules. A break is only a warning: its neighbours may be about to move."""

@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 import pydantic
@@ -21,6 +22,7 @@ from fleet.model.request import InstanceRequest
 from fleet.model.rules import parse_rules, trim_tags
 from fleet.model.sizes import Size
 from fleet.model.ssh_key import parse_ssh_key
+from fleet.terraform import data_disks
 from fleet.terraform.attributes import (
     BOOLEAN,
     NUMBER,
@@ -43,7 +45,7 @@ JSON_ARGUMENTS: Final = ("placement_rules", "metadata")
 PLACEMENT_FIELDS: Final = {"pin": "node", "node_labels": "labels"}
 MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets and removes single keys of these
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
-RESIZED: Final = (*Size._fields, *HARDWARE, "custom_resources")
+RESIZED: Final = (*Size._fields, *HARDWARE, "custom_resources", "data_disks")
 NOT_IN_REQUEST: Final = ("protected", "wait_for_address")
 CHECKED_AGAINST_OTHERS: Final = (
     "fixed_addresses",
@@ -103,6 +105,14 @@ ARGUMENTS: Final = (
     Argument("cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
     Argument("memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
     Argument("disk_gb", NUMBER, Change.IN_PLACE, "The disk in GiB, which only grows; default: the image's", Unknown),
+    Argument(
+        "data_disks",
+        data_disks.TYPE,
+        Change.IN_PLACE,
+        "Further disks by name. Removing one deletes its data; without this argument, all stay",
+        Unknown,
+        data_disks.disks_of,
+    ),
     Argument("custom_resources", NUMBER_MAP, Change.IN_PLACE, "Amounts of what nodes declare", {}, without_zeros),
     Argument("dedicated", BOOLEAN, Change.IN_PLACE, "Whole physical cores; stop the instance for a change", False),
     Argument("huge_pages_mb", NUMBER, Change.IN_PLACE, "The page size, 2 or 1024; stop the instance for a change", 0),
@@ -163,6 +173,8 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
         for argument in ARGUMENTS
         if argument.name not in NOT_IN_REQUEST and values.get(argument.name, argument.default) != argument.default
     }
+    if given.get("data_disks") == []:  # compat(0.2.0): it refuses even an empty list
+        del given["data_disks"]
     return _with_placement(given)
 
 
@@ -183,6 +195,8 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
 def _field_value(name: str, value: Any) -> Any:
     if name == "pin":
         return value or None
+    if name == "data_disks":  # with their defaults, or a snapshot would fill in other ones
+        return [asdict(disk) for disk in data_disks.disks_of(value).values()]
     if name not in JSON_ARGUMENTS:
         return without_nulls(value)
     try:
@@ -205,6 +219,7 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
     digest = instance["user_data_sha256"]
     return values | {
         **{name: size[name] for name in Size._fields},
+        "data_disks": data_disks.value_of(instance.get("data_disks", ())),  # compat(0.2.0): its API has none
         "image": instance["image"],
         "metadata": _as_jsonencode(metadata),
         "placement_rules": _as_jsonencode(instance["placement_rules"]),
