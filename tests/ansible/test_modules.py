@@ -58,6 +58,42 @@ def assert_outcomes(played):
     assert outcomes == {name: name.partition(":")[0] for name in outcomes}, played.failures()
 
 
+def test_data_disks_change_in_place_and_go_only_when_absent(controller, admin):
+    store = partial(task, "instance", name="store")
+    data = {"name": "data", "size_gb": 2}
+    logs = {"name": "logs", "size_gb": "1", "snapshot": False}
+    no_logs = {"name": "logs", "state": "absent"}
+    no_data = {"name": "data", "state": "absent"}
+    played = controller.play(
+        {
+            "changed: create": store(**SMALL, image="debian", data_disks=[data | {"size_gb": 1}, no_logs]),
+            "changed: check": store(check=True, data_disks=[logs, data]),
+            "changed: add and grow": store(data_disks=[logs, data]),
+            "ok: another order": store(data_disks=[data, {"name": "logs"}]),
+            "ok: none named": store(data_disks=[]),
+            "failed: check too large": store(check=True, data_disks=[data | {"size_gb": 100_000}]),
+            "failed: smaller": store(data_disks=[no_logs, data | {"size_gb": 1}]),
+            "failed: another pool": store(data_disks=[data | {"pool": "bulk"}], replace=True),
+            "failed: unknown pool": store(data_disks=[no_logs, {"name": "new", "size_gb": 1, "pool": "bluk"}]),
+            "failed: twice": store(data_disks=[logs, no_logs]),
+            "failed: misspelled": store(data_disks=[{"name": "data", "size": 5}]),
+            "failed: replace unnamed disks": store(image="ubuntu", replace=True),
+            "changed: check a removal": store(check=True, data_disks=[no_logs]),
+            "changed: remove and protect": store(data_disks=[no_logs], protected=True),
+            "ok: remove again": store(data_disks=[no_logs]),
+            "failed: protected": store(data_disks=[no_data]),
+            "changed: replace": store(image="ubuntu", replace=True, protected=False, data_disks=[{"name": "data"}]),
+        }
+    )
+
+    assert_outcomes(played)
+    assert played["changed: check"]["diff"] == played["changed: add and grow"]["diff"]
+    assert played["ok: remove again"]["instance"]["uuid"] == played["changed: create"]["instance"]["uuid"]
+    assert "would lose all data on disk logs" in played.output
+    assert [(disk.name, disk.size_gb) for disk in admin.instances.get("store").data_disks] == [("data", 2)]
+    admin.instances.delete("store").wait()
+
+
 def test_instance_changes_in_place_and_only_once(controller, admin):
     web = partial(task, "instance", name="web")
     rule = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}

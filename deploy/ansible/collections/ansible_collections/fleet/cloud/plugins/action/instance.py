@@ -1,10 +1,11 @@
 """`fleet.cloud.instance`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from typing import Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_options, instance_replacement
+from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_options, instance_replacement
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import (
     BEING_CREATED,
@@ -14,7 +15,8 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import
 )
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, merge_patch
 
-from fleet.client import Accepted, Instance, NameTaken, NotFound, WaitError
+from fleet.client import Accepted, DiskChange, Instance, NameTaken, NotFound, WaitError
+from fleet.model.disks import Disk
 
 HALTED: Final = frozenset({"sleeping", "paused"})
 
@@ -119,7 +121,7 @@ def _change(run: ModuleRun, instance: Instance) -> Instance:
     if after:
         names = ", ".join(name.removesuffix("_sha256") for name in after)
         message = f"instance {instance.name} differs in {names}, which cannot change in place"
-        raise CannotApply(message, "leave that out, or add `replace: true`, which deletes the instance with its disk")
+        raise CannotApply(message, "leave that out, or add `replace: true`, which deletes the instance with its disks")
     if instance.state == "error":
         message = f"instance {instance.name} is in error: {instance.error}"
         raise CannotApply(message, f"fleet instance events {instance.uuid}", "`state: absent` deletes it")
@@ -139,19 +141,27 @@ class _Steps:
         self._options = run.options
         self._instances = run.client.instances
         self._instance = instance
+        self._disks = instance_disks.present(instance)
         self._is_new = is_new
         self._operation: Accepted | None = None
 
     def apply(self) -> Instance:
+        disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
         migrates = self._migrate()
-        self._update(migrates=migrates)
+        # A protected instance would refuse the removal of a disk.
+        protects_last = bool(self._options["protected"] and self._disks.keys() - disks.keys())
+        self._update(migrates=migrates, protects_last=protects_last)
         # A sleeping or paused guest cannot be resized, and one that starts or reboots last gets its whole new size.
         powers_first = self._options["state"] == "stopped" or self._instance.state in HALTED
         if powers_first:
             self._power()
         self._resize()
+        self._remove_disks(disks)
+        self._provide_disks(disks)
         if not powers_first:
             self._power()
+        if protects_last:
+            self._protect()
         if self._run.is_check:
             return self._instance
 
@@ -171,6 +181,9 @@ class _Steps:
     def _await_operation(self) -> None:
         if self._operation is not None:
             self._instance = self._operation.wait(self._options["wait_seconds"])
+            if isinstance(self._operation, DiskChange) and self._operation.needs_restart():
+                name = self._instance.name
+                self._run.warn(f"instance {name} gets its new disk at its next start; `state: rebooted` does that")
             self._operation = None
         elif self._instance.state in BEING_CREATED:
             self._instance = settled(self._run, self._instance)
@@ -199,9 +212,11 @@ class _Steps:
         self._run.record({"node": instance.node}, {"node": node})
         return True
 
-    def _update(self, *, migrates: bool) -> None:
+    def _update(self, *, migrates: bool, protects_last: bool) -> None:
         is_check = self._run.is_check
         body = instance_options.update_body(self._run, self._instance)
+        if protects_last:
+            body.pop("protected", None)
         if not body:
             return
         if migrates and not is_check:  # constraints cannot change during a migration
@@ -230,6 +245,46 @@ class _Steps:
         elif self._instance.state not in BEING_CREATED and (grows or has_hardware):
             try_resize(self._run, self._instance, body)
         self._run.record(current | {"custom_resources": held}, current | changes | {"custom_resources": resources})
+
+    def _remove_disks(self, wanted: Mapping[str, Disk]) -> None:
+        for name in sorted(self._disks.keys() - wanted.keys()):
+            if self._run.is_check:
+                self._run.warn(f"instance {self._instance.name} would lose all data on disk {name}")
+            else:
+                self._await_operation()
+                self.started(self._instances.remove_disk(self._instance, name))
+            self._record_disks({other: disk for other, disk in self._disks.items() if other != name})
+
+    def _provide_disks(self, wanted: Mapping[str, Disk]) -> None:
+        # A dry run would not see the room that a removal makes.
+        removes = instance_disks.present(self._instance).keys() - wanted.keys()
+        can_try = not removes and self._instance.state not in BEING_CREATED
+        for name, disk in wanted.items():
+            if disk == self._disks.get(name):
+                continue
+            if not self._run.is_check:
+                self._await_operation()
+                self.started(self._request_disk(disk, dry_run=False))
+            elif can_try:
+                self._run.warn(*self._request_disk(disk, dry_run=True).warnings)
+            self._record_disks(self._disks | {name: disk})
+
+    def _request_disk(self, disk: Disk, *, dry_run: bool) -> DiskChange:
+        if disk.name not in self._disks:
+            return self._instances.add_disk(self._instance, dry_run=dry_run, **asdict(disk))
+        return self._instances.update_disk(
+            self._instance, disk.name, size_gb=disk.size_gb, snapshot=disk.snapshot, dry_run=dry_run
+        )
+
+    def _record_disks(self, disks: dict[str, Disk]) -> None:
+        self._run.record(instance_disks.shown(self._disks), instance_disks.shown(disks))
+        self._disks = disks
+
+    def _protect(self) -> None:
+        if not self._run.is_check:
+            self._await_operation()
+            self._instances.update(self._instance, protected=True)
+        self._run.record({"protected": False}, {"protected": True})
 
     def _power(self) -> None:
         state = "running" if self._instance.state in BEING_CREATED else self._instance.state

@@ -38,8 +38,32 @@ options:
       - A size that a running guest cannot take applies at its next start, and the task warns of that.
     type: int
   disk_gb:
-    description: The disk in GiB. It can only grow. A new instance gets the smallest disk that holds its image.
+    description: The root disk in GiB. It can only grow. A new instance gets the smallest disk that holds its image.
     type: int
+  data_disks:
+    description:
+      - Further disks, in any order. They are added and grown in place. A disk that is not listed stays as it is.
+    type: list
+    elements: dict
+    suboptions:
+      name:
+        description: The guest finds the disk at C(/dev/disk/by-id/virtio-NAME).
+        type: str
+        required: true
+      size_gb:
+        description: Its size in GiB, which can only grow. Required for a new disk.
+        type: int
+      pool:
+        description: Its storage pool, which cannot change. The default for a new disk is V(default).
+        type: str
+      snapshot:
+        description: Whether snapshots hold it. The default for a new disk is V(true).
+        type: bool
+      state:
+        description: V(absent) removes the disk. B(This deletes its data.)
+        type: str
+        choices: [present, absent]
+        default: present
   tags:
     description: The instance's tags.
     type: dict
@@ -151,7 +175,8 @@ options:
     type: int
   replace:
     description:
-      - Whether to replace the instance if an option that is fixed at creation differs. B(This deletes its disk.)
+      - Whether to replace the instance if an option that is fixed at creation differs. B(This deletes its disks.)
+      - The task fails if the instance has a data disk that O(data_disks) does not name.
       - The new instance takes over the options that are left out. The old one is deleted when the new one runs, so
         the fleet needs room for both, and they cannot have the same fixed address.
     type: bool
@@ -193,6 +218,13 @@ EXAMPLES = r"""
     name: web
     image: debian-13
     replace: true
+
+- name: Add or grow one disk, and delete another
+  fleet.cloud.instance:
+    name: web
+    data_disks:
+      - {name: data, size_gb: 100, pool: bulk}
+      - {name: scratch, state: absent}
 
 - name: Stop each host of the play, which comes from the inventory plugin
   fleet.cloud.instance:

@@ -63,6 +63,9 @@ class FleetAction(ActionBase):  # type: ignore[misc]  # Ansible ships no types
         spec: dict[str, Any] = {}
         for text in (ModuleDocFragment.DOCUMENTATION, documentation):
             spec |= yaml.safe_load(text)["options"]
+        for option in spec.values():
+            if "suboptions" in option:  # the validator has another name for them
+                option["options"] = option.pop("suboptions")
         checked = ArgumentSpecValidator(spec).validate(self._task.args)
         if checked.errors.errors:
             prefix = "Unsupported parameters: " if isinstance(checked.errors[0], UnsupportedError) else ""

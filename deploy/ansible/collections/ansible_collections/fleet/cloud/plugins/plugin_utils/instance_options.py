@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import (
     CannotApply,
     ModuleRun,
@@ -67,6 +68,8 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *FIXED, *ONLY_AT_CREATION)
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources
+    if disks := instance_disks.requested(run, replaced):
+        values["data_disks"] = disks
     hardware = (hardware_of(replaced) if replaced else {}) | run.given(*HARDWARE)
     values |= {name: value for name, value in hardware.items() if value}
     values |= _wanted_mappings(run, values.get("tags", {}))

@@ -14,7 +14,7 @@ The old one's temporary name marks the replacement as unfinished, so that a late
 import hashlib
 from typing import Final
 
-from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_options
+from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_options
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import settled, try_create
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
@@ -32,8 +32,11 @@ def replace(run: ModuleRun, old: Instance) -> Instance:
     if old.user_data_sha256 and run.options["user_data"] is None:
         message = f"instance {old.name} has user data, which fleet never returns"
         raise CannotApply(message, "give `user_data` for its replacement; an empty string means none")
+    instance_disks.require_all_named(run, old)
     request = instance_options.new_request(run, old)
     try_create(run, request, BOTH_EXIST)
+    for disk in old.data_disks:
+        run.warn(f"the replacement of instance {old.name} destroys all data on disk {disk.name} ({disk.size_gb} GiB)")
     if run.is_check:
         return old
 
