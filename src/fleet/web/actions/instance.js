@@ -29,7 +29,7 @@ const stop = ({ node }) => ({
     force
       ? notice("warn", "The guest loses what it has not saved.")
       : el("p", "The guest has 60 seconds to shut down."),
-    el("p", `It keeps its disk and its capacity on ${node}.`),
+    el("p", `It keeps its disks and its capacity on ${node}.`),
   ],
 });
 
@@ -42,7 +42,7 @@ const reboot = ({ node, panicked }) => ({
 });
 
 const migrate = ({ uuid, node, state, placement }) => ({
-  intro: `The instance and its disk leave ${node}.${state === "running" ? " The guest keeps running." : ""}`,
+  intro: `The instance and its disks leave ${node}.${state === "running" ? " The guest keeps running." : ""}`,
   fields: [
     session.admin && {
       name: "node",

@@ -9,11 +9,11 @@ import { sha256 } from "../lib/sha256.js";
 import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
-import { button, copyable, notice, when } from "../ui/widgets.js";
+import { button, copyable, facts, notice, when } from "../ui/widgets.js";
 import { SETTLED, openStop } from "./instance.js";
 
 export function takeSnapshotButton(instance) {
-  const { uuid, name, state } = instance;
+  const { uuid, name, state, data_disks: disks } = instance;
   const send = idempotentPost();
   const dialog = {
     title: `Take a snapshot of ${name}`,
@@ -22,7 +22,8 @@ export function takeSnapshotButton(instance) {
     preview: () =>
       el(
         "p",
-        "Its disk is copied to the control plane, without its memory.",
+        `Its ${disks.length ? "disks are" : "disk is"} copied to the control plane, without its memory.`,
+        disks.filter((disk) => !disk.snapshot).map((disk) => ` Disk ${disk.name} is left out.`),
         state === "running" && " The guest keeps running. If it has a guest agent, its writes wait for up to 10 s.",
       ),
     run: async (body) => followOperation(await send(`/instances/${uuid}/snapshots`, body)),
@@ -40,21 +41,34 @@ function restoreObstacle(instance, snapshot) {
   return null;
 }
 
+function diskFates(instance, snapshot) {
+  const present = ["root", ...instance.data_disks.map((disk) => disk.name)];
+  const saved = snapshot.disks.map((disk) => disk.name);
+  const fates = facts({
+    Replaced: saved.filter((name) => present.includes(name)).join(", "),
+    Added: saved.filter((name) => !present.includes(name)).join(", "),
+    "Left as it is": present.filter((name) => !saved.includes(name)).join(", "),
+  });
+  return (present.length > 1 || saved.length > 1) && fates;
+}
+
 function restore(snapshot) {
   let target; // The instance that the warning names, even if another one takes its name meanwhile.
   return {
     title: `Restore snapshot ${snapshot.name}`,
-    confirm: "Replace the disk",
+    confirm: snapshot.disks.length > 1 ? "Replace the disks" : "Replace the disk",
     danger: true,
     fields: [
       {
         name: "instance",
         label: "Instance",
         placeholder: snapshot.instance_name,
-        hint: "Leave it empty for the snapshot's own instance.",
+        required: snapshot.imported,
+        hint: !snapshot.imported && "Leave it empty for the snapshot's own instance.",
       },
     ],
     async preview({ instance: reference = snapshot.instance_uuid }, form) {
+      if (snapshot.imported && reference === snapshot.instance_uuid) return el("p", "Name the instance to restore.");
       const instance = await get(`/instances/${encodeURIComponent(reference)}`);
       const obstacle = restoreObstacle(instance, snapshot);
       if (obstacle) {
@@ -65,10 +79,11 @@ function restore(snapshot) {
       const loss =
         instance.uuid === snapshot.instance_uuid
           ? [`${instance.name} loses all that it wrote since this snapshot was taken, `, when(snapshot.taken_at), "."]
-          : `${instance.name} loses all its data, and gets that of ${snapshot.instance_name}.`;
+          : `${instance.name} loses all its data, and gets that of ${snapshot.instance_name || snapshot.name}.`;
       return [
         notice("bad", el("p", el("b", loss)), "Its saved memory is discarded too. You cannot undo this."),
-        el("p", "To keep the present disk, take a snapshot first. The instance stays stopped."),
+        diskFates(instance, snapshot),
+        el("p", "To keep the present data, take a snapshot first. The instance stays stopped."),
       ];
     },
     refused({ stoppable }, form) {
@@ -79,21 +94,31 @@ function restore(snapshot) {
   };
 }
 
-const download = ({ uuid, name, size_bytes: bytes, sha256: digest }) => ({
-  title: `Export snapshot ${name}`,
-  confirm: "Download",
-  preview: () => [
-    el("p", `The browser downloads ${fileSize(bytes)}, checks the SHA-256, and saves ${name}.qcow2.`),
-    el("p.soft", "It needs twice that space. For a large file, use ", copyable(`fleet snapshot export ${uuid} FILE`)),
-  ],
-  async run(_, work) {
-    const file = await transfer("GET", `/snapshots/${uuid}/disk`, transferStep(work, "Downloading", bytes));
-    const found = await sha256(file, transferStep(work, "Checking", bytes));
-    if (found !== digest) throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs.` });
-    save(file, `${name}.qcow2`);
-    return notice("good", `${name}.qcow2 is intact. The browser saves it with its downloads.`);
-  },
-});
+function download({ uuid, name, disks }, { name: disk, size_bytes: bytes, sha256: digest }) {
+  const isOnly = disks.length === 1;
+  const fileName = isOnly ? `${name}.qcow2` : `${name}.${disk}.qcow2`;
+  const command = `fleet snapshot export ${uuid} FILE${isOnly ? "" : ` --disk ${disk}`}`;
+  return {
+    title: isOnly ? `Export snapshot ${name}` : `Export disk ${disk} of snapshot ${name}`,
+    confirm: "Download",
+    preview: () => [
+      el("p", `The browser downloads ${fileSize(bytes)}, checks the SHA-256, and saves ${fileName}.`),
+      el("p.soft", "It needs twice that space. For a large file, use ", copyable(command)),
+    ],
+    async run(_, work) {
+      const path = `/snapshots/${uuid}/disk?disk=${disk}`;
+      const file = await transfer("GET", path, transferStep(work, "Downloading", bytes));
+      const found = await sha256(file, transferStep(work, "Checking", bytes));
+      if (found !== digest) throw new Problem(409, { detail: `Snapshot ${name} is damaged: its SHA-256 differs.` });
+      save(file, fileName);
+      return notice("good", `${fileName} is intact. The browser saves it with its downloads.`);
+    },
+  };
+}
+
+export const mayExport = () => may("GET /snapshots/{snapshot}/disk");
+export const exportButton = (snapshot, disk, kind) =>
+  button("Export", () => openAction(download(snapshot, disk)), kind);
 
 const remove = ({ uuid, name }) => ({
   title: `Delete snapshot ${name}`,
@@ -113,12 +138,12 @@ function createFrom({ name, namespace, cpus, memory_mb, disk_gb }) {
 /** `kind` is the class of the buttons. */
 export function snapshotActions(snapshot, kind = "") {
   const opener = (dialog) => () => openAction(dialog(snapshot));
-  return (
-    snapshot.state === "ready" && [
-      may("POST /instances/{uuid}/restore") && button("Restore", opener(restore), kind),
-      may("POST /instances") && button("New instance", () => createFrom(snapshot), kind),
-      may("GET /snapshots/{snapshot}/disk") && button("Export", opener(download), kind),
-      may("DELETE /snapshots/{snapshot}") && button("Delete", opener(remove), `${kind}.danger`),
-    ]
-  );
+  const deleteButton = may("DELETE /snapshots/{snapshot}") && button("Delete", opener(remove), `${kind}.danger`);
+  if (snapshot.state !== "ready") return snapshot.imported && deleteButton; // An import has no operation to cancel.
+  return [
+    may("POST /instances/{uuid}/restore") && button("Restore", opener(restore), kind),
+    may("POST /instances") && button("New instance", () => createFrom(snapshot), kind),
+    mayExport() && snapshot.disks.length === 1 && exportButton(snapshot, snapshot.disks[0], kind),
+    deleteButton,
+  ];
 }

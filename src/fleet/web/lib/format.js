@@ -41,6 +41,7 @@ export const sentence = (text) => text.replace(/[^.!?]$/, "$&.");
 
 /** The `label` of a resource, and the `unit` that `amount` takes for it. */
 export function resourceStyle(name) {
+  if (name.startsWith("pool/")) return { label: name.replace("pool/", "Pool "), unit: "disk_gb" };
   const [resource, pageMib] = name.split(":");
   const { label = name, unit } = BUILT_IN.get(resource) ?? {};
   return { label: pageMib ? `${amount(+pageMib, "memory_mb")} pages` : label, unit };
@@ -64,6 +65,7 @@ export function size(instance) {
     amount(memory, "memory_mb") + pages,
     `${amount(disk, "disk_gb")} disk`,
   ];
+  if (instance.data_disks?.length) parts.push(counted(instance.data_disks.length, "data disk"));
   if (gpus) parts.push(counted(gpus, "GPU"));
   parts.push(...Object.entries(custom).map(([name, count]) => `${count} ${name}`));
   return parts.map((part) => part.replaceAll(" ", "\u00a0")).join(" · ");

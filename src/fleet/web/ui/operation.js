@@ -25,7 +25,7 @@ function status(operation) {
 
 function control({ uuid, kind, state, finished_at: finished, deadline_at: deadline }) {
   const offer = (verb, effect) => {
-    const confirm = `${heading(verb)} ${kind}`;
+    const confirm = `${heading(verb)} ${kind.replaceAll("_", " ")}`;
     const run = () => post(`/operations/${uuid}/${verb}`);
     const open = () => openAction({ title: confirm, confirm, preview: () => el("p", effect), run });
     return may(`POST /operations/{uuid}/${verb}`) && button(confirm, open);
@@ -43,7 +43,7 @@ function control({ uuid, kind, state, finished_at: finished, deadline_at: deadli
 
 export const operationTable = (operations, { withInstance = false } = {}) =>
   table(operations, (operation) => operation.uuid, {
-    Operation: ({ kind }) => el("b", kind),
+    Operation: ({ kind }) => el("b", kind.replaceAll("_", " ")),
     Instance:
       withInstance &&
       ((operation) => [
@@ -58,6 +58,8 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
 
 function progress(operation, { inDialog = true, kind = operation.kind }) {
   const { state, node, error } = operation;
+  if (state === "done" && operation.step === "next_start")
+    return notice("warn", "The running guest cannot take the disk, so it gets it at its next start or reboot.");
   if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".");
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));

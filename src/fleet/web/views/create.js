@@ -5,6 +5,7 @@ import { previewPlacement, remedies } from "../actions/placement.js";
 import { scheduleFields } from "../actions/schedule.js";
 import { FIXED_ADDRESSES, withFixedNetworks } from "../lib/addresses.js";
 import { get, idempotentPost, session } from "../lib/api.js";
+import { DATA_DISKS } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
 import { route } from "../lib/route.js";
 import {
@@ -26,6 +27,13 @@ import { Form } from "../ui/form.js";
 import { pageHeader } from "../ui/widgets.js";
 
 const RULES_EXAMPLE = '[{"resource": "metal_server", "operator": "has", "tags": {"rack": "a"}}]';
+
+function poolNames() {
+  const note = el("span");
+  const show = ({ items }) => note.append(`Pools: ${items.map((pool) => pool.name).join(", ")}.`);
+  get("/storage-pools").then(show, () => {}); // The preview reports an outage.
+  return note;
+}
 
 /** A link can choose what to boot and its size, but nothing that gives access, such as keys. */
 const fieldGroups = (admin, linked) => ({
@@ -50,6 +58,15 @@ const fieldGroups = (admin, linked) => ({
       value: linked.namespace,
     },
     { name: "tags", label: "Tags", type: PAIRS, hint: "One key or key=value per line." },
+  ],
+  "Data disks": [
+    {
+      name: "data_disks",
+      label: "Further disks",
+      type: DATA_DISKS,
+      placeholder: "data,size=100G,pool=bulk",
+      hint: ["One disk per line, at most eight. snapshot=no leaves one out of snapshots. ", poolNames()],
+    },
   ],
   "Access and network": [
     { name: "ssh_keys", label: "SSH keys", type: SSH_KEYS, hint: "One public key per line." },

@@ -24,6 +24,7 @@ import {
   section,
   when,
 } from "../ui/widgets.js";
+import { instanceDisks } from "./disks.js";
 import { tagLinks } from "./instances.js";
 import { instanceSnapshots } from "./snapshots.js";
 
@@ -107,6 +108,7 @@ export const instanceView = (id) =>
         section("Details", el("div.card", details(instance))),
         section("Decision", placementCard(instance), all("decisions")),
       ),
+      instanceDisks(instance),
       instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),
       hasConsole && may("GET /instances/{uuid}/console") && section("Console", serialConsole(uuid)),

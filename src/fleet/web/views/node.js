@@ -64,6 +64,9 @@ export const nodeView = (name) =>
           amount(node.memory_shortfall_mb, "memory_mb"),
           ". If the guests use all of theirs, the kernel kills some.",
         ),
+      Object.entries(node.storage_pools).map(
+        ([pool, { offline }]) => offline && notice("bad", sentence(`Pool ${pool} is offline: ${offline}`)),
+      ),
       node.hardware?.problems.map((problem) => notice("warn", sentence(problem))),
       el(
         "div.columns",

@@ -23,10 +23,11 @@ export async function findNodes(cursor, test) {
   return { items, next_cursor: cursor };
 }
 
-export const nodeBadges = ({ state, scheduling, worker }) => [
+export const nodeBadges = ({ state, scheduling, worker, storage_pools: pools }) => [
   badge(state),
   scheduling !== "enabled" && badge(scheduling),
   worker?.emulated && badge("emulated", "warn"),
+  Object.values(pools).some((pool) => pool.offline) && badge("pool offline", "bad"),
 ];
 export const sampleAge = ({ sample_age_seconds: age }) => (age === null ? "no sample" : `${duration(age)} ago`);
 
@@ -48,6 +49,11 @@ function hardwareUsage([name, { used, total }]) {
   return usage(label, unit, used, total);
 }
 
+function poolUsage([name, { storage, offline, used_gb: used, limit_gb: limit, total_gb: total, free_gb: free }]) {
+  const label = `Pool ${name}${storage ? ` on ${storage}` : ""}${offline ? " (offline)" : ""}`;
+  return usage(label, "disk_gb", used, limit, (total ?? NaN) - (free ?? NaN));
+}
+
 export function nodeUsage(node) {
   const { metrics, capacity, ranks_last_until: until } = node;
   if (capacity === null) return el("p.soft", "Accepts instances after its first sample.");
@@ -62,6 +68,7 @@ export function nodeUsage(node) {
   return [
     until && el("p.bad", `Creates fail here. The node ranks last until ${new Date(until).toLocaleTimeString()}.`),
     Object.entries({ ...RESOURCES, instances: "Instances" }).map(bar),
+    Object.entries(node.storage_pools).map(poolUsage),
     gpuUsage(node),
     Object.entries(node.hardware_resources).map(hardwareUsage),
     customUsage(node),

@@ -40,7 +40,8 @@ function* tiles({ cluster, ...sums }) {
   }
   const fullness = ([, { used, total }]) => used / Math.max(total, 1);
   const fullest = Object.entries(sums.custom_resources).sort((a, b) => fullness(b) - fullness(a));
-  const shown = [...Object.entries(sums.hardware_resources), ...fullest.slice(0, RESOURCES_SHOWN)];
+  const pools = Object.entries(sums.storage_pools).map(([name, sum]) => [`pool/${name}`, sum]);
+  const shown = [...pools, ...Object.entries(sums.hardware_resources), ...fullest.slice(0, RESOURCES_SHOWN)];
   for (const [name, { used, total }] of shown) yield countTile({ ...resourceStyle(name), used, limit: total });
 }
 

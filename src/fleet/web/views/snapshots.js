@@ -1,10 +1,10 @@
 // The snapshots of a namespace or an instance, and one snapshot.
 
 import { hasOwnDisk } from "../actions/schedule.js";
-import { snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
+import { exportButton, mayExport, snapshotActions, takeSnapshotButton } from "../actions/snapshot.js";
 import { get, session } from "../lib/api.js";
 import { el, nodesOf } from "../lib/dom.js";
-import { fileSize, size } from "../lib/format.js";
+import { amount, counted, fileSize, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { followOperation, operationStatus } from "../ui/operation.js";
@@ -13,24 +13,25 @@ import { badge, copyable, facts, instanceLink, link, pageHeader, section, table,
 const SNAPSHOTS_FOLLOWED = 4; // The progress of each takes a request.
 
 const isReady = ({ state }) => state === "ready";
+const isBeingTaken = (snapshot) => !isReady(snapshot) && !snapshot.imported;
+const source = ({ imported, instance_uuid: uuid, instance_name: name }) =>
+  imported ? "imported" : instanceLink(uuid, name);
 const badges = ({ state, scheduled }) => [badge(state), scheduled && badge("scheduled")];
 
 function snapshotTable(snapshots, { withInstance = false } = {}) {
-  const followed = snapshots.filter((snapshot) => !isReady(snapshot)).slice(-SNAPSHOTS_FOLLOWED);
-  const actions = (snapshot) => (isReady(snapshot) ? nodesOf(snapshotActions(snapshot, "plain")) : []);
+  const followed = snapshots.filter(isBeingTaken).slice(-SNAPSHOTS_FOLLOWED);
+  const actions = (snapshot) => nodesOf(snapshotActions(snapshot, "plain"));
   return table(snapshots, (snapshot) => snapshot.uuid, {
     Name: ({ uuid, name }) => link(name, `snapshots/${uuid}`),
     State: (snapshot) => [
       el("div.row", badges(snapshot)),
       followed.includes(snapshot) && operationStatus(snapshot.operation_id),
     ],
-    Instance:
-      withInstance &&
-      ((snapshot) => [
-        instanceLink(snapshot.instance_uuid, snapshot.instance_name),
-        session?.admin && el("small", snapshot.namespace),
-      ]),
-    Size: (snapshot) => isReady(snapshot) && fileSize(snapshot.size_bytes),
+    Instance: withInstance && ((snapshot) => [source(snapshot), session?.admin && el("small", snapshot.namespace)]),
+    Size: (snapshot) => [
+      isReady(snapshot) && fileSize(snapshot.stored_bytes),
+      snapshot.disks.length > 1 && el("small", counted(snapshot.disks.length, "disk")),
+    ],
     Taken: (snapshot) => when(snapshot.taken_at),
     Actions: snapshots.some((one) => actions(one).length) && ((snapshot) => el("div.row", actions(snapshot))),
   });
@@ -61,8 +62,8 @@ export const snapshotsView = () => [
 ];
 
 const contentFacts = (snapshot) => ({
-  File: `${fileSize(snapshot.size_bytes)}, qcow2`,
-  "SHA-256": copyable(snapshot.sha256),
+  File: snapshot.disks.length === 1 && `${fileSize(snapshot.size_bytes)}, qcow2`,
+  "SHA-256": snapshot.disks.length === 1 && copyable(snapshot.sha256),
   "File systems": snapshot.frozen ? "frozen by the guest agent" : "not frozen",
   Kept: snapshot.rotating ? "until later scheduled snapshots replace it" : "until you delete it",
 });
@@ -71,11 +72,22 @@ const details = (snapshot) =>
   facts({
     UUID: copyable(snapshot.uuid),
     Namespace: snapshot.namespace,
-    Instance: [instanceLink(snapshot.instance_uuid, snapshot.instance_name), el("small", size(snapshot))],
+    Instance: [source(snapshot), el("small", size(snapshot))],
+    "Disks left out": snapshot.left_out.map((disk) => disk.name).join(", "),
     Image: snapshot.image,
     Firmware: snapshot.firmware,
     Taken: snapshot.taken_at && [when(snapshot.taken_at), el("small", new Date(snapshot.taken_at).toLocaleString())],
     ...(isReady(snapshot) && contentFacts(snapshot)),
+  });
+
+const diskTable = (snapshot) =>
+  table(snapshot.disks, (disk) => disk.name, {
+    Name: (disk) => el("b", disk.name),
+    Size: (disk) => amount(disk.size_gb, "disk_gb"),
+    Pool: (disk) => disk.pool,
+    File: (disk) => `${fileSize(disk.size_bytes)}, qcow2`,
+    "SHA-256": (disk) => copyable(disk.sha256),
+    Actions: mayExport() && ((disk) => exportButton(snapshot, disk, "plain")),
   });
 
 export const snapshotView = (id) =>
@@ -84,7 +96,8 @@ export const snapshotView = (id) =>
     id = snapshot.uuid; // The address may hold a name, which another snapshot can take later.
     return [
       pageHeader(snapshot.name, badges(snapshot), snapshotActions(snapshot)),
-      !isReady(snapshot) && followOperation(snapshot, { inDialog: false }),
+      isBeingTaken(snapshot) && followOperation(snapshot, { inDialog: false }),
       section("Details", el("div.card", details(snapshot))),
+      isReady(snapshot) && snapshot.disks.length > 1 && section("Disks", diskTable(snapshot)),
     ];
   });

@@ -1,0 +1,81 @@
+// Adds, grows and removes the data disks of an instance.
+
+import { idempotentPost, may, post, request } from "../lib/api.js";
+import { devicePath } from "../lib/disks.js";
+import { el } from "../lib/dom.js";
+import { amount } from "../lib/format.js";
+import { DISK, FLAG } from "../lib/types.js";
+import { openAction } from "../ui/dialog.js";
+import { followOperation } from "../ui/operation.js";
+import { button, copyable, notice, warningsOf } from "../ui/widgets.js";
+import { SETTLED } from "./instance.js";
+
+const DATA_DISKS_MAX = 8;
+
+const follow = (answer, kind) => el("div.stack", warningsOf(answer), followOperation(answer, { kind }));
+const snapshotField = (value) => ({ name: "snapshot", label: "Part of snapshots", type: FLAG, value });
+
+function add({ uuid, name, node }) {
+  const send = idempotentPost();
+  return {
+    title: `Add a disk to ${name}`,
+    confirm: "Add disk",
+    fields: [
+      { name: "name", label: "Name", required: true, hint: "At most 20 of a-z, 0-9 and -." },
+      { name: "size_gb", label: "Size", type: DISK, required: true, hint: "Such as 100G." },
+      { name: "pool", label: "Pool", placeholder: "default", suggest: "/storage-pools" },
+      snapshotField(true),
+    ],
+    async preview(body) {
+      if (!body.name || body.size_gb === undefined) return el("p", `The disk is blank, and needs room on ${node}.`);
+      const answer = await post(`/instances/${uuid}/disks`, { ...body, dry_run: true });
+      return [notice("good", "It fits. The guest finds it at ", copyable(devicePath(body.name))), warningsOf(answer)];
+    },
+    run: async (body) => follow(await send(`/instances/${uuid}/disks`, { snapshot: false, ...body }), "the addition"),
+  };
+}
+
+const grow = ({ uuid, name }, disk) => ({
+  title: `Grow disk ${disk.name} of ${name}`,
+  confirm: "Apply",
+  fields: [
+    { name: "size_gb", label: "Size", type: DISK, value: disk.size_gb, required: true },
+    snapshotField(disk.snapshot),
+  ],
+  async preview(body) {
+    const answer = await request("PATCH", `/instances/${uuid}/disks/${disk.name}`, { ...body, dry_run: true });
+    return [notice("good", "It fits. To use more space, grow its file system in the guest."), warningsOf(answer)];
+  },
+  async run(body) {
+    const answer = await request("PATCH", `/instances/${uuid}/disks/${disk.name}`, { snapshot: false, ...body });
+    return follow(answer, "the growth");
+  },
+});
+
+const remove = ({ uuid, name, state }, disk) => ({
+  title: `Remove disk ${disk.name} of ${name}`,
+  confirm: "Destroy the data",
+  danger: true,
+  preview: () => [
+    notice("bad", `This destroys all data on ${disk.name} (${amount(disk.size_gb, "disk_gb")}). You cannot undo it.`),
+    state !== "stopped" && el("p", "Unmount it in the guest first. If the guest does not release it, the disk stays."),
+  ],
+  run: async () => follow(await request("DELETE", `/instances/${uuid}/disks/${disk.name}`), "the removal"),
+});
+
+export const addDiskButton = (instance) =>
+  SETTLED.includes(instance.state) &&
+  instance.data_disks.length < DATA_DISKS_MAX &&
+  may("POST /instances/{uuid}/disks") &&
+  button("Add disk", () => openAction(add(instance)));
+
+export function diskActions(instance, disk) {
+  const opener = (dialog) => () => openAction(dialog(instance, disk));
+  const canRemove = !instance.protected && instance.state !== "paused";
+  return (
+    SETTLED.includes(instance.state) && [
+      may("PATCH /instances/{uuid}/disks/{name}") && button("Grow", opener(grow), "plain"),
+      canRemove && may("DELETE /instances/{uuid}/disks/{name}") && button("Remove", opener(remove), "plain.danger"),
+    ]
+  );
+}

@@ -1,0 +1,42 @@
+// The form field for `data_disks`: one disk per line, in the syntax of `--data-disk`.
+
+import { DISK } from "./types.js";
+
+export const devicePath = (name) => `/dev/disk/by-id/virtio-${name}`;
+
+function parseSwitch(text) {
+  if (/^(yes|true|on)$/i.test(text)) return true;
+  if (/^(no|false|off)$/i.test(text)) return false;
+  throw new Error("Write snapshot=yes or snapshot=no");
+}
+
+const SETTINGS = { size: ["size_gb", DISK.parse], pool: ["pool", String], snapshot: ["snapshot", parseSwitch] };
+
+function parseDisk(line) {
+  const [name, ...settings] = line.split(/\s*,\s*/);
+  if (!name || name.includes("=")) throw new Error("Start each line with the disk's name, as in data,size=100G");
+  const disk = { name };
+  for (const setting of settings.filter(Boolean)) {
+    const [, key, value] = setting.match(/^(size|pool|snapshot)\s*=\s*(.+)$/) ?? [];
+    if (!key) throw new Error(`${setting} is not size=, pool= or snapshot= with a value`);
+    const [field, parse] = SETTINGS[key];
+    if (field in disk) throw new Error(`Give the ${key} of ${name} once`);
+    disk[field] = parse(value);
+  }
+  return disk;
+}
+
+function showDisk({ name, size_gb: gib, pool, snapshot }) {
+  const settings = [
+    gib && `size=${DISK.show(gib)}`,
+    pool && `pool=${pool}`,
+    snapshot !== undefined && `snapshot=${snapshot ? "yes" : "no"}`,
+  ];
+  return [name, ...settings.filter(Boolean)].join(",");
+}
+
+export const DATA_DISKS = {
+  rows: 3,
+  parse: (text) => text.split(/\s*\n\s*/).map(parseDisk),
+  show: (disks) => disks.map(showDisk).join("\n"),
+};

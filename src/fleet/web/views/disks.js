@@ -1,0 +1,23 @@
+// The disks of an instance.
+
+import { addDiskButton, diskActions } from "../actions/disk.js";
+import { devicePath } from "../lib/disks.js";
+import { el, nodesOf } from "../lib/dom.js";
+import { amount } from "../lib/format.js";
+import { badge, copyable, empty, section, table } from "../ui/widgets.js";
+
+export function instanceDisks(instance) {
+  if (instance.external || instance.origin === "adopted" || instance.state === "deleted") return null;
+  const disks = instance.data_disks;
+  const actions = (disk) => nodesOf(diskActions(instance, disk));
+  const isChanging = (name) => instance.unconfirmed_disks.includes(name);
+  const list = table(disks, (disk) => disk.name, {
+    Name: ({ name }) => el("div.row", el("b", name), isChanging(name) && badge("changing", "busy")),
+    Size: (disk) => amount(disk.size_gb, "disk_gb"),
+    Pool: (disk) => disk.pool,
+    Snapshots: (disk) => (disk.snapshot ? "included" : "left out"),
+    "In the guest": ({ name }) => copyable(devicePath(name)),
+    Actions: disks.some((disk) => actions(disk).length) && ((disk) => el("div.row", actions(disk))),
+  });
+  return section("Data disks", disks.length ? list : empty("No data disks."), addDiskButton(instance));
+}
