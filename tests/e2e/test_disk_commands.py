@@ -56,7 +56,7 @@ def test_disks_are_added_grown_and_removed(fleet: Fleet, name: str) -> None:
 @pytest.mark.parametrize(
     ("is_terminal", "typed", "stays"), [(False, "y\n", True), (True, "\n", True), (True, "y\n", False)]
 )
-def test_remove_needs_a_yes_from_a_terminal(fleet, client, name, monkeypatch, is_terminal, typed, stays) -> None:
+def test_remove_needs_a_yes_from_a_terminal(fleet, client, name, monkeypatch, *, is_terminal, typed, stays) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
     monkeypatch.setattr(sys.stdin, "isatty", lambda: is_terminal)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)

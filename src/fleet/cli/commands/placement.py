@@ -55,6 +55,7 @@ API_NAMES: Final = {
     "memory": "memory_mb",
     "max_memory": "max_memory_mb",
     "disk": "disk_gb",
+    "data_disk": "data_disks",
     "huge_pages": "huge_pages_mb",
     "ssh_key": "ssh_keys",
     "tag": "tags",
@@ -140,7 +141,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         body |= resource_fields(given.pop("resource", None), API_NAMES["resource"])
         if "data_disk" in given:
             has_snapshot = self.snapshot or body.get("snapshot")
-            body["data_disks"] = option_disks(given.pop("data_disk"), need_sizes=not has_snapshot)
+            given["data_disk"] = option_disks(given["data_disk"], need_sizes=not has_snapshot)
         if "network" in given:
             body.pop("fixed_addresses", None)  # they belong to the file's networks
             try:
