@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
-from fleet.services.tasks.evacuate import UNKNOWN_DESCENT
+from fleet.services.tasks.evacuation_verdicts import UNKNOWN_DESCENT
 from tests.overlap.disks import History, descends, installed, read_file
 from tests.overlap.ledger import Row
 from tests.overlap.violation import Violation

@@ -5,32 +5,51 @@ from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.operations import clean
+from fleet.services.operations.displaced_disks import Displacement
 from fleet.storage_folder import StorageOffline
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
     """Remove what a migration left on the node without the guest. A disk that the guest may use stays."""
-    leased = attempt.leased
-    driver = attempt.driver
-    uuid = attempt.instance_uuid
-    leftover = attempt.begin(clean.begin, needs_storage=False)
-    if isinstance(leftover, WorkResult):
-        return leftover
-    unused = leftover.unused(clean.pools_of(leased))
+    job = attempt.begin(clean.begin, needs_storage=False)
+    if isinstance(job, WorkResult):
+        return job
     kept_paths = []
     try:
-        _require_storage(attempt)
-        # The domain goes with the first call, so that it does not wait for a further pool that is offline.
-        for pool in dict.fromkeys([DEFAULT_POOL, *unused]):
-            stays = pool not in unused or leased.step == KEEP_DISKS
-            may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid, pool)
-            driver.delete(uuid, keep_disks=stays or may_be_shared, pools=(pool,))
-            if pool in unused and leased.params.get("set_aside"):
-                kept_paths.append(driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}", pool))
+        if isinstance(job, Displacement):
+            put_back(attempt, job)
+        else:
+            kept_paths = _remove(attempt, job)
     except HypervisorError as error:
         return attempt.retry(error.detail)
     attempt.fault("worker_after_hypervisor_clean")
-    return attempt.call(clean.done, ", ".join(filter(None, kept_paths)) or None)
+    return attempt.call(clean.done, ", ".join(kept_paths) or None)
+
+
+def put_back(attempt: OperationAttempt, displacement: Displacement) -> None:
+    attempt.worker.require_storage()
+    attempt.renew_lease()  # without it, another evacuation may have started the guest
+    attempt.driver.put_back_disks(attempt.instance_uuid, displacement.set_aside, displacement.suffix)
+    for disk in displacement.added:
+        attempt.driver.delete_disk(attempt.instance_uuid, disk)
+
+
+def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
+    """Return the folders that were set aside."""
+    leased = attempt.leased
+    driver = attempt.driver
+    uuid = attempt.instance_uuid
+    unused = leftover.unused(clean.pools_of(leased))
+    kept_paths = []
+    _require_storage(attempt)
+    # The domain goes with the first call, so that it does not wait for a further pool that is offline.
+    for pool in dict.fromkeys([DEFAULT_POOL, *unused]):
+        stays = pool not in unused or leased.step == KEEP_DISKS
+        may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid, pool)
+        driver.delete(uuid, keep_disks=stays or may_be_shared, pools=(pool,))
+        if pool in unused and leased.params.get("set_aside"):
+            kept_paths.append(driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}", pool))
+    return [path for path in kept_paths if path]
 
 
 def _require_storage(attempt: OperationAttempt) -> None:

@@ -6,11 +6,17 @@ is known to be absent, because the old node may start the guest again afterwards
 Shared storage keeps the dead host's locks until its lease ends. The start is repeated until QEMU gets them.
 """
 
-from fleet.agent import resize, restore, update
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from fleet.agent import clean, resize, restore, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
 from fleet.services.operations import disk_waits, evacuate, held_operation
+from fleet.services.operations.evacuate import EvacuationJob
+from fleet.storage_folder import StorageOffline
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -20,17 +26,17 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return job
     has_begun = leased.step == CREATING_STEP
     if job.interruption and (not has_begun or attempt.domain_exists() is False):
-        return attempt.call(evacuate.abort, job.interruption, has_begun=has_begun)
+        return _abort(attempt, job, job.interruption, has_begun=has_begun)
     attempt.worker.require_storage()
+    kept_paths: Mapping[str, str] = {}
     try:
         spec = job.definition.require()
         if not has_begun:
-            attempt.fetch_image(spec)
-            # An unfinished create may or may not have left a disk.
-            if not (job.shared and leased.params["method"] == EvacuationMethod.CREATE):
-                attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
+            _prepare(attempt, job, spec)
             attempt.call(held_operation.mark_creating, attempt.lease_seconds)
             has_begun = True
+        if job.displacement:
+            kept_paths = attempt.driver.set_aside_disks(spec.uuid, job.displacement.set_aside, job.displacement.suffix)
         restore.install_for_create(attempt, spec, job.definition.snapshot)
         attempt.fault("worker_before_hypervisor_evacuate")
         attempt.driver.create(spec, attempt.progress)
@@ -40,9 +46,28 @@ def run(attempt: OperationAttempt) -> WorkResult:
             return waits
         if is_unknown or (error.transient and attempt.may_retry):
             return attempt.retry(error.detail)
-        return attempt.call(evacuate.abort, error.detail, has_begun=has_begun)
+        return _abort(attempt, job, error.detail, has_begun=has_begun)
     attempt.fault("worker_after_hypervisor_evacuate")
-    result = attempt.settle(evacuate.done, attempt.guest())
+    result = attempt.settle(evacuate.done, attempt.guest(), kept_paths)
     resize.follow_domain(attempt.control, attempt.driver, spec.uuid, leased.node_id)
     update.write_record(attempt.control, attempt.worker.hypervisor_of, spec.uuid)
     return result
+
+
+def _prepare(attempt: OperationAttempt, job: EvacuationJob, spec: DomainSpec) -> None:
+    attempt.fetch_image(spec)
+    for displacement in job.abandoned:
+        clean.put_back(attempt, displacement)
+    if attempt.leased.params["method"] == EvacuationMethod.CREATE:
+        if job.shared_pools.issuperset(spec.pools):
+            return
+        # An unfinished create may or may not have left its disks.
+        spec = replace(spec, unconfirmed_disks=tuple(disk.name for disk in spec.disks))
+    attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
+
+
+def _abort(attempt: OperationAttempt, job: EvacuationJob, why: str, *, has_begun: bool) -> WorkResult:
+    if has_begun and job.displacement:
+        with suppress(HypervisorError, StorageOffline):  # the next node that uses the disks tries again
+            clean.put_back(attempt, job.displacement)
+    return attempt.call(evacuate.abort, why, has_begun=has_begun)

@@ -24,6 +24,7 @@ RESTART = "restart"  # a parameter of the start after a crash: its number among 
 # A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
+KEEPS_ROOT: Final = "keeps_root"  # a parameter of an evacuation that rebuilds only data disks
 CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
 # How the `error` of an operation begins while it waits for its disk.
 WAITS_FOR_LOCK: Final = "waits for the lock on its disk"
@@ -127,8 +128,8 @@ class MigrationStep(StrEnum):
 class EvacuationMethod(StrEnum):
     """How an instance gets onto another node."""
 
-    RESTART = "restart"  # from its disk on shared storage
-    REBUILD = "rebuild"  # from its image
+    RESTART = "restart"  # from its disks on shared storage
+    REBUILD = "rebuild"  # with new disks in place of the unreachable ones
     RESTORE = "restore"  # from a snapshot
     CREATE = "create"  # its create had not finished
 

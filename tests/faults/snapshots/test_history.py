@@ -11,6 +11,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.recovery.restore import discard_open_work
 from fleet.services.tasks import evacuate
+from fleet.services.tasks.evacuation_verdicts import UNKNOWN_DESCENT
 from tests.faults import sites
 from tests.faults.disk_snapshots import stop, store_of, taken
 from tests.faults.operation_steps import forked, running
@@ -134,12 +135,12 @@ def test_restore_that_leaves_the_disk_leaves_its_history(site: Outage, web: str)
 def test_restore_that_dies_with_its_node_makes_the_descent_unknown(site: Outage, web: str) -> None:
     begin_restore(site, web, "old")
     execute(site.db, "UPDATE operations SET step = 'replace' WHERE kind = 'restore'")
-    assert evacuate.UNKNOWN_DESCENT in foreseen(site, web, restore=True).details["data_lost"]
+    assert UNKNOWN_DESCENT in foreseen(site, web, restore=True).details["data_lost"]
 
     task = site.run(site.evacuate(restore=True))
 
     assert "since snapshot new" in task.moves[0].details["data_lost"]
-    assert evacuate.UNKNOWN_DESCENT in task.moves[0].details["data_lost"]
+    assert UNKNOWN_DESCENT in task.moves[0].details["data_lost"]
     assert newest(site, web) == "new"
 
 

@@ -22,6 +22,7 @@ from fleet.services.recovery import domain_audit, fencing, lost_node
 from fleet.services.recovery.adopt import adopt
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import evacuate, steps
+from fleet.services.tasks.evacuation_verdicts import LOST_IN_DOUBT
 from tests.faults import sites
 from tests.faults.domains import ADMIN, ON_N1, compare, foreign, ledger_state, migrating, put, running
 from tests.faults.operation_steps import forked, idle
@@ -297,7 +298,7 @@ def test_shared_disk_is_not_called_intact_if_the_guest_may_have_run_on_another(s
 
     (move,) = evacuate.preview(site.context, "n1", rebuild=True).moves
 
-    assert (move.details["action"], move.details["data_lost"]) == ("restart", evacuate.LOST_IN_DOUBT)
+    assert (move.details["action"], move.details["data_lost"]) == ("restart", LOST_IN_DOUBT)
 
 
 def test_delete_behind_a_migration_reaches_the_fenced_destination(site: Outage) -> None:

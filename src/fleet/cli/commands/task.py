@@ -22,7 +22,7 @@ COLUMNS: Final = ("id", "kind", "node", "state", "done", "total", "created_at", 
 Id = Annotated[str, Argument(help="The task's id")]
 Wait = Annotated[bool, Option("--wait", help="Follow the task to its end; exit 1 unless it succeeds")]
 HIDDEN_COLUMNS: Final = frozenset(
-    {"instance", "operation_id", "data_lost", "repairs", "snapshot", "snapshot_age_seconds"}
+    {"instance", "operation_id", "data_lost", "disks", "repairs", "snapshot", "snapshot_age_seconds"}
 )
 
 
@@ -104,7 +104,14 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
     if moves:
         output.listing(moves, columns)
         output.text()
-    if losses := [f"  {move['name']}: {move['data_lost']}" for move in moves if "data_lost" in move]:
+    losses = []
+    for move in moves:
+        if "data_lost" in move:
+            losses.append(f"  {move['name']}: {move['data_lost']}")
+        losses += [
+            f"    disk {disk['name']} (pool {disk['pool']}): {disk['data_lost']}" for disk in move.get("disks", ())
+        ]
+    if losses:
         for line in ("data lost:", *losses, ""):
             output.text(line)
     output.text(_summary(task), style="bold")

@@ -8,12 +8,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, to_json
 from fleet.model.descent import Descent, Span
 from fleet.model.lifecycle import OperationState
-from fleet.model.operation import REPLACING_STEP, EvacuationMethod
+from fleet.model.operation import KEEPS_ROOT, REPLACING_STEP, EvacuationMethod
 
 # A restore keeps this step unless its node has proved that the disk is untouched.
 MAY_HAVE_REPLACED: Final = f"""(
     (o.kind = 'restore' AND (o.state = 'done' OR o.step = '{REPLACING_STEP}'))
-    OR (o.kind = 'evacuate' AND o.state = 'done' AND (
+    OR (o.kind = 'evacuate' AND o.state = 'done' AND JSON_EXTRACT(o.params, '$.{KEEPS_ROOT}') IS NULL AND (
         INSTR(JSON_EXTRACT(o.params, '$.method'), '{EvacuationMethod.RESTORE}') > 0
         OR INSTR(JSON_EXTRACT(o.params, '$.method'), '{EvacuationMethod.REBUILD}') > 0)))"""
 # One statement, because the end of an operation changes both rows.

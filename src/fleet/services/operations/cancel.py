@@ -19,6 +19,7 @@ from fleet.model.operation import STALE_MEMORY, OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations import clean, undo
+from fleet.services.operations.displaced_disks import PUT_BACK
 from fleet.services.operations.held_operation import cancel_reason
 from fleet.services.operations.kinds import KINDS, Cancel
 from fleet.services.operations.submit import submit
@@ -42,6 +43,11 @@ def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int
         raise Conflict(
             "this clean-up records that either node of a migration may have the guest, so it cannot be cancelled; "
             f"wait for node {operation.node}, remove that node, or delete the instance"
+        )
+    if PUT_BACK in operation.params:
+        raise Conflict(
+            "this clean-up puts back the disks that an evacuation has set aside, so it cannot be cancelled; "
+            f"wait for node {operation.node}, or evacuate it again"
         )
 
     message = "migration cancel requested" if operation.kind is OperationKind.MIGRATE else "operation cancel requested"

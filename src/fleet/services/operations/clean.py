@@ -20,12 +20,16 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import KEEP_DISKS, MigrationStep, StoredOperation, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
+from fleet.services.operations import displaced_disks
+from fleet.services.operations.displaced_disks import PUT_BACK, Displacement
 from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
 
 # The parameters of a clean-up `in_doubt`: the ids of the two nodes that may have the guest.
 ASSUMED: Final = "assumed_node_id"
 OTHER: Final = "other_node_id"
 DOUBT_SECONDS: Final = 15.0
+PUT_BACK_SECONDS: Final = 5.0
+DISK_KEPT: Final = "old disk kept after an evacuation"
 POOLS: Final = "pools"  # a parameter: the pools whose folders go. Without it, that is the default pool.
 
 
@@ -65,7 +69,7 @@ def is_in_the_way(db: Database, move: Reservation) -> bool:
     That includes pools which the guest does not use now, because it could get a disk there after the move.
     """
     for clean_up in operations.all_open(db, move.instance_uuid):
-        if clean_up.kind is not OperationKind.CLEAN or clean_up.node_id is None:
+        if clean_up.kind is not OperationKind.CLEAN or PUT_BACK in clean_up.params:
             continue
         if clean_up.node_id == move.destination:
             return True
@@ -144,7 +148,9 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
 
 
 @operation_call("clean.begin", OperationKind.CLEAN)
-def begin(operation: HeldOperation) -> Leftover | WorkResult:
+def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
+    if PUT_BACK in operation.leased.params:
+        return _begin_put_back(operation)
     uuid = operation.instance_uuid
     node_id = operation.leased.node_id
     # It also waits during an evacuation, because that may fail.
@@ -155,9 +161,19 @@ def begin(operation: HeldOperation) -> Leftover | WorkResult:
     return _leftover_on(operation.db, uuid, node_id)
 
 
+def _begin_put_back(operation: HeldOperation) -> Displacement | WorkResult:
+    is_moving = migration.reservation(operation.db, operation.instance_uuid) is not None
+    instance = operation.instance()  # read second, because the end of an evacuation changes both
+    if instance is None or instance.state is not InstanceState.LOST:
+        return operation.end(OperationState.CANCELLED, "the instance is no longer lost")
+    if instance.node_missing or is_moving:
+        return operation.wait("waits until no evacuation can use its disks", PUT_BACK_SECONDS)
+    return displaced_disks.recorded_in(operation.leased)
+
+
 @operation_call("clean.done", OperationKind.CLEAN)
 def done(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
     """`kept_path` lists the folders that were set aside, with commas."""
-    kept = kept_events(operation, "old disk kept after an evacuation", path=kept_path) if kept_path else ()
+    kept = kept_events(operation, DISK_KEPT, path=kept_path) if kept_path else ()
     operation.commit(Plan(events=kept))
     return WorkResult.DONE

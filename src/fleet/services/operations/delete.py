@@ -15,6 +15,7 @@ from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
 from fleet.services.base.context import Context
+from fleet.services.operations import orphaned_disks
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
 from fleet.services.operations.held_operation import (
@@ -46,7 +47,9 @@ def delete_instance(
         if instance.origin is Origin.ADOPTED:
             step = DELETE_DISKS if delete_disks else KEEP_DISKS
         if not _needs_worker(db, instance):
-            if submit(ctx, _delete_at_once(ctx, instance, step, by)):
+            plan = _delete_at_once(ctx, instance, step, by)
+            if submit(ctx, plan):
+                orphaned_disks.remove_after(ctx, plan)
                 return AcceptedRequest(uuid, InstanceState.DELETED, None)
             continue
         if instance.state not in DELETABLE or instance.node_id is None:

@@ -9,15 +9,29 @@ from fleet.ledger.records import migration
 from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
-from fleet.model.disks import DEFAULT_POOL
+from fleet.ledger.records.operations import Ending, OperationUpdate
+from fleet.model import disk_fates
+from fleet.model.disk_fates import Fate, Fates
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import CREATING_STEP, STALE_MEMORY, EvacuationMethod, LeasedOperation, WorkResult
+from fleet.model.operation import (
+    CREATING_STEP,
+    KEEPS_ROOT,
+    STALE_MEMORY,
+    EvacuationMethod,
+    LeasedOperation,
+    StoredOperation,
+    WorkResult,
+)
+from fleet.model.resources import Amounts
 from fleet.services.disk_snapshots import history
-from fleet.services.operations import clean, disk_waits
+from fleet.services.operations import clean, disk_waits, displaced_disks
+from fleet.services.operations.displaced_disks import Displacement
 from fleet.services.operations.held_operation import (
     OVERDUE,
     Definition,
+    Details,
     HeldOperation,
     Text,
     facts_of,
@@ -25,29 +39,41 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.move_job import MoveJob
+from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
 
 CLEAN_UP_SECONDS: Final = 2.0
 STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
+_ROOT_FATES: Final = {
+    EvacuationMethod.RESTART: Fate.KEPT,
+    EvacuationMethod.RESTORE: Fate.RESTORED,
+    EvacuationMethod.REBUILD: Fate.REBUILT,
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvacuationJob(MoveJob):
     definition: Definition
     interruption: str | None
+    displacement: Displacement | None = None
+    abandoned: tuple[Displacement, ...] = ()  # of earlier evacuations
 
 
-def _reservation(operation: HeldOperation) -> Reservation | None:
-    """Return the reservation that the operation holds. Its `shared` says whether the guest keeps its disk."""
+def planned_fates(evacuation: StoredOperation, instance: InstanceView) -> Fates:
+    """An unfinished create has none. Without data disks, the method says all, and the operation lists no disks."""
+    if "disks" in evacuation.params:
+        return disk_fates.from_json(evacuation.params["disks"])
+    fate = _ROOT_FATES.get(evacuation.params["method"])
+    return dict.fromkeys(instance.disks, fate) if fate else {}
+
+
+def _reservation(operation: HeldOperation, instance: InstanceView | None) -> Reservation | None:
+    """Return the reservation that the operation holds. Only the pools with reachable disks count as shared."""
     reservation = migration.reservation(operation.db, operation.instance_uuid)
-    if reservation is None or reservation.holder != operation.leased.uuid:
+    if instance is None or reservation is None or reservation.holder != operation.leased.uuid:
         return None
-    method = EvacuationMethod(operation.leased.params["method"])
-    if method is EvacuationMethod.CREATE:
-        return reservation
-    return replace(
-        reservation, shared_pools=reservation.source_pools if method is EvacuationMethod.RESTART else frozenset()
-    )
+    fates = planned_fates(operation.leased, instance)
+    return replace(reservation, shared_pools=disk_fates.shared_pools(fates)) if fates else reservation
 
 
 def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
@@ -60,40 +86,63 @@ def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
 def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     leased = operation.leased
     instance = operation.instance()
-    reservation = _reservation(operation)
+    reservation = _reservation(operation, instance)
     if reservation is None or instance is None or instance.state is not InstanceState.LOST:
         return operation.end(OperationState.FAILED, "its move has ended; evacuate the node again")
     interruption = operation.interruption()
     may_wait = leased.step != CREATING_STEP and not interruption
     if may_wait and clean.is_in_the_way(operation.db, reservation):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
-    size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
-    overrides = {**size._asdict(), "starts": instance.lost_from in STARTED_AGAIN}
-    if leased.params["method"] == EvacuationMethod.RESTART:
-        definition = operation.definition(instance, reuses_disk=True, **overrides)
-    else:
-        definition = operation.definition_from(instance, snapshot_of(leased, instance), **overrides)
+    fates = planned_fates(leased, instance)
+    displacement = displaced_disks.of_evacuation(leased.uuid, fates)
+    recorded = list(map(displaced_disks.recorded_in, displaced_disks.open_clean_ups(operation.db, instance.uuid)))
+    if displacement and displacement not in recorded and not interruption:
+        is_still_lost = InstanceChange(uuid=instance.uuid, states={InstanceState.LOST}, on_node=reservation.source)
+        clean_up = displaced_disks.new_clean_up(reservation, displacement)
+        if not submit(operation.ctx, Plan(changes=(is_still_lost,), operation=clean_up)):
+            raise FencedOff
     return EvacuationJob(
-        definition=definition,
+        definition=_definition(operation, instance, fates),
         shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         interruption=interruption.reason if interruption else None,
+        displacement=displacement,
+        abandoned=tuple(earlier for earlier in recorded if earlier != displacement),
     )
 
 
+def _definition(operation: HeldOperation, instance: InstanceView, fates: Fates) -> Definition:
+    size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
+    overrides = {
+        **size._asdict(),
+        "starts": instance.lost_from in STARTED_AGAIN,
+        "data_disks": disk_fates.data_disks_of(fates) or instance.data_disks,
+        "unconfirmed_disks": (*instance.unconfirmed_disks, *disk_fates.names(fates, Fate.ADDED)),
+        # A failed create leaves their folders, which the source needs if it returns.
+        "reused_disks": disk_fates.names(fates, Fate.KEPT, Fate.SET_ASIDE),
+        "reuses_disk": operation.leased.params["method"] == EvacuationMethod.RESTART,
+    }
+    if ROOT in disk_fates.names(fates, Fate.KEPT):
+        return operation.definition(instance, **overrides)
+    return operation.definition_from(instance, snapshot_of(operation.leased, instance), **overrides)
+
+
 @operation_call("evacuate.done", OperationKind.EVACUATE)
-def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
+def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details | None = None) -> WorkResult:
+    """`kept_paths` has the files that were set aside, by the name of the disk."""
     leased = operation.leased
     instance = operation.instance()
-    reservation = _reservation(operation)
+    reservation = _reservation(operation, instance)
     if reservation is None or instance is None:
         raise FencedOff
+    fates = planned_fates(leased, instance)
     facts = facts_of(guest)
     rotation = None
     descent = None
     if leased.params["method"] in {EvacuationMethod.REBUILD, EvacuationMethod.RESTORE}:
-        facts = facts_with_disk(facts or instance.guest, own_disk="snapshot" in leased.params)
         rotation = LeavingRotation(instance.uuid)
+    if ROOT in disk_fates.names(fates, Fate.REBUILT, Fate.RESTORED, Fate.SET_ASIDE):
+        facts = facts_with_disk(facts or instance.guest, own_disk="snapshot" in leased.params)
         descent = history.after_replacement(operation.db, instance.uuid, leased.params.get("snapshot"))
     arrived = InstanceChange(
         uuid=instance.uuid,
@@ -102,23 +151,36 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         node_id=reservation.destination,
         guest=facts,
         descent=descent,
+        unconfirmed_disks=() if instance.unconfirmed_disks else None,
     )
+    changes: list[InstanceChange | OperationUpdate] = [arrived, *clean.end_doubts(operation.db, instance.uuid)]
+    data_disks = disk_fates.data_disks_of(fates)
+    if fates and data_disks != instance.data_disks:
+        # The size is written again, because `SettleMove` takes any growth in the default pool for the root disk's.
+        changes.append(InstanceChange(uuid=instance.uuid, size=Amounts(*instance.size), data_disks=data_disks))
+    put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
+    changes += [
+        Ending(put_back.uuid, "the evacuation has finished", overtakes=True, optional=True) for put_back in put_backs
+    ]
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
-    event = operation.event("instance evacuated", "warning", previous_node=instance.node, **leased.params)
+    payload = {name: value for name, value in leased.params.items() if name != KEEPS_ROOT}
+    events = [operation.event("instance evacuated", "warning", previous_node=instance.node, **payload)]
+    if kept_paths:
+        events += clean.kept_events(operation, clean.DISK_KEPT, path=", ".join(map(str, kept_paths.values())))
     plan = Plan(
         charge=SettleMove(instance.uuid),
-        changes=(arrived, *clean.end_doubts(operation.db, instance.uuid)),
+        changes=tuple(changes),
         operation=clean_up,
         disk_snapshot=rotation,
-        events=(event,),
+        events=tuple(events),
     )
     return operation.settle(plan)
 
 
 @operation_call("evacuate.abort", OperationKind.EVACUATE)
 def abort(operation: HeldOperation, error: Text, *, has_begun: bool) -> WorkResult:
-    reservation = _reservation(operation)
+    reservation = _reservation(operation, operation.instance())
     if reservation is None:
         raise FencedOff
     state, why = operation.ending(error)

@@ -18,19 +18,19 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
+from fleet.model.disk_fates import Fate
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
 from fleet.model.node import NodeState
 from fleet.model.operation import (
     AFTER_RESTART,
     CREATING_STEP,
     STALE_MEMORY,
-    EvacuationMethod,
     MigrationStep,
     OperationView,
 )
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
-from fleet.services.operations import clean, migrate, resize
+from fleet.services.operations import clean, displaced_disks, evacuate, migrate, orphaned_disks, resize
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
@@ -58,6 +58,7 @@ def detach(ctx: Context, node: NodeView, uuid: str, task: Task) -> bool:
         if plan is None:
             return applied > 0
         submit(ctx, replace(plan, fault="reconciler_before_fence_commit"))
+        orphaned_disks.remove_after(ctx, plan)
         ctx.fault("reconciler_after_fence_commit")
     return True
 
@@ -181,9 +182,9 @@ def _is_fenced(ctx: Context, node_id: int) -> bool:
 
 
 def stale_memory(instance: InstanceView, abandoned: OperationView) -> tuple[InstanceChange, ...]:
-    """Return the change that marks a lost instance if this move may have booted it from its disk."""
-    restarts = abandoned.kind is OperationKind.EVACUATE and abandoned.params["method"] == EvacuationMethod.RESTART
-    if restarts and abandoned.was_leased and instance.lost_from == InstanceState.RUNNING:
+    """Return the change that marks a lost instance if this move may have booted it with one of its disks."""
+    fates = evacuate.planned_fates(abandoned, instance) if abandoned.kind is OperationKind.EVACUATE else {}
+    if Fate.KEPT in fates.values() and abandoned.was_leased and instance.lost_from == InstanceState.RUNNING:
         return (InstanceChange(uuid=instance.uuid, lost_from=STALE_MEMORY),)
     return ()
 
@@ -201,6 +202,11 @@ def restore_returned(ctx: Context) -> None:
         if instance is None or instance.node_id is None or migration.reservation(ctx.database, uuid):
             continue
         if not moves_in_doubt.confirm_node(ctx, instance):
+            continue
+        if put_backs := displaced_disks.open_clean_ups(ctx.database, uuid):
+            for put_back in put_backs:
+                if put_back.node_id != instance.node_id:  # a move in doubt has been resolved since
+                    submit(ctx, Plan(changes=(Handover.of(put_back, instance.node_id),)))
             continue
         former = instance.lost_from or InstanceState.STOPPED
         state = _RESTORED_AS.get(former) or InstanceState(former)

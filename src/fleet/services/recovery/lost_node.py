@@ -21,7 +21,7 @@ from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, migrate, power, resize
+from fleet.services.operations import clean, displaced_disks, migrate, orphaned_disks, power, resize
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -43,7 +43,10 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
             return
         for uuid in left:
             leave_source(ctx, uuid, node.node_id)
-            submit(ctx, _next_plan(ctx, node, uuid, caller.by))
+            _pass_on_put_backs(ctx, node, uuid)
+            plan = _next_plan(ctx, node, uuid, caller.by)
+            submit(ctx, plan)
+            orphaned_disks.remove_after(ctx, plan)
     raise Conflict(f"the instances of node {name} keep changing; stop its worker and try again")
 
 
@@ -57,6 +60,17 @@ def _require_no_evacuation(ctx: Context, name: str, instance: InstanceView | Non
             f"instance {instance.name} is being evacuated from node {name}; wait for that, or cancel the evacuation",
             operation=reservation.holder,
         )
+
+
+def _pass_on_put_backs(ctx: Context, node: NodeView, uuid: str) -> None:
+    """The node may be registered again, and its domain must then find its own disks."""
+    for clean_up in displaced_disks.open_clean_ups(ctx.database, uuid):
+        if clean_up.node_id == node.node_id:
+            displacement = displaced_disks.recorded_in(clean_up)
+            pools = {disk.pool for disk in (*displacement.set_aside, *displacement.added)}
+            stand_in = orphaned_disks.stand_in(ctx.database, node.node_id, pools)
+            if stand_in is not None:
+                submit(ctx, Plan(changes=(Handover.of(clean_up, stand_in),)))
 
 
 def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:

@@ -18,6 +18,7 @@ A source keeps its domain for a moment after the switch, so its domain proves no
 doubt lasts, because the destination may have the newest disk. Removing the destination gives that disk up.
 """
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -106,10 +107,12 @@ def leave_source(ctx: Context, uuid: str, source: int) -> None:
     observed_domains.record(ctx.database, charge, Plan(changes=(_as_read(instance), swapped)))
 
 
-def may_be_incomplete(db: Database, instance: InstanceView) -> bool:
-    """Whether the disk on a lost instance's node is a copy that may never have been finished."""
+def incomplete_pools(db: Database, instance: InstanceView) -> Collection[str]:
+    """Return the pools of a lost instance's node whose disks are copies that may never have been finished."""
     clean_up = _clean_up_of(db, instance)
-    return clean_up is not None and clean_up.node_id == instance.node_id and clean_up.params["set_aside"]
+    if clean_up is None or clean_up.node_id != instance.node_id or not clean_up.params["set_aside"]:
+        return ()
+    return clean.pools_of(clean_up)
 
 
 def _charge_on(ctx: Context, instance: InstanceView, node_id: int) -> AddCharge:

@@ -17,6 +17,7 @@ from fleet.model.operation import OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
+from fleet.services.operations import orphaned_disks
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.submit import submit
 
@@ -31,7 +32,9 @@ def remove(ctx: Context, name: str, caller: Caller) -> None:
 
 def end_stranded(ctx: Context) -> None:
     for stranded in observed_domains.stranded(ctx.database, STRANDED_BATCH):
-        submit(ctx, _plan(ctx, stranded))
+        plan = _plan(ctx, stranded)
+        submit(ctx, plan)
+        orphaned_disks.remove_after(ctx, plan)
 
 
 def _plan(ctx: Context, stranded: Stranded) -> Plan:

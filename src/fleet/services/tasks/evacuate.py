@@ -3,62 +3,46 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from fleet.ledger.capacity import charges
-from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import abilities, drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import disk_snapshots, instances, operations, tasks
+from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.disk_snapshots import Reading
-from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
-from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model import disk_fates
+from fleet.model.data_disks import as_stored
+from fleet.model.disk_fates import Fate
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
-from fleet.model.lifecycle import InstanceState, OperationKind, Origin
+from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import EvacuationMethod, MigrationStep
+from fleet.model.operation import KEEPS_ROOT, EvacuationMethod
 from fleet.model.request import PlacementRequest, Reason
+from fleet.model.resources import Amounts
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
-from fleet.model.timestamps import format_duration
 from fleet.placement.moves.loss import Loss
-from fleet.placement.moves.receivers import Way, disk_survives, receivers
+from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import history
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, hardware_moves
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fencing, moves_in_doubt
+from fleet.services.recovery import fencing
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
 from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
+from fleet.services.tasks.evacuation_verdicts import CHOOSE, LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
 from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
-LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
-NO_ACTION: Final = "none"
-NOTHING: Final = "Nothing."
-LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
-REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
-NOT_ANNOUNCED: Final = "it would now lose its disk, which this evacuation has not announced; evacuate again"
-CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
-UNKNOWN_DESCENT: Final = (
-    "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
-)
-
-
-class Verdict(NamedTuple):
-    action: str
-    data_lost: str
-    why: str = ""
-    details: Mapping[str, Any] = {}  # further fields of its move
 
 
 def preview(
@@ -168,123 +152,20 @@ def _fresh_sample(ctx: Context, node: NodeView) -> str | None:
     return f"its last sample is {age:.0f} s old, and counts for {limit} s"
 
 
-def _verdict(ctx: Context, task: Task, node: NodeView, instance: InstanceView, *, shared: bool) -> Verdict:
-    rebuild = task.details["rebuild"]
-    unfinished = operations.unfinished(ctx.database, instance.uuid)
-    # A migration that has delivered the guest here has not changed the instance's node yet.
-    has_arrived = any(
-        operation.step == MigrationStep.SETTLE and operation.node_id == node.node_id for operation in unfinished
-    )
-    if instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
-        return Verdict(NO_ACTION, NOTHING, "its delete takes effect at once")
-    if instance.node_id != node.node_id and not has_arrived:
-        return Verdict(NO_ACTION, NOTHING, f"it is on node {instance.node}")
-    if instance.external:
-        return Verdict(NO_ACTION, "Unknown.", "it is external, and keeps its charge until its owner deletes it")
-    if fencing.has_no_guest(instance, unfinished):
-        is_charged = operations.charged_node(ctx.database, instance.uuid) is not None
-        if is_charged and fencing.may_have_domain(ctx.database, instance.uuid):
-            return Verdict(LOST, NOTHING, "it was never completed, but the node may have its domain")
-        return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
-    state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
-    memory = NOTHING
-    stranded = "Its disk is lost unless the node returns."
-    if state != InstanceState.STOPPED:
-        memory = "Its memory, with unsaved writes."
-        stranded = f"{memory} {stranded}"
-    if instance.origin is Origin.ADOPTED:
-        verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
-    elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
-        verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
-    elif state == InstanceState.CREATING:
-        verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
-    elif shared and not moves_in_doubt.may_be_incomplete(ctx.database, instance):
-        is_in_doubt = rebuild and not has_arrived and _may_have_left(ctx, node, instance)
-        data_lost = LOST_IN_DOUBT if is_in_doubt else f"{memory} Its disk is intact."
-        verdict = Verdict(EvacuationMethod.RESTART, data_lost)
-    else:
-        verdict = _verdict_without_disk(ctx, task, instance, stranded)
-    return _with_devices(ctx, task, instance, verdict, memory)
-
-
-def _with_devices(ctx: Context, task: Task, instance: InstanceView, verdict: Verdict, memory_lost: str) -> Verdict:
-    names = ", ".join(hardware_moves.device_names(ctx.database, instance))
-    if not names or verdict.action in {LOST, EvacuationMethod.CREATE}:
-        return verdict
-    if not task.params.get("replaces_devices"):
-        why = f"the data on its devices ({names}) would stay behind, so only `fleet node evacuate` moves it"
-        return Verdict(LOST, memory_lost, why)
-    others = verdict.data_lost.removeprefix(NOTHING).strip()
-    return verdict._replace(data_lost=f"The data on its devices ({names}), which stays behind. {others}")
-
-
-def _verdict_without_disk(ctx: Context, task: Task, instance: InstanceView, stranded: str) -> Verdict:
-    if instance.protected:
-        return Verdict(LOST, stranded, "no other node has its disk, and a protected instance is never rebuilt")
-    db = ctx.database
-    if chosen_uuid := task.details.get("snapshots", {}).get(instance.uuid):
-        chosen = disk_snapshots.get(db, chosen_uuid)
-        if chosen is None:
-            return Verdict(LOST, stranded, "the snapshot that was chosen for it has been deleted")
-        return _restoring(ctx, instance, chosen, is_certain=True)
-    restore = task.details.get("restore")  # compat(0.1.0): its tasks lack the key
-    ancestor = history.newest_ancestor(db, instance)
-    if restore and ancestor is not None:
-        return _restoring(ctx, instance, ancestor.snapshot, is_certain=ancestor.is_certain)
-    advice = None
-    if ancestor is not None:
-        advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
-        if ancestor.snapshot.instance_uuid != instance.uuid:
-            advice = f"--restore uses {_of_another_instance(ancestor.snapshot)}"
-    elif discarded := disk_snapshots.latest(db, instance.uuid):
-        advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
-    if task.details["rebuild"]:
-        unused = f" Note that {advice}." if advice else ""
-        return Verdict(EvacuationMethod.REBUILD, f"All its data: it gets a new disk from its image.{unused}")
-    if advice:
-        return Verdict(LOST, stranded, f"no other node has its disk; {advice}")
-    lacking = "it has no snapshot, and " if restore else ""
-    return Verdict(LOST, stranded, f"{lacking}no other node has its disk; --rebuild recreates it without its data")
-
-
-def _restoring(ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, *, is_certain: bool) -> Verdict:
-    taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
-    age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
-    age = f"which is {format_duration(age_seconds)} old"
-    if snapshot.instance_uuid == instance.uuid:
-        data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
-    else:
-        data_lost = f"All that is not in {_of_another_instance(snapshot)}, {age}."
-    if not is_certain:
-        data_lost += f" {UNKNOWN_DESCENT}"
-    details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
-    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details)
-
-
-def _of_another_instance(snapshot: DiskSnapshot) -> str:
-    return f"snapshot {snapshot.name} of another instance, {snapshot.instance_name}"
-
-
-def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
-    """Whether the node was copying the guest. With `--rebuild`, the evacuation does not wait for a dead destination."""
-    for operation in operations.all_open(ctx.database, instance.uuid):
-        is_copying = operation.kind is OperationKind.MIGRATE and operation.node_id == node.node_id
-        if is_copying or operation.params.get(clean.ASSUMED) == node.node_id:
-            return True
-    return False
-
-
 def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Move]) -> Loss:
     """Plan the moves that need a destination."""
-    actions = {move.instance_uuid: move.details.get("action") for move in moves}
-    if unjudged := [uuid for uuid, action in actions.items() if action is None]:
-        peers = abilities.listing(ctx.database)
-        shared = any(peer.node_id == node.node_id and disk_survives(peer, peers) for peer in peers)
+    details = {move.instance_uuid: move.details for move in moves}
+    if unjudged := [uuid for uuid, known in details.items() if "action" not in known]:
+        peers = {peer.node_id: peer for peer in abilities.listing(ctx.database)}
         for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
-            verdict = _verdict(ctx, task, node, instance, shared=shared)
-            actions[instance.uuid] = verdict.action
-    restarting = {uuid for uuid, action in actions.items() if action not in {None, LOST, NO_ACTION}}
-    return restart_plan.plan(ctx, task, node, restarting)
+            details[instance.uuid] = verdict_on(ctx, task, node, instance, peers).as_details()
+    restarting = {uuid for uuid, known in details.items() if known.get("action") not in {None, LOST, NO_ACTION}}
+    restored = {
+        uuid: disk_fates.data_disks_of(disk_fates.from_json(known["disks"]))
+        for uuid, known in details.items()
+        if "snapshot" in known and "disks" in known
+    }
+    return restart_plan.plan(ctx, task, node, restarting, restored=restored)
 
 
 def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> Move | Leaver:
@@ -296,17 +177,9 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         return replace(move, state=MoveState.WAITING, why="the node was removed")
     verdict = Verdict(NO_ACTION, NOTHING, "it was deleted")
     if instance is not None:
-        shared = disk_survives(source, peers.values())
-        verdict = _verdict(ctx, task, node, instance, shared=shared)
-    announced = move.details.get("action")
-    if announced and announced not in REPLACING_METHODS and verdict.action in REPLACING_METHODS:
-        # The last other node on its storage was removed, or a migration turns out to have delivered the guest here.
-        # Nobody has agreed to give this disk up.
-        verdict = Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
-    if announced == verdict.action and not verdict.details:
-        # Once lost, a guest that was told to stop counts as stopped.
-        verdict = verdict._replace(data_lost=move.details["data_lost"])
-    details = {"action": str(verdict.action), "data_lost": verdict.data_lost, **verdict.details}
+        verdict = verdict_on(ctx, task, node, instance, peers)
+    verdict = as_announced(verdict, move.details)
+    details = verdict.as_details()
     failed_on = move.failed_on
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details)
     held = charges.of_instance(ctx.database, move.instance_uuid)
@@ -316,8 +189,10 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why)
     way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
-    able = receivers(source, peers.values(), way)
+    shared_pools = disk_fates.shared_pools(verdict.fates)
+    able = receivers(source, peers.values(), way, shared_pools)
     current = ChargedInstance(instance, held[0], node.name)
+    arriving = _with_disks(current, disk_fates.data_disks_of(verdict.fates))
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]
     if (pin := instance.broken_pin) and pin in choices[0]:
@@ -325,7 +200,7 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if failed_on:  # the plan has not worked for this instance; the destination that has failed comes last
         choices += [[name for name in able if name != failed_on], able]
     try:
-        requests = [leaving_request(ctx, current, Reason.EVACUATE, destinations=among) for among in choices if among]
+        requests = [leaving_request(ctx, arriving, Reason.EVACUATE, destinations=among) for among in choices if among]
     except InvalidRequest as error:
         return replace(move, state=MoveState.FAILED, why=error.detail)
     if verdict.action == EvacuationMethod.RESTORE:
@@ -335,13 +210,29 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         why = "no other node that could run it has a worker of this release"
         if able:
             why = restart_plan.room_is_needed(loss, instance.uuid)
+        elif len(shared_pools) > 1:
+            pools = ", ".join(sorted(shared_pools))
+            why = f"no other node that could run it has all its shared pools ({pools}); give one node all of them"
         return replace(move, state=MoveState.WAITING, why=why)
-    return Leaver(move=move, current=current, requests=requests, make_plan=partial(_plan, task, move, current))
+    return Leaver(move=move, current=arriving, requests=requests, make_plan=partial(_plan, task, move, current))
+
+
+def _with_disks(current: ChargedInstance, data_disks: Sequence[Disk]) -> ChargedInstance:
+    """Return the instance as its destination must admit it: a restore can add disks, and grow them."""
+    if not data_disks:
+        return current
+    instance = current.instance
+    added_gb = gb_by_pool(data_disks)[DEFAULT_POOL] - gb_by_pool(instance.data_disks)[DEFAULT_POOL]
+    return replace(
+        current,
+        instance=replace(instance, request={**instance.request, "data_disks": as_stored(data_disks)}),
+        charge=replace(current.charge, amounts=current.charge.amounts + Amounts(disk_gb=added_gb)),
+    )
 
 
 def _foresee(
     ctx: Context, task: Task, node: NodeView, move: Move, forecast: Forecast, loss: Loss
-) -> tuple[Move, tuple[ChargedInstance, PlacementRequest] | None]:
+) -> tuple[Move, tuple[Leaver, PlacementRequest] | None]:
     """Return the move with its verdict and destination, and what to place if a node has room."""
     leaver = _judge(ctx, task, node, move, loss)
     if isinstance(leaver, Move):
@@ -358,8 +249,8 @@ def _foresee(
             why = "; ".join([*notes, *warnings])
             if warnings:  # they are true only of this node
                 only_there = request.model_copy(update={"destinations": [result]})
-                return replace(leaver.move, destination=result, why=why), (leaver.current, only_there)
-            return replace(leaver.move, destination=result, why=why), (leaver.current, request)
+                return replace(leaver.move, destination=result, why=why), (leaver, only_there)
+            return replace(leaver.move, destination=result, why=why), (leaver, request)
         why = steps.in_words(result, instance)
     if loss.needed_by_others(instance.uuid) and not move.failed_on and not loss.has_place_for(instance.uuid):
         why = restart_plan.room_is_needed(loss, instance.uuid)
@@ -421,6 +312,11 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
     uuid = move.instance_uuid
     seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
     params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
+    if "disks" in move.details:
+        fates = disk_fates.from_json(move.details["disks"])
+        params["disks"] = disk_fates.to_json(fates)
+        if params["method"] == EvacuationMethod.REBUILD and Fate.REBUILT not in fates.values():
+            params[KEEPS_ROOT] = True
     reading = None
     if "snapshot" in move.details:
         params["snapshot"] = move.details["snapshot"]
@@ -439,18 +335,19 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
     return replace(plan, changes=(is_still_lost,), operation=operation, disk_snapshot=reading)
 
 
-def _begin(ctx: Context, task: Task, move: Move, current: ChargedInstance, request: PlacementRequest) -> str | None:
+def _begin(ctx: Context, task: Task, move: Move, leaver: Leaver, request: PlacementRequest) -> str | None:
     """Reserve a destination, queue the operation and return the node's name, or let the move wait."""
     operation_id = ctx.new_uuid()
 
     def make_plan(on: Candidate) -> Plan:
         started = TaskChange(task, [move.started(task, on.node, operation_id)])
-        return replace(
-            _plan(task, move, current, on, operation_id), task=started, fault="reconciler_before_move_commit"
-        )
+        return replace(leaver.make_plan(on, operation_id), task=started, fault="reconciler_before_move_commit")
 
     applicant = Applicant(
-        request=request, instance_uuid=move.instance_uuid, decision_id=ctx.new_uuid(), charged=current.charge.amounts
+        request=request,
+        instance_uuid=move.instance_uuid,
+        decision_id=ctx.new_uuid(),
+        charged=leaver.current.charge.amounts,
     )
     placed = place(ctx, applicant, make_plan)
     if isinstance(placed, Placed):

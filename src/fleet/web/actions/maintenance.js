@@ -21,7 +21,8 @@ const DEADLINE = {
 function planPreview(plan) {
   const { moves, expected_seconds: seconds, reason } = plan;
   const ready = moves.filter((move) => move.state === "planned" && move.to).length;
-  const rebuilt = moves.filter((move) => move.action === "rebuild").length;
+  const rebuilt = moves.filter((move) => move.action === "rebuild" && !move.disks).length;
+  const emptied = moves.flatMap((move) => move.disks ?? []).filter(({ fate }) => ["rebuilt", "blank"].includes(fate));
   const ages = moves.filter((move) => move.action === "restore").map((move) => move.snapshot_age_seconds);
   const verdict = moves.length ? `${ready} of ${counted(moves.length, "instance")} can move.` : "Nothing to move.";
   const figures = {
@@ -43,6 +44,7 @@ function planPreview(plan) {
     ages.length > 0 &&
       notice("warn", `${counted(ages.length, "instance")} will go back by up to ${duration(Math.max(...ages))}.`),
     rebuilt > 0 && notice("bad", `${counted(rebuilt, "instance")} will lose all data.`),
+    emptied.length > 0 && notice("bad", `${counted(emptied.length, "disk")} will lose all data.`),
     plannedMoves(moves),
   ];
 }
@@ -104,7 +106,7 @@ const evacuate = (path) => ({
       name: "rebuild",
       label: "Rebuild instances with local disks from their images",
       type: FLAG,
-      hint: "They start without their data. If you also restore, this applies only to those without a snapshot.",
+      hint: "They lose the data on those disks. If you also restore, this applies only to those without a snapshot.",
     },
     DEADLINE,
   ],

@@ -30,6 +30,11 @@ export function taskProgress({ kind, progress: { total, done, ...others } }) {
 
 export const byUrgency = (moves) => moves.toSorted((a, b) => URGENCY.indexOf(a.state) - URGENCY.indexOf(b.state));
 
+const dataLost = ({ data_lost: summary, disks = [] }) => [
+  summary,
+  disks.map((disk) => el("div", el("b", disk.name), ` (pool ${disk.pool}): ${disk.data_lost}`)),
+];
+
 export function moveTable(moves) {
   const followed = moves.filter((move) => move.state === "moving" && move.operation_id).slice(0, MOVES_FOLLOWED);
   return table(moves, (move) => `${move.instance} ${move.from} ${move.plan ?? 1}`, {
@@ -43,7 +48,7 @@ export function moveTable(moves) {
     Snapshot:
       moves.some((move) => move.snapshot) && ((move) => move.snapshot && `${duration(move.snapshot_age_seconds)} old`),
     Why: moves.some((move) => move.why) && ((move) => move.why),
-    "Data lost": moves.some((move) => move.data_lost) && ((move) => move.data_lost),
+    "Data lost": moves.some((move) => move.data_lost) && dataLost,
   });
 }
 

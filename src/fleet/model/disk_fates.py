@@ -1,0 +1,70 @@
+"""What an evacuation does with each disk. A disk is *reachable* if another node has the storage of its pool."""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, fields
+from enum import StrEnum
+from typing import Any
+
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import ROOT, Disk
+
+
+class Fate(StrEnum):
+    KEPT = "kept"  # reachable, and used as it is
+    SET_ASIDE = "set_aside"  # reachable, but the snapshot's disk takes its place
+    RESTORED = "restored"  # unreachable, and comes from the snapshot
+    ADDED = "added"  # removed since the snapshot, and comes from it
+    REBUILT = "rebuilt"  # an unreachable root disk that comes from the image
+    BLANK = "blank"  # an unreachable data disk that comes empty
+    STRANDED = "stranded"  # unreachable, and nothing replaces it, so the instance stays lost
+
+
+Fates = Mapping[Disk, Fate]
+"""The disks as they are afterwards, the root disk first."""
+
+
+def decide(disks: Sequence[Disk], reachable: Collection[str], snapshot: DiskSnapshot | None, *, rebuild: bool) -> Fates:
+    """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks."""
+    if all(disk.pool in reachable for disk in disks):
+        return dict.fromkeys(disks, Fate.KEPT)
+    root, *data_disks = disks
+    afterwards = (root, *snapshot.merged_with(data_disks)) if snapshot else disks
+    present = {disk.name for disk in disks}
+    fates = {}
+    for disk in afterwards:
+        if disk.name not in present:
+            fates[disk] = Fate.ADDED
+        elif snapshot and disk.name in snapshot.disk_contents:
+            fates[disk] = Fate.SET_ASIDE if disk.pool in reachable else Fate.RESTORED
+        elif disk.pool in reachable:
+            fates[disk] = Fate.KEPT
+        elif snapshot or rebuild:
+            fates[disk] = Fate.REBUILT if disk.name == ROOT else Fate.BLANK
+        else:
+            fates[disk] = Fate.STRANDED
+    return fates
+
+
+def having(fates: Fates, *wanted: Fate) -> tuple[Disk, ...]:
+    return tuple(disk for disk, fate in fates.items() if fate in wanted)
+
+
+def names(fates: Fates, *wanted: Fate) -> tuple[str, ...]:
+    return tuple(disk.name for disk in having(fates, *wanted))
+
+
+def data_disks_of(fates: Fates) -> tuple[Disk, ...]:
+    return tuple(disk for disk in fates if disk.name != ROOT)
+
+
+def shared_pools(fates: Fates) -> frozenset[str]:
+    """Return the pools in which the destination must see the guest's files."""
+    return frozenset(disk.pool for disk in having(fates, Fate.KEPT, Fate.SET_ASIDE))
+
+
+def to_json(fates: Fates) -> list[dict[str, Any]]:
+    return [{**asdict(disk), "fate": str(fate)} for disk, fate in fates.items()]
+
+
+def from_json(entries: Iterable[Mapping[str, Any]]) -> Fates:
+    return {Disk(*(entry[field.name] for field in fields(Disk))): Fate(entry["fate"]) for entry in entries}

@@ -1,0 +1,65 @@
+"""The reachable disks that an unfinished evacuation has set aside for those of a snapshot.
+
+Its destination can die at any moment. So before it touches them, a clean-up on the source records them.
+
+| what happens next          | who puts the disks back                                    |
+|----------------------------|------------------------------------------------------------|
+| an evacuation finishes     | nobody; it ends the clean-up                               |
+| the evacuation is aborted  | its destination, if it can. The clean-up stays open.       |
+| another evacuation begins  | its destination, first of all                              |
+| the source returns         | the source. The instance stays lost until then.            |
+| the source is given up     | another node of their storage, which gets the clean-up     |
+"""
+
+from dataclasses import asdict, dataclass
+from typing import Final
+from uuid import UUID, uuid5
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import operations
+from fleet.ledger.records.migration import Reservation
+from fleet.ledger.records.operations import NewOperation
+from fleet.model import disk_fates
+from fleet.model.disk_fates import Fate, Fates
+from fleet.model.disks import Disk, disks_from_json
+from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import KEEP_DISKS, OperationView, StoredOperation
+
+PUT_BACK: Final = "put_back"  # the parameter of such a clean-up
+
+
+@dataclass(frozen=True, slots=True)
+class Displacement:
+    """What one evacuation changes in the folders that the source sees too."""
+
+    suffix: str  # of the folders that hold the originals
+    set_aside: tuple[Disk, ...]
+    added: tuple[Disk, ...]
+
+
+def of_evacuation(operation_uuid: str, fates: Fates) -> Displacement | None:
+    set_aside = disk_fates.having(fates, Fate.SET_ASIDE)
+    shared_pools = disk_fates.shared_pools(fates)
+    added = tuple(disk for disk in disk_fates.having(fates, Fate.ADDED) if disk.pool in shared_pools)
+    return Displacement(f"evacuated-{operation_uuid[-8:]}", set_aside, added) if set_aside or added else None
+
+
+def new_clean_up(move: Reservation, displacement: Displacement) -> NewOperation:
+    return NewOperation(
+        uuid=str(uuid5(UUID(move.holder), PUT_BACK)),
+        kind=OperationKind.CLEAN,
+        instance_uuid=move.instance_uuid,
+        namespace=move.namespace,
+        node_id=move.source,
+        step=KEEP_DISKS,
+        params={PUT_BACK: asdict(displacement)},
+    )
+
+
+def recorded_in(clean_up: StoredOperation) -> Displacement:
+    stored = clean_up.params[PUT_BACK]
+    return Displacement(stored["suffix"], disks_from_json(stored["set_aside"]), disks_from_json(stored["added"]))
+
+
+def open_clean_ups(db: Database, instance_uuid: str) -> list[OperationView]:
+    return [operation for operation in operations.all_open(db, instance_uuid) if PUT_BACK in operation.params]

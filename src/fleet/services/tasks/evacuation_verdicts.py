@@ -1,0 +1,226 @@
+"""What an evacuation does with one instance, and what that loses, in words for the operator."""
+
+from collections.abc import Collection, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
+
+from fleet.ledger.capacity.cluster import now_us
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import disk_snapshots, operations
+from fleet.ledger.records.instances import InstanceView
+from fleet.model import disk_fates
+from fleet.model.disk_fates import Fate, Fates
+from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import Disk
+from fleet.model.errors import Conflict
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin
+from fleet.model.node import NodeAbilities
+from fleet.model.operation import EvacuationMethod, MigrationStep
+from fleet.model.task import Task
+from fleet.model.timestamps import format_duration
+from fleet.placement.moves.receivers import surviving_pools
+from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import history
+from fleet.services.operations import clean, hardware_moves
+from fleet.services.recovery import fencing, moves_in_doubt
+
+LOST: Final = "lost"  # the other values of a move's `action` are those of `EvacuationMethod`
+NO_ACTION: Final = "none"
+NOTHING: Final = "Nothing."
+LOST_IN_DOUBT: Final = "Its memory. If its migration's destination is dead too, also what it wrote to a disk there."
+REPLACING_METHODS: Final = frozenset({EvacuationMethod.RESTORE, EvacuationMethod.REBUILD})
+NOT_ANNOUNCED: Final = "it would now lose its disk, which this evacuation has not announced; evacuate again"
+CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
+UNKNOWN_DESCENT: Final = (
+    "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
+)
+_LOST_BY_FATE: Final = {
+    Fate.KEPT: "Nothing: it stays as it is.",
+    Fate.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
+    Fate.RESTORED: "What was written since the snapshot.",
+    Fate.ADDED: "Nothing: it was removed after the snapshot, and comes back from it.",
+    Fate.REBUILT: "All its data: it is made anew from the image.",
+    Fate.BLANK: "All its data: it comes back empty.",
+    Fate.STRANDED: "All its data, unless the node returns.",
+}
+
+
+class Verdict(NamedTuple):
+    action: str
+    data_lost: str
+    why: str = ""
+    details: Mapping[str, Any] = {}  # further fields of its move
+    fates: Fates = MappingProxyType({})  # empty if it has no disks to lose
+
+    def as_details(self) -> dict[str, Any]:
+        details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
+        if disk_fates.data_disks_of(self.fates):
+            entries = disk_fates.to_json(self.fates)
+            details["disks"] = [{**entry, "data_lost": _LOST_BY_FATE[entry["fate"]]} for entry in entries]
+        return details
+
+
+def as_announced(verdict: Verdict, announced: Mapping[str, Any]) -> Verdict:
+    """Hold a new verdict to the details of the move, which the operator has agreed to."""
+    action = announced.get("action")
+    promised = set(disk_fates.names(disk_fates.from_json(announced.get("disks", ())), Fate.KEPT))
+    is_agreed = action in REPLACING_METHODS and promised.issubset(disk_fates.names(verdict.fates, Fate.KEPT))
+    if action and verdict.action in REPLACING_METHODS and not is_agreed:
+        # The last other node on a storage was removed, or a migration turns out to have delivered the guest here.
+        return Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
+    if action == verdict.action and verdict.action not in REPLACING_METHODS:
+        # Once lost, a guest that was told to stop counts as stopped.
+        return verdict._replace(data_lost=announced["data_lost"])
+    return verdict
+
+
+def verdict_on(
+    ctx: Context, task: Task, node: NodeView, instance: InstanceView, peers: Mapping[int, NodeAbilities]
+) -> Verdict:
+    """`peers` are all nodes, by id."""
+    unfinished = operations.unfinished(ctx.database, instance.uuid)
+    # A migration that has delivered the guest here has not changed the instance's node yet.
+    has_arrived = any(
+        operation.step == MigrationStep.SETTLE and operation.node_id == node.node_id for operation in unfinished
+    )
+    if instance.state in {InstanceState.DELETING, InstanceState.DELETED}:
+        return Verdict(NO_ACTION, NOTHING, "its delete takes effect at once")
+    if instance.node_id != node.node_id and not has_arrived:
+        return Verdict(NO_ACTION, NOTHING, f"it is on node {instance.node}")
+    if instance.external:
+        return Verdict(NO_ACTION, "Unknown.", "it is external, and keeps its charge until its owner deletes it")
+    if fencing.has_no_guest(instance, unfinished):
+        is_charged = operations.charged_node(ctx.database, instance.uuid) is not None
+        if is_charged and fencing.may_have_domain(ctx.database, instance.uuid):
+            return Verdict(LOST, NOTHING, "it was never completed, but the node may have its domain")
+        return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
+    state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
+    reachable = _reachable_pools(ctx, node, instance, peers)
+    untouched = disk_fates.decide(instance.disks, reachable, None, rebuild=False)
+    unreachable = disk_fates.having(untouched, Fate.STRANDED)
+    memory = NOTHING
+    verb = "are" if len(unreachable) > 1 else "is"
+    stranded = f"Its {_named(instance, unreachable)} {verb} lost unless the node returns."
+    if state != InstanceState.STOPPED:
+        memory = "Its memory, with unsaved writes."
+        stranded = f"{memory} {stranded}"
+    if instance.origin is Origin.ADOPTED:
+        verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
+    elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
+        verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
+    elif state == InstanceState.CREATING:
+        verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
+    else:
+        if unreachable:
+            verdict = _verdict_without_disk(ctx, task, instance, reachable, Verdict(LOST, stranded, fates=untouched))
+        else:
+            intact = "Its disks are intact." if instance.data_disks else "Its disk is intact."
+            verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {intact}", fates=untouched)
+        if reachable and task.details["rebuild"] and not has_arrived and _may_have_left(ctx, node, instance):
+            data_lost = f"{verdict.data_lost} {LOST_IN_DOUBT}" if unreachable else LOST_IN_DOUBT
+            verdict = verdict._replace(data_lost=data_lost)
+    return _with_devices(ctx, task, instance, verdict, memory)
+
+
+def _reachable_pools(
+    ctx: Context, node: NodeView, instance: InstanceView, peers: Mapping[int, NodeAbilities]
+) -> frozenset[str]:
+    if node.node_id not in peers:
+        return frozenset()
+    surviving = surviving_pools(peers[node.node_id], peers.values(), {disk.pool for disk in instance.disks})
+    return surviving and surviving.difference(moves_in_doubt.incomplete_pools(ctx.database, instance))
+
+
+def _named(instance: InstanceView, disks: Sequence[Disk]) -> str:
+    """Return `disk`, or for an instance that has several, `disk data` or `disks root, data`."""
+    if not instance.data_disks or not disks:
+        return "disk"
+    noun = "disks" if len(disks) > 1 else "disk"
+    return f"{noun} {', '.join(disk.name for disk in disks)}"
+
+
+def _with_devices(ctx: Context, task: Task, instance: InstanceView, verdict: Verdict, memory_lost: str) -> Verdict:
+    names = ", ".join(hardware_moves.device_names(ctx.database, instance))
+    if not names or verdict.action in {LOST, EvacuationMethod.CREATE}:
+        return verdict
+    if not task.params.get("replaces_devices"):
+        why = f"the data on its devices ({names}) would stay behind, so only `fleet node evacuate` moves it"
+        return Verdict(LOST, memory_lost, why)
+    others = verdict.data_lost.removeprefix(NOTHING).strip()
+    return verdict._replace(data_lost=f"The data on its devices ({names}), which stays behind. {others}")
+
+
+def _verdict_without_disk(
+    ctx: Context, task: Task, instance: InstanceView, reachable: Collection[str], lost: Verdict
+) -> Verdict:
+    """`lost` is the verdict if nothing replaces the unreachable disks, without its reason."""
+    unreachable = _named(instance, disk_fates.having(lost.fates, Fate.STRANDED))
+    problem = f"no other node has its {unreachable}"
+    if instance.protected:
+        return lost._replace(why=f"{problem}, and a protected instance is never rebuilt")
+    db = ctx.database
+    restore = task.details.get("restore")  # compat(0.1.0): its tasks lack the key
+    ancestor = history.newest_ancestor(db, instance)
+    if chosen_uuid := task.details.get("snapshots", {}).get(instance.uuid):
+        chosen = disk_snapshots.get(db, chosen_uuid)
+        if chosen is None:
+            return lost._replace(why="the snapshot that was chosen for it has been deleted")
+        ancestor = history.Ancestor(chosen, is_certain=True)
+    if ancestor is not None and (restore or chosen_uuid):
+        try:
+            fates = disk_fates.decide(instance.disks, reachable, ancestor.snapshot, rebuild=False)
+        except Conflict as error:
+            return lost._replace(why=error.detail)
+        return _restoring(ctx, instance, ancestor.snapshot, fates, is_certain=ancestor.is_certain)
+    advice = None
+    if ancestor is not None:
+        advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
+        if ancestor.snapshot.instance_uuid != instance.uuid:
+            advice = f"--restore uses {_of_another_instance(ancestor.snapshot)}"
+    elif discarded := disk_snapshots.latest(db, instance.uuid):
+        advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
+    if task.details["rebuild"]:
+        unused = f" Note that {advice}." if advice else ""
+        data_lost = "All its data: it gets a new disk from its image."
+        if instance.data_disks:
+            data_lost = f"All data on its {unreachable}."
+        fates = disk_fates.decide(instance.disks, reachable, None, rebuild=True)
+        return Verdict(EvacuationMethod.REBUILD, data_lost + unused, fates=fates)
+    if advice:
+        return lost._replace(why=f"{problem}; {advice}")
+    lacking = "it has no snapshot, and " if restore else ""
+    effect = "starts it without that data" if instance.data_disks else "recreates it without its data"
+    return lost._replace(why=f"{lacking}{problem}; --rebuild {effect}")
+
+
+def _restoring(
+    ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, fates: Fates, *, is_certain: bool
+) -> Verdict:
+    taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
+    age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
+    age = f"which is {format_duration(age_seconds)} old"
+    if snapshot.instance_uuid == instance.uuid:
+        data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
+    else:
+        data_lost = f"All that is not in {_of_another_instance(snapshot)}, {age}."
+    if blank := disk_fates.having(fates, Fate.BLANK):
+        data_lost += f" All data on its {_named(instance, blank)}, which the snapshot lacks."
+        if Fate.RESTORED not in fates.values():
+            data_lost += " Note that --rebuild alone would lose only that."
+    if not is_certain:
+        data_lost += f" {UNKNOWN_DESCENT}"
+    details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
+    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details, fates=fates)
+
+
+def _of_another_instance(snapshot: DiskSnapshot) -> str:
+    return f"snapshot {snapshot.name} of another instance, {snapshot.instance_name}"
+
+
+def _may_have_left(ctx: Context, node: NodeView, instance: InstanceView) -> bool:
+    """Whether the node was copying the guest. With `--rebuild`, the evacuation does not wait for a dead destination."""
+    for operation in operations.all_open(ctx.database, instance.uuid):
+        is_copying = operation.kind is OperationKind.MIGRATE and operation.node_id == node.node_id
+        if is_copying or operation.params.get(clean.ASSUMED) == node.node_id:
+            return True
+    return False
