@@ -12,6 +12,7 @@ from fleet.model.disks import ROOT
 from fleet.model.domain import ComparedNode, Domain
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
+from fleet.services.recovery import found_disks
 from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
 from fleet.telemetry import get_logger, logged_errors
 
@@ -70,7 +71,8 @@ class Comparison:
     def _compare(self, node: ComparedNode) -> None:
         def listing() -> list[Domain]:
             # Only a rebuild needs the requests, which could exceed the size of a call.
-            return [replace(domain, request={}) for domain in measured_domains(self.drivers(node.name))]
+            measured = measured_domains(self.drivers(node.name))
+            return [replace(domain, data_disks=found_disks.of_domain(domain), request={}) for domain in measured]
 
         domains = listing()
         suspected = {}

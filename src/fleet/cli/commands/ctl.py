@@ -326,6 +326,8 @@ def audit_domains(
         sizes = ""
         if one.kind == "disk_size" and one.domain and one.entry:
             sizes = f"its disk has {one.domain.real_disk_gb} GiB, and the ledger says {one.entry.disk_gb}"
+        elif one.kind == "data_disks":
+            sizes = "; ".join(one.disk_problems)
         elif one.kind == "hardware":
             sizes = "its domain has other cores, huge pages or devices than its charge"
         rows.append(dict(zip(columns, (one.node.name, one.kind, one.uuid, one.name, *states, sizes), strict=True)))

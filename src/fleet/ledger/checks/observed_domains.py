@@ -3,6 +3,7 @@
 That plan has no guards: refusing a domain that exists would only make the counters wrong.
 """
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -19,6 +20,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted
 from fleet.model.custom_resources import amounts_of, needs_of
+from fleet.model.disks import Disk, disks_from_json
 from fleet.model.domain import ComparedNode
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
@@ -43,6 +45,7 @@ _ENTRIES = """
     SELECT i.uuid, i.name, i.state, i.updated_at, i.node_id AS recorded_node,
         CASE WHEN i.state IN ('running', 'stopped') AND i.origin <> 'adopted' AND COALESCE(LENGTH(i.next_size), 0) <= 2
             THEN i.disk_gb END AS disk_gb,
+        JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks, i.unconfirmed_disks AS stored_unconfirmed,
         c.node_id AS charged_node, c.settled_at IS NULL AS is_draft, c.holdings,
         COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
         JSON_EXTRACT(i.request, '$.external') IS NOT NULL OR (i.state = 'lost' AND c.id IS NOT NULL)
@@ -91,6 +94,16 @@ class ExpectedInstance:
     predates_worker: bool  # placed before the node's libvirt worker first reported, so another tool may have made it
     is_exempt: bool  # external, lost in an evacuation, moving, or with an open operation
     holdings: str | None  # as stored
+    stored_disks: str | None
+    stored_unconfirmed: str | None
+
+    @property
+    def data_disks(self) -> tuple[Disk, ...]:
+        return disks_from_json(json.loads(self.stored_disks or "[]"))
+
+    @property
+    def unconfirmed_disks(self) -> tuple[str, ...]:
+        return tuple(json.loads(self.stored_unconfirmed or "[]"))
 
     @property
     def hardware(self) -> Assignment:

@@ -16,6 +16,7 @@ from fleet.ledger.records import images, instances, namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView, NewInstance
 from fleet.model.admission import Admitted
+from fleet.model.data_disks import as_stored
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch, NotFound
 from fleet.model.gpu_report import Unit
@@ -28,7 +29,7 @@ from fleet.services.base.notices import notify
 from fleet.services.base.similar_names import similar_namespaces
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import ask_whole_domains
-from fleet.services.recovery import found_hardware
+from fleet.services.recovery import found_disks, found_hardware
 from fleet.services.recovery.domain_comparison import charge_for, state_of
 
 SHA256_CHARACTERS: Final = 64
@@ -115,6 +116,7 @@ def record_instance(
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
     body = {**size, **domain.request, "name": domain.name, "namespace": namespace}
+    body["data_disks"] = as_stored(found_disks.of_domain(domain))  # the record can be ahead of the domain, or behind it
     request = PlacementRequest.model_validate(found_hardware.with_hardware(body, domain.hardware))
     image_id = image_id_of(db, domain)
     if image_id is None and _needs_no_image(domain):  # the name of an unknown image would keep it from moving

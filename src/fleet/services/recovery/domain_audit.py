@@ -21,13 +21,14 @@ from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
+from fleet.services.operations.clean import POOLS
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.operations.submit import submit
 from fleet.services.recovery import adopt, domain_comparison
 from fleet.services.recovery.domain_comparison import DifferenceKind, DomainDifference, differences, state_of
 
 PARALLEL_NODES: Final = 8
-FALSE_SIZES: Final = frozenset({DifferenceKind.DISK_SIZE, DifferenceKind.HARDWARE})
+FALSE_SIZES: Final = frozenset({DifferenceKind.DISK_SIZE, DifferenceKind.DATA_DISKS, DifferenceKind.HARDWARE})
 CHANGED: Final = "the instance changed in the meantime; run the audit again"
 
 
@@ -85,6 +86,8 @@ def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
         adopt.adopt(ctx, found.node.name, found.uuid, by=by)
     elif domain_comparison.record_present(ctx, found.node, entry, domain, by):
         domain_comparison.follow_hardware(NodeScope(ctx.database), found.node, domain, by)
+        if found.disk_problems:
+            domain_comparison.follow_disks(NodeScope(ctx.database), found.node, domain, by, drops_missing=True)
     else:
         raise Conflict(CHANGED)
     notify(ctx, found.node.node_id)
@@ -98,7 +101,10 @@ def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
 
 
 def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
-    """Make the ledger follow the domain's disk or hardware, which stay as they are."""
+    """Make the ledger follow the domain's disks or hardware, which stay as they are."""
+    if found.kind is DifferenceKind.DATA_DISKS:
+        _correct_data_disks(ctx, found, by)
+        return
     record = domain_comparison.record_disk_size
     if found.kind is DifferenceKind.HARDWARE:
         if found.domain is None or not found.domain.hardware:
@@ -107,6 +113,17 @@ def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     if not record(NodeScope(ctx.database), found, by):
         raise Conflict(CHANGED)
     notify(ctx, found.node.node_id)
+
+
+def _correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
+    assert found.domain is not None
+    if domain_comparison.record_data_disks(NodeScope(ctx.database), found, by, drops_missing=True):
+        notify(ctx, found.node.node_id)
+    elif 0 in found.domain.real_data_disks_gb.values():
+        remedy = "put the file back, restore a snapshot, or give the disk up with `fleet instance disk remove`"
+        raise Conflict(f"instance {found.name}: {'; '.join(found.disk_problems)}; {remedy}")
+    else:
+        raise Conflict(CHANGED)
 
 
 def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:
@@ -124,7 +141,13 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
     step = KEEP_DISKS if keeps_disks else ""
     clean = NewOperation(
-        ctx.new_uuid(), OperationKind.CLEAN, found.uuid, adopt.namespace_of(domain), found.node.node_id, step
+        uuid=ctx.new_uuid(),
+        kind=OperationKind.CLEAN,
+        instance_uuid=found.uuid,
+        namespace=adopt.namespace_of(domain),
+        node_id=found.node.node_id,
+        step=step,
+        params={POOLS: list(domain.pools)} if domain.data_disks and not keeps_disks else None,
     )
     payload = {"instance": found.uuid, "name": found.name, "operation": clean.uuid}
     plan = Plan(
@@ -138,10 +161,10 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
 
 
 def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterator[dict[str, Any]]:
-    """Charge each domain of an unknown or moved instance to its node, and yield a row about each."""
+    """Charge each domain of an unknown or moved instance to its node, correct lists of disks, and yield a row about each."""
     copies: dict[str, list[tuple[DomainDifference, Domain]]] = defaultdict(list)
     for found in domain_comparison.with_hardware_first(whole.differences):
-        if found.domain is not None and _needs_charge(ctx, found, found.domain):
+        if found.domain is not None and (_has_other_disks(found) or _needs_charge(ctx, found, found.domain)):
             copies[found.uuid].append((found, found.domain))
     for places in copies.values():
         best = [(found, domain) for found, domain in places if domain.state.holds_capacity] or places
@@ -149,7 +172,9 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
             namespace = adopt.namespace_of(domain)
             result = "would restore" if dry_run else "restored"
             note = ""
-            if found.entry is not None:
+            if _has_other_disks(found):
+                note = "; ".join(found.disk_problems)
+            elif found.entry is not None:
                 note = "the ledger had it on another node" if found.entry.charged_node else "it had no charge"
             elif adopt.image_id_of(ctx.database, domain) is None:
                 note = _without_image(domain)
@@ -160,6 +185,8 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                 try:
                     if found.entry is None:
                         adopt.record_instance(ctx, nodes.get(ctx.database, found.node.name), domain, namespace, by)
+                    elif _has_other_disks(found):
+                        _correct_data_disks(ctx, found, by)
                     else:
                         adopt_domain(ctx, found, by)
                 except (Conflict, NotFound, ValueError) as error:
@@ -177,6 +204,11 @@ def _without_image(domain: Domain) -> str:
     if image and domain.own_disk:
         return f"image {image} is not registered: its disk needs none, but `evacuate --rebuild` gives it an empty one"
     return ""
+
+
+def _has_other_disks(found: DomainDifference) -> bool:
+    is_charged_here = found.entry is not None and found.entry.charged_node == found.node.node_id
+    return is_charged_here and bool(found.disk_problems)
 
 
 def _needs_charge(ctx: NodeAccess, found: DomainDifference, domain: Domain) -> bool:

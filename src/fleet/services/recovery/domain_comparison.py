@@ -13,15 +13,16 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges, guest_sizes
+from fleet.ledger.capacity import charges, disk_charges, guest_sizes
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import ExpectedInstance
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge
+from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge, Written
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted
+from fleet.model.data_disks import as_stored
 from fleet.model.domain import ComparedNode, Domain, DomainState
 from fleet.model.errors import FleetError, NodeNotFound
 from fleet.model.lifecycle import InstanceState
@@ -34,7 +35,7 @@ from fleet.services.base.context import NodeAccess
 from fleet.services.operations.node_queries import ask_domains
 from fleet.services.operations.resize import record_sizes, require_plausible
 from fleet.services.operations.submit import submit
-from fleet.services.recovery import found_hardware
+from fleet.services.recovery import found_disks, found_hardware
 from fleet.telemetry import get_logger
 
 NAME_CHARACTERS_MAX: Final = 255
@@ -42,6 +43,7 @@ DIFFERS: Final = "domain differs from the ledger"
 FOUND: Final = "domain found on a node"
 ABSENT: Final = "charge released: the node has no such domain"
 DISK_CORRECTED: Final = "disk size corrected"
+DATA_DISKS_CORRECTED: Final = "data disks corrected"
 HARDWARE_CORRECTED: Final = "hardware corrected"
 
 Digests = dict[Annotated[str, Field(max_length=36)], str]  # of differences, by uuid
@@ -54,6 +56,7 @@ class DifferenceKind(StrEnum):
     CHARGED_ELSEWHERE = "charged_elsewhere"
     UNSETTLED = "unsettled"
     DISK_SIZE = "disk_size"
+    DATA_DISKS = "data_disks"
     HARDWARE = "hardware"
     FOREIGN = "foreign"  # not an error: fleet does not manage the domain
 
@@ -66,6 +69,10 @@ class DomainDifference:
     name: str
     domain: Domain | None  # None: the node has no such domain
     entry: ExpectedInstance | None  # None: the ledger has no such instance
+
+    @property
+    def disk_problems(self) -> list[str]:
+        return _disk_problems(self.domain, self.entry) if self.domain and self.entry else []
 
     @property
     def digest(self) -> str:
@@ -111,13 +118,21 @@ def _kind(node: ComparedNode, domain: Domain | None, entry: ExpectedInstance | N
             return DifferenceKind.DISK_SIZE
         if domain.owned and entry.state is InstanceState.ERROR:
             return DifferenceKind.UNSETTLED
-        return DifferenceKind.HARDWARE if domain.owned and domain.contradicts(entry.hardware) else None
+        if domain.owned and domain.contradicts(entry.hardware):
+            return DifferenceKind.HARDWARE
+        return DifferenceKind.DATA_DISKS if _disk_problems(domain, entry) else None
     if domain is None:
         was_lost_here = entry is not None and entry.state is InstanceState.LOST and entry.recorded_node == node.node_id
         return DifferenceKind.NO_DOMAIN if was_lost_here else None
     if not domain.owned:
         return DifferenceKind.FOREIGN
     return DifferenceKind.NO_CHARGE if entry is None or entry.charged_node is None else DifferenceKind.CHARGED_ELSEWHERE
+
+
+def _disk_problems(domain: Domain, entry: ExpectedInstance) -> list[str]:
+    if not domain.owned or domain.adopted or not (domain.data_disks or entry.stored_disks):
+        return []
+    return found_disks.problems(entry.data_disks, entry.unconfirmed_disks, domain)
 
 
 def state_of(domain: Domain) -> InstanceState:
@@ -193,6 +208,40 @@ def record_disk_size(scope: NodeScope, found: DomainDifference, by: str = "") ->
     payload = {"node": found.node.name, "disk_gb": size.disk_gb, "previous_disk_gb": instance.disk_gb}
     events = _events(found.node, found.uuid, DISK_CORRECTED, payload, by)
     return record_sizes(scope, instance, GuestSizes(size, size), *events)
+
+
+def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *, drops_missing: bool = False) -> bool:
+    """List and charge the data disks of the domain. False: that changes nothing, or the instance changed meanwhile.
+
+    Only an operator `drops_missing`, because the file of a disk that was taken out of the definition may hold data.
+    """
+    domain = found.domain
+    assert found.entry is not None
+    assert domain is not None
+    instance = instances.get(scope.db, found.uuid)
+    if instance is None or instance.updated_at_us != found.entry.updated_at_us:
+        return False
+    unconfirmed = instance.unconfirmed_disks
+    disks = found_disks.corrected(instance.data_disks, unconfirmed, domain)
+    if drops_missing:
+        disks = tuple(disk for disk in disks if domain.disk_named(disk.name) or disk.name in unconfirmed)
+    if disks == instance.data_disks:
+        return False
+    found_disks.require_plausible(scope, instance, disks)
+    payload = {"node": found.node.name, "data_disks": as_stored(disks), "reason": "; ".join(found.disk_problems)}
+    events = _events(found.node, found.uuid, DATA_DISKS_CORRECTED, payload, by)
+    plan = disk_charges.plan_for(scope.db, instance, disks, unconfirmed)
+    (outcome,) = apply(scope.db, [replace(plan, events=events)])
+    return isinstance(outcome, Admitted | Written)
+
+
+def follow_disks(
+    scope: NodeScope, node: ComparedNode, domain: Domain, by: str = "", *, drops_missing: bool = False
+) -> None:
+    """Correct the data disks after another correction. Until then, a move would leave a disk behind."""
+    for found in _unconfirmed(scope.db, node, [domain]):
+        if found.entry and found.entry.charged_node == node.node_id and found.disk_problems:
+            record_data_disks(scope, found, by, drops_missing=drops_missing)
 
 
 def record_hardware(scope: NodeScope, found: DomainDifference, by: str = "") -> bool:
@@ -272,7 +321,10 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
         # Otherwise a node could take any instance, with its user data, by claiming to have its domain.
         is_own = scope.allows((found.entry.charged_node or found.entry.recorded_node) if found.entry else None)
         try:
-            if is_own and _correct(scope, found):
+            is_corrected = is_own and _correct(scope, found)
+            if is_own and found.domain and found.kind is not DifferenceKind.DATA_DISKS and found.disk_problems:
+                follow_disks(scope, node, found.domain)
+            if is_corrected:
                 continue
         except (FleetError, ValueError) as error:
             _log.warning("domain.not_corrected", node=node.name, instance_id=found.uuid, reason=str(error))
@@ -289,6 +341,8 @@ def _correct(scope: NodeScope, found: DomainDifference) -> bool:
     """Correct the ledger if the right value is certain, and return whether that happened."""
     if found.kind is DifferenceKind.DISK_SIZE:
         return record_disk_size(scope, found)
+    if found.kind is DifferenceKind.DATA_DISKS:
+        return record_data_disks(scope, found)
     ctx = scope.ctx
     node = found.node
     entry = found.entry

@@ -70,6 +70,8 @@ def _change(db: Database, instance: InstanceView) -> InstanceChange | None:
     if not instance.external and instance.origin is not Origin.ADOPTED:
         # The guest may have been resized since. Its worker reads the sizes of each instance that has this field.
         change = replace(change, next_size=instance.sizes.as_json())
+    if instance.unconfirmed_disks:  # its worker would repeat the change, or make a removed disk anew
+        change = replace(change, unconfirmed_disks=())
     if state in {InstanceState.PENDING, InstanceState.CREATING}:
         return replace(change, to_state=InstanceState.ERROR, error=RESTORED)
     if state is InstanceState.LOST and operations.charged_node(db, instance.uuid) is not None:
