@@ -27,7 +27,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     has_begun = leased.step == CREATING_STEP
     if job.interruption and (not has_begun or attempt.domain_exists() is False):
         return _abort(attempt, job, job.interruption, has_begun=has_begun)
-    attempt.worker.require_storage()
+    attempt.require_storage()
     kept_paths: Mapping[str, str] = {}
     try:
         spec = job.definition.require()

@@ -36,6 +36,7 @@ from fleet.ledger.records import cluster_config, events, instances, leases, oper
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records.events import EventFilter
 from fleet.model.admission import Admitted
+from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.features import Feature
@@ -454,6 +455,8 @@ def backed_up(db: Database, folder: Path) -> None:
     (good,) = [one for one in observed_domains.nodes(db) if one.name == "good"]
     found = domain_comparison.differences(db, good, lambda: measured_domains(hypervisor))
     domain_comparison.record_disk_size(NodeScope(db), next(one for one in found if one.uuid == made.uuid))
+    hypervisor.add_disk(made.uuid, Disk("found", 1))
+    domain_comparison.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0])
 
     cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
     fleet_setup.execute(db, "UPDATE snapshot_schedules SET attempt_at = 0")

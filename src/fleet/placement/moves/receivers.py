@@ -76,8 +76,3 @@ def surviving_pools(source: NodeAbilities, nodes: Iterable[NodeAbilities], pools
     """Return those of a guest's pools that some other node reaches."""
     reached = (reachable_pools(source, node) for node in nodes if node.node_id != source.node_id)
     return frozenset[str]().union(*reached).intersection(pools)
-
-
-def disk_survives(source: NodeAbilities, nodes: Collection[NodeAbilities]) -> bool:
-    """Whether another node sees the disks of the source's guests."""
-    return any(node.node_id != source.node_id and shares_storage(source, node) for node in nodes)

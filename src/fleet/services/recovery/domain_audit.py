@@ -161,7 +161,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
 
 
 def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterator[dict[str, Any]]:
-    """Charge each domain of an unknown or moved instance to its node, correct lists of disks, and yield a row about each."""
+    """Charge each domain that is unknown, has moved or has other data disks, and yield a row about each."""
     copies: dict[str, list[tuple[DomainDifference, Domain]]] = defaultdict(list)
     for found in domain_comparison.with_hardware_first(whole.differences):
         if found.domain is not None and (_has_other_disks(found) or _needs_charge(ctx, found, found.domain)):
