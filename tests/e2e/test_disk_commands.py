@@ -8,7 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.client import Client
+from fleet.client import Client, Operation
+from fleet.client.instances import Operations
+from fleet.model.operation import NEXT_START
 from fleet.trial.control_plane import LocalControlPlane
 from tests.e2e.served import Fleet, Names
 from tests.servers import free_port
@@ -51,6 +53,15 @@ def test_disks_are_added_grown_and_removed(fleet: Fleet, name: str) -> None:
         "root,1,default,yes,ok,-",
         "logs,15,bulk,no,ok,/dev/disk/by-id/virtio-logs",
     ]
+
+
+def test_add_says_when_the_guest_needs_a_restart(fleet: Fleet, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A simulated guest always has a free port.
+    monkeypatch.setattr(Operations, "get", lambda *_: Operation.of({"step": NEXT_START}))
+
+    added = fleet("instance", "disk", "add", name, "logs", "--size", "1", "--wait")
+
+    assert f"at its next start.\nTo apply it now: fleet instance reboot {name}" in added.out
 
 
 @pytest.mark.parametrize(

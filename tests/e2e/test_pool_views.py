@@ -103,6 +103,7 @@ def test_request_file_takes_the_option_and_the_fields_of_the_api(fleet: Fleet, e
         (["data,size=1,size=2"], "size is given twice"),
         (["data,size=1,snapshots=no"], "did you mean"),
         (["data,size=1,snapshot=never"], "must be yes or no"),
+        (["data,size=1,pool=bluk"], "no node has a storage pool called bluk; did you mean bulk?"),
         (["root,size=1"], "--data-disk: root is the name of the root disk"),
         (["data,size=1"] * 2, "--data-disk: the name data is used twice"),
         ([f"d{number},size=1" for number in range(9)], "at most 8 data disks"),

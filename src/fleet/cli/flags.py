@@ -40,6 +40,8 @@ class Commands(TyperGroup):
         if not guessed and is_label(word):  # probably the name of an object
             purposes = {"use": "select", "show": "show"}
             hints = [f"To {aim} it: {path} {name} {word}" for name, aim in purposes.items() if name in self.commands]
+        if word in guesses.NESTED and not guessed and path == "fleet":
+            hints.append(f"fleet {guesses.NESTED[word]}")
         return Misused(f"no such command {shown(word)}{did_you_mean(guessed)}", "\n".join([*hints, f"{path} --help"]))
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:

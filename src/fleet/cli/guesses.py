@@ -24,6 +24,10 @@ COMMANDS: Final[Mapping[str, Sequence[str]]] = {
     "ls": ("list",),
     "move": ("migrate",),
 }
+NESTED: Final[Mapping[str, str]] = {  # commands that other tools have at the top level
+    **dict.fromkeys(("disk", "disks", "volume", "volumes"), "instance disk --help"),
+    **dict.fromkeys(("pool", "pools", "storage"), "instance disk pools"),
+}
 OPTIONS: Final[Mapping[str, Sequence[str]]] = {
     **dict.fromkeys(("--ram", "--mem"), ("--memory",)),
     **dict.fromkeys(("--vcpu", "--vcpus", "--cores"), ("--cpus",)),

@@ -95,7 +95,8 @@ def resize(
 @app.command()
 def update(cli: CliContext, instance: InstanceName, disk: DiskName, snapshot: Annotated[bool, SNAPSHOT]) -> None:
     """Choose whether future snapshots hold a data disk."""
-    change = cli.api.instances.update_disk(instance, disk, snapshot=snapshot)
+    found = cli.api.instances.get(instance)
+    change = cli.api.instances.update_disk(found, _data_disk(found, disk).name, snapshot=snapshot)
     result = "part of future snapshots." if snapshot else "left out of future snapshots."
     _report(cli, instance, change.raw, WaitOptions(), result)
 

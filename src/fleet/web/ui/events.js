@@ -20,8 +20,8 @@ async function stagesOf(decision) {
 }
 
 function eventRow(event) {
-  const { decision, node, key } = event.payload;
-  const subject = decision ? node : key;
+  const { decision, node, key, disk, pool } = event.payload;
+  const subject = decision ? node : (key ?? disk ?? pool);
   const title = [event.message, subject && el("span.soft", ` · ${subject}`)];
   const summary = el("summary", el("small", when(event.at)), title, " ", levelBadge(event));
   const stages = decision && Object.assign(el("div.stages"), { drawsItself: true });
