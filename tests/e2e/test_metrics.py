@@ -62,6 +62,7 @@ def scrape(caller: As) -> Series:
 
 def test_every_metric_that_is_described_is_in_scrape(admin: As) -> None:
     absent = {CERTIFICATE_EXPIRY, *(gauge.name for gauge in REPLICATION_GAUGES)}  # no TLS, and one database server
+    absent.add("node_storage_pool_offline")  # no node has a further pool
 
     assert metric_names() - {name for name, _ in scrape(admin)} == absent
 

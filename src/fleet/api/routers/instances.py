@@ -283,7 +283,7 @@ def fork_instance(
     key: RetryKeyDep,
     body: ForkBody = UNNAMED,
 ) -> Response:
-    """Create an instance on the same node from a copy of this one's disk. The body is optional."""
+    """Create an instance on the same node from a copy of this one's disks. The body is optional."""
     if body.force and not caller.is_admin:
         raise Forbidden("only the admin can force a fork")
     request = fork_request(visible_instance(ctx, caller, uuid), body.name)
