@@ -38,7 +38,8 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
-from fleet.hypervisor.disk_reader import DISK, READER_PREFIX, reader_uuid, start_reader
+from fleet.hypervisor.disk_reader import READER_PREFIX, reader_uuid, start_reader
+from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.guest_freeze import GuestFreeze
 from fleet.hypervisor.image_file import read_facts
@@ -58,6 +59,7 @@ _log = get_logger(__name__)
 
 class _Job(NamedTuple):
     uuid: str  # of the domain that runs it: the guest's or its reader
+    disks: Sequence[DiskFile]
     frozen: bool
 
 
@@ -135,20 +137,23 @@ class DiskExport:
 
     def _begin(self, connection: Any) -> _Job:
         domain = connection.lookupByUUIDString(self.uuid)
+        disks = self.link.definition(domain).disks
         if not domain.isActive():
-            domain = start_reader(self.link.libvirt, domain, self._reader_name, self.reader_cpus)
+            domain = start_reader(self.link.libvirt, domain, disks, self._reader_name, self.reader_cpus)
         elif domain.jobInfo()[0] != self.link.libvirt.VIR_DOMAIN_JOB_NONE:  # libvirt would wait, with the guest frozen
             raise HypervisorError(
                 Fault.REFUSED, "libvirt runs another job on the guest", transient=True, by_request=True
             )
         backup = ET.Element("domainbackup", mode="pull")
         ET.SubElement(backup, "server", transport="unix", socket=str(self._socket_of(domain.UUIDString())))
-        disk = ET.SubElement(ET.SubElement(backup, "disks"), "disk", name=DISK, backup="yes", type="file")
-        ET.SubElement(disk, "driver", type="qcow2")
-        # QEMU saves each block here before the guest overwrites it.
-        ET.SubElement(disk, "scratch", file=str(self.drafts.folder / f"{uuid4().hex}.scratch.qcow2"))
+        listed = ET.SubElement(backup, "disks")
+        for disk in disks:
+            element = ET.SubElement(listed, "disk", name=disk.target, backup="yes", type="file")
+            ET.SubElement(element, "driver", type="qcow2")
+            # QEMU saves each block here before the guest overwrites it.
+            ET.SubElement(element, "scratch", file=str(self.drafts.folder / f"{uuid4().hex}.scratch.qcow2"))
         frozen = self._freeze.during(domain, partial(domain.backupBegin, ET.tostring(backup, encoding="unicode"), None))
-        return _Job(domain.UUIDString(), frozen)
+        return _Job(domain.UUIDString(), disks, frozen)
 
     def _copy_variables(self) -> Path | None:
         content = firmware.read_variables(self.drafts.guest_folder)
@@ -166,7 +171,7 @@ class DiskExport:
 
         failure = None
         try:
-            qemu_img.compress_export(self._socket_of(job.uuid), DISK, disk, watch)
+            qemu_img.compress_export(self._socket_of(job.uuid), job.disks[0].target, disk, watch)
         except HypervisorError as error:
             if error.fault is not Fault.REFUSED:
                 raise

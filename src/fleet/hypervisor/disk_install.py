@@ -36,8 +36,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
 from fleet.hypervisor.disk_files import IMAGE_DISKS, OWN_DISK
-from fleet.hypervisor.disk_reader import DISK_ELEMENT
-from fleet.hypervisor.disk_xml import DiskFile
+from fleet.hypervisor.disk_xml import DiskFile, element_of
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
 from fleet.hypervisor.guest_files import SEED_FILE, require_room
@@ -146,13 +145,16 @@ class DiskInstall:
         system.attrib = wanted_system.attrib
         system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
 
-        [disk] = kept.findall(DISK_ELEMENT)
-        [wanted_disk] = wanted.findall(DISK_ELEMENT)
-        chain = {"source", "backingStore"}
-        disk[:] = [part for part in disk if part.tag not in chain]
-        disk.extend(part for part in wanted_disk if part.tag in chain)
-        [driver] = disk.findall("driver")
-        driver.set("type", "qcow2")
+        for file in files.disks:
+            disk = element_of(kept, file.name)
+            wanted_disk = element_of(wanted, file.name)
+            assert disk is not None
+            assert wanted_disk is not None
+            chain = {"source", "backingStore"}
+            disk[:] = [part for part in disk if part.tag not in chain]
+            disk.extend(part for part in wanted_disk if part.tag in chain)
+            [driver] = disk.findall("driver")
+            driver.set("type", file.format)
 
         [marks] = kept.findall(_MARKS_ELEMENT)
         [wanted_marks] = wanted.findall(_MARKS_ELEMENT)

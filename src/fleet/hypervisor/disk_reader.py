@@ -6,17 +6,18 @@ libvirt keeps a log for each name and an AppArmor profile for each uuid that it 
 remove them. So the readers of a guest always have the same names, and the uuid follows from the name.
 """
 
+from collections.abc import Iterable
 from typing import Any, Final
 from uuid import UUID, uuid5
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor.disk_xml import DiskFile
+
 READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed
-DISK: Final = "vda"
-DISK_ELEMENT: Final = f"devices/disk/target[@dev='{DISK}']/.."
 _UUID_NAMESPACE: Final = UUID("7c1f0b0e-5a43-4f0c-9d55-3e6f1a8b2c47")
 
 
-def start_reader(lib: Any, guest: Any, name: str, cpus: str, title: str = "") -> Any:
+def start_reader(lib: Any, guest: Any, disks: Iterable[DiskFile], name: str, cpus: str, *, title: str = "") -> Any:
     """The reader ends with the connection. A `title` tells it from earlier and later ones of that name."""
     source = ET.fromstring(guest.XMLDesc(0))  # noqa: S314 - libvirt wrote it
     reader = ET.Element("domain", type="qemu")
@@ -27,9 +28,11 @@ def start_reader(lib: Any, guest: Any, name: str, cpus: str, title: str = "") ->
     if cpus:
         ET.SubElement(reader, "vcpu", cpuset=cpus).text = "1"
     ET.SubElement(reader, "os").extend(source.findall("os/type"))
-    [disk] = source.findall(DISK_ELEMENT)
-    disk[:] = [part for part in disk if part.tag != "address"]
-    ET.SubElement(reader, "devices").append(disk)
+    devices = ET.SubElement(reader, "devices")
+    for disk in disks:
+        [element] = source.findall(f"devices/disk/target[@dev='{disk.target}']/..")
+        element[:] = [part for part in element if part.tag != "address"]
+        devices.append(element)
     flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY
     return guest.connect().createXML(ET.tostring(reader, encoding="unicode"), flags)
 
