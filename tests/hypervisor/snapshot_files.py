@@ -26,10 +26,10 @@ def incoming(content: bytes) -> IncomingFile:
     return IncomingFile(len(content), digest(content), lambda: [content[:1000], content[1000:]])
 
 
-def take_snapshot(driver: Hypervisor, uuid: str) -> DiskSource:
-    copy = driver.copy_out(uuid, no_progress, never)
+def take_snapshot(driver: Hypervisor, uuid: str, names: tuple[str, ...] = (ROOT,)) -> DiskSource:
+    copy = driver.copy_out(uuid, no_progress, never, names=names)
     variables = None if copy.variables is None else incoming(copy.variables.read_bytes())
-    source = DiskSource({ROOT: incoming(copy.disks[ROOT].path.read_bytes())}, variables)
+    source = DiskSource({name: incoming(disk.path.read_bytes()) for name, disk in copy.disks.items()}, variables)
     driver.discard_copy(uuid)
     return source
 

@@ -143,7 +143,7 @@ def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(
         driver.copy_out(UUID, no_progress, never)
 
     assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, True)
-    assert driver.copy_out(UUID, no_progress, never).disk_gb == 1
+    assert driver.copy_out(UUID, no_progress, never).disks[ROOT].size_gb == 1
     assert leftovers(driver) == ["drafts"]
 
 
@@ -189,7 +189,7 @@ def test_copies_of_a_stopped_guest_leave_no_socket_and_reuse_their_readers(
     for _ in range(2):
         driver.copy_out(UUID, no_progress, never)
         driver.discard_copy(UUID)
-        DiskCopy(driver._link, driver.folder / str(uuid4())).run(UUID, 0, no_progress, never)
+        driver.copy_disk(UUID, replace(EMPTY, uuid=str(uuid4())), no_progress, never)
 
     assert sockets(driver) == before
     assert leftovers(driver) == []
@@ -198,22 +198,22 @@ def test_copies_of_a_stopped_guest_leave_no_socket_and_reuse_their_readers(
 
 def test_abandoned_fork_does_not_end_the_reader_of_another(driver: LibvirtHypervisor) -> None:
     driver.stop(UUID, force=True)
-    abandoned = DiskCopy(driver._link, driver.folder / str(uuid4()))
-    abandoned.folder.mkdir()
-    (abandoned.folder / f"{UUID}.{uuid4().hex}.draft").touch()
-    running = DiskCopy(driver._link, driver.folder / str(uuid4()))
+    abandoned = driver.folder / str(uuid4())
+    abandoned.mkdir()
+    (abandoned / f"{UUID}.{uuid4().hex}.draft").touch()
+    running = replace(EMPTY, uuid=str(uuid4()))
     advance = DiskCopy._advance
 
     def abandon_first(*arguments, **named):
-        abandoned.abandon()
+        driver.delete(abandoned.name)
         return advance(*arguments, **named)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(DiskCopy, "_advance", abandon_first)
-        running.run(UUID, 0, no_progress, never)
+        driver.copy_disk(UUID, running, no_progress, never)
 
-    assert [path.name for path in running.folder.iterdir()] == ["disk.qcow2"]
-    assert list(abandoned.folder.iterdir()) == []
+    assert [path.name for path in (driver.folder / running.uuid).iterdir()] == ["disk.qcow2"]
+    assert not abandoned.exists()
 
 
 def test_restarted_worker_removes_the_sockets_of_ended_domains(driver: LibvirtHypervisor) -> None:

@@ -8,7 +8,6 @@ import pytest
 
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, never, no_progress
 from fleet.hypervisor.disk_files import OWN_DISK
-from fleet.hypervisor.disk_install import DiskInstall
 from fleet.hypervisor.firmware import VARIABLES
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT
@@ -100,39 +99,6 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     heir.create(outdated)
     assert_guest_sees(heir, UUID, expected)
     assert Feature.SNAPSHOTS in heir.guest(UUID).features
-
-
-@pytest.mark.parametrize(("step", "has_new_disk"), [("_rename", False), ("_remove_old_files", True)])
-def test_killed_restore_leaves_the_old_disk_or_the_new_one(
-    driver: LibvirtHypervisor, tmp_path: Path, step: str, *, has_new_disk: bool
-) -> None:
-    spec = replace(EMPTY, boot=put_disk_image(driver))
-    restored = replace(spec, own_disk=True)
-    old = tmp_path / "old.raw"
-    old.write_bytes(IMAGE_CONTENT[: 3 * MIB] + b"\7" * MIB)
-    new = tmp_path / "new.raw"
-    new.write_bytes(IMAGE_CONTENT)
-    driver.create(spec)
-    source = take_snapshot(driver, UUID)
-    write_as_guest(driver, UUID, "write -P 7 3M 1M")
-    driver.stop(UUID, force=True)
-    original = getattr(DiskInstall, step)
-
-    def kill(*arguments):
-        if step != "_remove_old_files":
-            original(*arguments)
-        raise SystemExit
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(DiskInstall, step, kill)
-        with pytest.raises(SystemExit):
-            driver.install_disk(restored, source, no_progress, never, replaces=True)
-
-    assert (Feature.SNAPSHOTS in driver.guest(UUID).features) is has_new_disk
-    assert_guest_sees(driver, UUID, new if has_new_disk else old)
-    driver.install_disk(restored, source, no_progress, never, replaces=True)
-    assert disks(driver) == [OWN_DISK]
-    assert_guest_sees(driver, UUID, new)
 
 
 def test_restore_changes_how_the_guest_boots_and_keeps_its_devices(

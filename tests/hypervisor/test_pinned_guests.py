@@ -186,7 +186,7 @@ def test_reader_of_a_disk_stays_off_the_dedicated_set(node, monkeypatch):
         return reader
 
     seen = []
-    monkeypatch.setattr("fleet.hypervisor.disk_copy.start_reader", start_and_look)
+    monkeypatch.setattr("fleet.hypervisor.disk_reader.start_reader", start_and_look)
     driver = node(dedicated="1")
     guest = a_guest(starts=False)
     driver.create(guest)

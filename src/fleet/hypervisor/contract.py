@@ -56,6 +56,7 @@ class Fault(StrEnum):
     DISK_IN_USE = "disk_in_use"  # the guest has not released it
     HARDWARE_CHANGED = "hardware_changed"  # the host lacks the guest's cores or pages; others may do
     DEVICE_MISSING = "device_missing"  # its address is empty, or holds another kind of device
+    UNFINISHED = "unfinished"  # `install_disk` can no longer be taken back, and is not complete yet
     CANCELLED = "cancelled"
 
 
@@ -331,6 +332,7 @@ class Hypervisor(Protocol):
 
         Nothing changes before the files have their size and SHA-256 and each disk is a qcow2 that names no other file
         and fits its size; otherwise REFUSED with `by_request`. A disk that the domain lacks is added to it.
+        After UNFINISHED, or a kill at that point, the next call that uses the disks completes the installation first.
         """
 
     def activity(self) -> Mapping[str, Activity]:

@@ -1,18 +1,18 @@
-"""Copying a guest's disk for a snapshot, in one pass (ADR 29).
+"""Copying a guest's disks for a snapshot, in one pass (ADR 29).
 
-A backup job of libvirt makes QEMU serve the disk of one moment on a socket, from which qemu-img reads and compresses.
+A backup job of libvirt makes QEMU serve the disks of one moment on a socket, from which qemu-img reads and compresses.
 
 | step | a killed worker leaves | `discard` |
 |---|---|---|
-| make the folder for drafts | that folder, by which the next worker finds the rest | removes it, last |
-| start a paused reader, if the guest is off | its socket; the reader too, if libvirtd restarted | removes both |
+| make the folders for drafts | these, by which the next worker finds the rest | removes them, last |
+| start a reader for disks not in use | its socket; the reader too, if libvirtd restarted | removes both |
 | freeze, begin the job, thaw | a frozen guest | thaws it, first |
-| compress | the job, which blocks migrations and fills its scratch file | aborts it |
+| compress | the job, which blocks migrations and fills its scratch files | aborts it |
 """
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -23,7 +23,7 @@ from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import firmware, qemu_img
-from fleet.hypervisor.connection import Lane, LibvirtConnection
+from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import (
     Cancelled,
     CopiedDisk,
@@ -38,13 +38,12 @@ from fleet.hypervisor.contract import (
     unfit_request,
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
-from fleet.hypervisor.disk_reader import READER_PREFIX, reader_uuid, start_reader
+from fleet.hypervisor.disk_reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
 from fleet.hypervisor.disk_xml import DiskFile
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.guest_freeze import GuestFreeze
 from fleet.hypervisor.image_file import read_facts
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
-from fleet.model.disks import ROOT
 from fleet.model.progress import ProgressReport
 from fleet.telemetry import get_logger, logged_errors
 
@@ -57,9 +56,13 @@ POLL_SECONDS: Final = 0.05
 _log = get_logger(__name__)
 
 
-class _Job(NamedTuple):
-    uuid: str  # of the domain that runs it: the guest's or its reader
-    disks: Sequence[DiskFile]
+class _Export(NamedTuple):
+    uuid: str  # of the domain that serves it: the guest's or its reader
+    target: str
+
+
+class _Moment(NamedTuple):
+    exports: Mapping[str, _Export]  # by the disk's name
     frozen: bool
 
 
@@ -80,33 +83,44 @@ class DiskExport:
     sockets: Path
     reader_cpus: str = ""  # a CPU list; empty: all
 
-    def run(self, reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck) -> DiskCopyOut:
-        self._require_disk()
+    def run(
+        self, names: Sequence[str], reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck
+    ) -> DiskCopyOut:
+        disks = self._require_disks(names)
+        pools = self.drafts.folders.online(self.uuid, (disk.pool for disk in disks)).keys()
         self.discard()
+        copies: dict[str, Path] = {}
 
-        def watch(disk: Path, percent: int) -> None:
-            progress(ProgressReport("copying the disk", percent))
+        def check_sizes() -> None:
+            check_size(sum(copy.stat().st_size for copy in copies.values()))
+
+        def watch(finished_disks: int, percent: int) -> None:
+            progress(ProgressReport("copying the disk", (finished_disks * 100 + percent) // len(disks)))
             raise_if_cancelled(cancelled)
-            require_room(self.drafts.folder, HEADROOM_BYTES, reserved_bytes, "more of the snapshot")
-            check_size(disk.stat().st_size)
+            for pool in pools:  # the scratch files of all disks grow until the job ends
+                content = f"more of the snapshot in pool {pool}"
+                require_room(self.drafts.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
+            check_sizes()
 
         try:
             with file_errors("the disk cannot be copied"):
-                self.drafts.begin()
-                disk = self.drafts.new_file(".qcow2")
-                watch(disk, 0)
-                job = self.link.call(self._begin, CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
+                self.drafts.begin(pools)
+                for disk in disks:
+                    copies[disk.name] = self.drafts.new_file(".qcow2", disk.pool)
+                watch(0, 0)
+                begin = partial(self._begin, disks=disks)
+                moment = self.link.call(begin, CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = self._copy_variables()
-                self._compress(job, disk, partial(watch, disk))
+                for number, name in enumerate(names):
+                    self._compress(moment.exports[name], copies[name], partial(watch, number))
                 self._end_job()
-                check_size(disk.stat().st_size)
-                with disk.open("rb") as file:
-                    facts = read_facts(file, "the snapshot", disk.stat().st_size)
+                check_sizes()
+                copied = {name: _described(copy) for name, copy in copies.items()}
         except BaseException:
             with suppress(HypervisorError):  # the drafts stay, so the next attempt or worker tries again
                 self.discard()
             raise
-        return DiskCopyOut(disks={ROOT: CopiedDisk(disk, facts.min_disk_gb)}, variables=variables, frozen=job.frozen)
+        return DiskCopyOut(disks=copied, variables=variables, frozen=moment.frozen)
 
     def discard(self) -> None:
         self.thaw()
@@ -116,62 +130,76 @@ class DiskExport:
         self._freeze.thaw()
 
     def remove_job_and_drafts(self) -> None:
-        if self.drafts.folder.exists():
+        if not self.drafts.folder().exists():
+            return
+        if self.drafts.offline_pools():  # QEMU may hang with them; a later call repeats this
+            in_thread("end-backup", self._end_job)
+        else:
             self._end_job()
             for uuid in (self.uuid, reader_uuid(self._reader_name)):
                 with suppress(OSError):  # a QEMU that ends during its job leaves it, as every reader does
                     self._socket_of(uuid).unlink()
-            self.drafts.remove()
+        self.drafts.remove()
 
-    def _require_disk(self) -> None:
-        definition = self.link.on_domain(self.uuid, self.link.definition)
-        if definition is None:
+    def _require_disks(self, names: Sequence[str]) -> list[DiskFile]:
+        def read(domain: Any) -> list[DiskFile]:
+            defined = self.link.definition(domain).domain
+            if defined.adopted or not defined.disk_gb:
+                raise unfit_request(f"{defined.name} has no disk that fleet created")
+            return defined_disks(self.link.libvirt, domain, names)
+
+        disks = self.link.on_domain(self.uuid, read)
+        if disks is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {self.uuid}")
-        if definition.domain.adopted or not definition.domain.disk_gb:
-            raise unfit_request(f"{definition.domain.name} has no disk that fleet created")
-        if not definition.disks:
-            raise unfit_request("the guest has unplugged its disk; stop and start it")
         if not os.access(self.sockets, os.X_OK):
             remedy = 'run rollout.yml, or see "Without the role" in hypervisors.md'
             raise refused(f"this node has no folder {self.sockets} that its worker may enter; {remedy}")
+        return disks
 
-    def _begin(self, connection: Any) -> _Job:
-        domain = connection.lookupByUUIDString(self.uuid)
-        disks = self.link.definition(domain).disks
-        if not domain.isActive():
-            domain = start_reader(self.link.libvirt, domain, disks, self._reader_name, self.reader_cpus)
-        elif domain.jobInfo()[0] != self.link.libvirt.VIR_DOMAIN_JOB_NONE:  # libvirt would wait, with the guest frozen
-            raise HypervisorError(
-                Fault.REFUSED, "libvirt runs another job on the guest", transient=True, by_request=True
-            )
+    def _begin(self, connection: Any, disks: Sequence[DiskFile]) -> _Moment:
+        lib = self.link.libvirt
+        guest = connection.lookupByUUIDString(self.uuid)
+        if guest.isActive() and guest.jobInfo()[0] != lib.VIR_DOMAIN_JOB_NONE:
+            problem = "libvirt runs another job on the guest"  # it would wait for that, with the guest frozen
+            raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True)
+        exports = {}
+        frozen = False
+        for domain, held in open_disks(lib, guest, disks, self._reader_name, self.reader_cpus):
+            uuid = domain.UUIDString()
+            if self._freeze.during(domain, partial(domain.backupBegin, self._backup_xml(uuid, held), None)):
+                frozen = True
+            exports.update({disk.name: _Export(uuid, disk.target) for disk in held})
+        return _Moment(exports, frozen)
+
+    def _backup_xml(self, uuid: str, disks: Sequence[DiskFile]) -> str:
         backup = ET.Element("domainbackup", mode="pull")
-        ET.SubElement(backup, "server", transport="unix", socket=str(self._socket_of(domain.UUIDString())))
+        ET.SubElement(backup, "server", transport="unix", socket=str(self._socket_of(uuid)))
         listed = ET.SubElement(backup, "disks")
         for disk in disks:
             element = ET.SubElement(listed, "disk", name=disk.target, backup="yes", type="file")
             ET.SubElement(element, "driver", type="qcow2")
             # QEMU saves each block here before the guest overwrites it.
-            ET.SubElement(element, "scratch", file=str(self.drafts.folder / f"{uuid4().hex}.scratch.qcow2"))
-        frozen = self._freeze.during(domain, partial(domain.backupBegin, ET.tostring(backup, encoding="unicode"), None))
-        return _Job(domain.UUIDString(), disks, frozen)
+            ET.SubElement(element, "scratch", file=str(self.drafts.folder(disk.pool) / f"{uuid4().hex}.scratch.qcow2"))
+        return ET.tostring(backup, encoding="unicode")
 
     def _copy_variables(self) -> Path | None:
-        content = firmware.read_variables(self.drafts.guest_folder)
+        content = firmware.read_variables(self.drafts.folders.of(self.uuid))
         if content is None:
             return None
         copy = self.drafts.new_file(".fd")
         copy.write_bytes(content)
         return copy
 
-    def _compress(self, job: _Job, disk: Path, watch: qemu_img.Watch) -> None:
+    def _compress(self, export: _Export, disk: Path, watch: qemu_img.Watch) -> None:
         """The copy shows one moment only if the job outlasts it."""
 
         def has_job(connection: Any) -> bool:
-            return any(self._has_job(domain) for domain in self._active_domains(connection))
+            active = self._active_domains(connection)
+            return any(self._has_job(domain) for domain in active if domain.UUIDString() == export.uuid)
 
         failure = None
         try:
-            qemu_img.compress_export(self._socket_of(job.uuid), job.disks[0].target, disk, watch)
+            qemu_img.compress_export(self._socket_of(export.uuid), export.target, disk, watch)
         except HypervisorError as error:
             if error.fault is not Fault.REFUSED:
                 raise
@@ -223,11 +251,16 @@ class DiskExport:
 
     @property
     def _freeze(self) -> GuestFreeze:
-        return GuestFreeze(self.link, self.uuid, self.drafts.guest_folder)
+        return GuestFreeze(self.link, self.uuid, self.drafts.folders.of(self.uuid))
 
     @property
     def _reader_name(self) -> str:
         return READER_PREFIX + self.uuid
+
+
+def _described(copy: Path) -> CopiedDisk:
+    with copy.open("rb") as file:
+        return CopiedDisk(copy, read_facts(file, "the snapshot", copy.stat().st_size).min_disk_gb)
 
 
 def discard_all(exports: Sequence[DiskExport]) -> None:

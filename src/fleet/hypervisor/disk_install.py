@@ -1,23 +1,28 @@
-"""Making a snapshot a guest's disk.
+"""Giving a guest the disks of a snapshot: all of them or none.
 
-Such a disk has a name of its own, so that a node which takes the folder over knows it without opening the file.
+Such a root disk has a name of its own, so that a node which takes the folder over knows it without opening the file.
 
-| after this step | a domain with an image's disk boots | a domain that had such a disk boots |
+The operation of a killed worker may never be repeated. So each call that uses the guest's disks first settles what that
+worker has left, also on another node that shares the pools (`guest_swaps.py`).
+
+| step | after a kill, the next call | the guest then has |
 |---|---|---|
-| receive, check and grow the draft | the old disk | the old disk |
-| remove the saved memory | the old disk | the old disk |
-| rename the draft and its UEFI variables | the old disk | the new disk |
-| define the domain | the new disk | the new disk |
-| remove the image's disk | the new disk | the new disk |
+| receive, check and grow a draft of each disk, in its pool | removes the drafts, if it is a discard | the old disks |
+| stage the intent and the drafts in each pool | removes them | the old disks |
+| remove the saved memory | likewise | the old disks |
+| commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
+| rename each disk, and the UEFI variables | likewise | the new disks |
+| define the domain | likewise | the new disks |
+| remove the image's disk | likewise | the new disks |
+| remove the intent | likewise | the new disks |
 """
 
-import os
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
-from xml.etree import ElementTree as ET
+from typing import Any
 
 from fleet.hypervisor import qemu_img
 from fleet.hypervisor.connection import Lane, LibvirtConnection
@@ -35,85 +40,132 @@ from fleet.hypervisor.contract import (
     refused,
 )
 from fleet.hypervisor.disk_copy import CALL_SECONDS
-from fleet.hypervisor.disk_files import IMAGE_DISKS, OWN_DISK
-from fleet.hypervisor.disk_xml import DiskFile, element_of
+from fleet.hypervisor.disk_files import IMAGE_DISKS, allows_direct_io, path_for
+from fleet.hypervisor.disk_swap import DiskSwap, Intent, modified_ns
+from fleet.hypervisor.disk_xml import DATA_TARGETS, ROOT_TARGET, DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
 from fleet.hypervisor.guest_files import SEED_FILE, require_room
+from fleet.hypervisor.guest_folders import GuestFolders
+from fleet.hypervisor.guest_swaps import GuestSwaps
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
-from fleet.hypervisor.xml_parts import NAMESPACE
-from fleet.model.disks import ROOT
+from fleet.model.disks import ROOT, Disk
+from fleet.model.progress import ProgressReport
+from fleet.telemetry import get_logger, logged_errors
 
-_MARKS_ELEMENT: Final = f"metadata/{{{NAMESPACE}}}instance"
-_DISK_MARKS: Final = ("disk_gb", "image_sha256", "own_disk")
+_log = get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class _Received:
-    disk: Path
-    uefi: UefiFiles | None
+    drafts: Mapping[Path, Path]  # by the path that each will get
+    uefi: UefiFiles | None  # with the final path of the variables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskInstall:
     link: LibvirtConnection
+    folders: GuestFolders
     spec: DomainSpec
     source: DiskSource
-    drafts: SnapshotDrafts
     reserved_bytes: int
     firmware_descriptors: Sequence[Path]
 
-    def for_new_domain(self, progress: Progress, cancelled: Cancelled) -> None:
-        def put_in_place(connection: Any, received: _Received) -> None:
-            if self.link.find(connection, self.spec.uuid) is None:  # an earlier attempt may have been slow, not dead
-                self._rename(received)
-                self._remove_old_files(received)
-
+    def run(self, image: CachedFiles | None, progress: Progress, cancelled: Cancelled) -> None:
+        """`image` is that of the stopped domain. None: there is no domain yet."""
+        if ROOT not in self.source.disks:  # the image's disk would be removed without a replacement
+            raise refused("the snapshot has no root disk")
+        if unknown := sorted(self.source.disks.keys() - {disk.name for disk in self.spec.disks}):
+            raise refused(f"the snapshot has disks that are not listed for {self.spec.name}: {', '.join(unknown)}")
+        if image is not None:
+            self.link.call(self._stopped_domain)
+        superseded = self._settle_earlier()
         try:
-            self._in_turn(partial(put_in_place, received=self._receive(progress, cancelled)))
-        finally:
-            self.drafts.remove()
-
-    def for_stopped_domain(self, image: CachedFiles, progress: Progress, cancelled: Cancelled) -> None:
-        def swap(connection: Any, received: _Received) -> None:
-            domain = self._stopped_domain(connection)
-            xml = self._new_definition(domain, image, received.uefi)
-            if domain.hasManagedSaveImage():
-                domain.managedSaveRemove()
-            self._rename(received)
-            connection.defineXML(xml)
-            self._remove_old_files(received)
-
-        self.link.call(self._stopped_domain)
-        try:
-            self._in_turn(partial(swap, received=self._receive(progress, cancelled)))
+            received = self._receive(progress, cancelled)
+            swap = self._swaps.new({disk.pool for disk in self._disks})  # a pool may have gone offline meanwhile
+            put_in_place = partial(self._put_in_place, swap=swap, received=received, image=image)
+            with file_errors("the snapshot cannot be put in place"):
+                # The lane keeps a start of the guest out until the call has ended.
+                self.link.call(put_in_place, CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
+            with file_errors("an earlier restore cannot be removed", Fault.UNFINISHED, transient=True):
+                for earlier in superseded:
+                    earlier.remove()
         finally:
             self.link.changed(self.spec.uuid)
-            self.drafts.remove()
+            with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=self.spec.uuid):  # the outcome stands
+                self._drafts.remove()
 
-    def _in_turn(self, action: Callable[[Any], None]) -> None:
-        """The lane keeps a start of the guest out until the action has ended."""
-        with file_errors("the snapshot cannot be put in place"):
-            self.link.call(action, CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
+    def _settle_earlier(self) -> list[DiskSwap]:
+        """Return the swaps that cannot be completed, and need not be, because this one replaces all their disks."""
+        superseded = []
+        for swap in self._swaps.unfinished(disk.pool for disk in self._disks):
+            try:
+                self._swaps.settle(swap)
+            except HypervisorError as error:
+                if error.fault is not Fault.UNFINISHED or not self._covers(swap):
+                    raise
+                superseded.append(swap)
+        return superseded
+
+    def _covers(self, swap: DiskSwap) -> bool:
+        with file_errors("an earlier restore cannot be read", Fault.UNFINISHED, transient=True):
+            intent = swap.intent()
+        return intent is None or all(disk.name in self.source.disks for disk in intent.disks)
 
     def _receive(self, progress: Progress, cancelled: Cancelled) -> _Received:
-        require_room(self.drafts.folder, self.source.disks[ROOT].size_bytes, self.reserved_bytes, "the snapshot")
+        needed_bytes: Counter[str] = Counter()
+        for disk in self._disks:
+            needed_bytes[disk.pool] += self.source.disks[disk.name].size_bytes
         with file_errors("the snapshot cannot be written"):
-            self.drafts.begin()
-            disk = self.drafts.new_file(".qcow2")
+            self._drafts.begin(needed_bytes)
+            for pool, size_bytes in needed_bytes.items():
+                require_room(self._drafts.folder(pool), size_bytes, self.reserved_bytes, f"the snapshot in pool {pool}")
+            drafts = {self._path_of(disk): self._drafts.new_file(".qcow2", disk.pool) for disk in self._disks}
         if self.source.variables is not None:
-            receive_file(self.source.variables, self.drafts.folder / VARIABLES, no_progress, cancelled)
+            receive_file(self.source.variables, self._drafts.folder() / VARIABLES, no_progress, cancelled)
         host = self.link.call(self.link.host, CALL_SECONDS)
-        uefi = prepare_uefi(self.drafts.folder, self.spec, host, self.firmware_descriptors)
-        receive_file(self.source.disks[ROOT], disk, progress, cancelled)
-        size_bytes = self.spec.disk_gb * GIB
-        if check_disk(disk, self.spec.disk_gb) < size_bytes:
-            qemu_img.grow(disk, size_bytes, lambda _percent: raise_if_cancelled(cancelled))
+        uefi = prepare_uefi(self._drafts.folder(), self.spec, host, self.firmware_descriptors)
+        if uefi is not None:
+            drafts[self._folder / VARIABLES] = uefi.variables
+            uefi = replace(uefi, variables=self._folder / VARIABLES)
+
+        def report(finished_disks: int, of_disk: ProgressReport) -> None:
+            percent = (finished_disks * 100 + (of_disk.percent or 0)) // len(self._disks)
+            progress(replace(of_disk, percent=percent))
+
+        for number, disk in enumerate(self._disks):
+            draft = drafts[self._path_of(disk)]
+            receive_file(self.source.disks[disk.name], draft, partial(report, number), cancelled)
+            if check_disk(draft, disk.size_gb) < disk.size_gb * GIB:
+                qemu_img.grow(draft, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
         raise_if_cancelled(cancelled)
-        return _Received(disk, uefi)
+        return _Received(drafts, uefi)
+
+    def _put_in_place(self, connection: Any, swap: DiskSwap, received: _Received, image: CachedFiles | None) -> None:
+        domain = None
+        definition = None
+        if image is not None:
+            domain = self._stopped_domain(connection)
+            definition = domain_xml(self.spec, self.link.host(connection), self._files(received, image), networks=())
+        elif self.link.find(connection, self.spec.uuid) is not None:  # an earlier attempt was slow, not dead
+            return
+        obsolete = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
+        intent = Intent(
+            disks=self._disks,
+            definition=definition,
+            replaced={
+                pool: {path.name: modified_ns(path) for path in received.drafts if path.parent == folder}
+                for pool, folder in swap.folders.items()
+            },
+            obsolete={name: modified_ns(self._folder / name) for name in obsolete},
+        )
+        swap.stage(intent, received.drafts)
+        if domain is not None and domain.hasManagedSaveImage():
+            domain.managedSaveRemove()
+        self._swaps.complete(swap, intent, domain)
 
     def _stopped_domain(self, connection: Any) -> Any:
         domain = self.link.find(connection, self.spec.uuid)
@@ -125,55 +177,39 @@ class DiskInstall:
             raise refused(f"{self.spec.name} is running; stop it first")
         return domain
 
-    def _new_definition(self, domain: Any, image: CachedFiles, uefi: UefiFiles | None) -> str:
-        """The snapshot decides the disk and how it boots. The machine type and all devices stay."""
-        folder = self.drafts.guest_folder
-        files = GuestFiles(
-            disks=(DiskFile(path=folder / OWN_DISK),),
-            seed=folder / SEED_FILE,
-            console=folder / CONSOLE_LOG,
+    def _files(self, received: _Received, image: CachedFiles) -> GuestFiles:
+        disks = []
+        for disk, target in zip(self.spec.disks, (ROOT_TARGET, *DATA_TARGETS), strict=False):
+            if disk.name in self.source.disks:
+                path = self._path_of(disk)
+                direct_io = allows_direct_io(received.drafts[path])
+                disks.append(DiskFile(name=disk.name, pool=disk.pool, path=path, target=target, direct_io=direct_io))
+        return GuestFiles(
+            disks=tuple(disks),
+            seed=self._folder / SEED_FILE,
+            console=self._folder / CONSOLE_LOG,
             kernel=image.kernel,
             initrd=image.initrd,
-            uefi=None if uefi is None else UefiFiles(uefi.code, folder / VARIABLES),
+            uefi=received.uefi,
         )
-        host = self.link.host(domain.connect())
-        wanted = ET.fromstring(domain_xml(self.spec, host, files, networks=()))  # noqa: S314 - fleet wrote it
-        kept = ET.fromstring(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
 
-        [system] = kept.findall("os")
-        [wanted_system] = wanted.findall("os")
-        system.attrib = wanted_system.attrib
-        system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
+    def _path_of(self, disk: Disk) -> Path:
+        return path_for(self.folders.of(self.spec.uuid, disk.pool), disk.name, own_disk=True, base=None)
 
-        for file in files.disks:
-            disk = element_of(kept, file.name)
-            wanted_disk = element_of(wanted, file.name)
-            assert disk is not None
-            assert wanted_disk is not None
-            chain = {"source", "backingStore"}
-            disk[:] = [part for part in disk if part.tag not in chain]
-            disk.extend(part for part in wanted_disk if part.tag in chain)
-            [driver] = disk.findall("driver")
-            driver.set("type", file.format)
+    @property
+    def _disks(self) -> tuple[Disk, ...]:
+        """Those of the snapshot, in the order of their download."""
+        by_name = {disk.name: disk for disk in self.spec.disks}
+        return tuple(by_name[name] for name in self.source.disks)
 
-        [marks] = kept.findall(_MARKS_ELEMENT)
-        [wanted_marks] = wanted.findall(_MARKS_ELEMENT)
-        marks.attrib.update({name: wanted_marks.attrib[name] for name in _DISK_MARKS})
-        return ET.tostring(kept, encoding="unicode")
+    @property
+    def _folder(self) -> Path:
+        return self.folders.of(self.spec.uuid)
 
-    def _rename(self, received: _Received) -> None:
-        """The new names are durable before anything refers to them."""
-        folder = self.drafts.guest_folder
-        received.disk.replace(folder / OWN_DISK)
-        if received.uefi is not None:
-            received.uefi.variables.replace(folder / VARIABLES)
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    @property
+    def _drafts(self) -> SnapshotDrafts:
+        return SnapshotDrafts(self.folders, self.spec.uuid)
 
-    def _remove_old_files(self, received: _Received) -> None:
-        names = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
-        for name in names:
-            (self.drafts.guest_folder / name).unlink(missing_ok=True)
+    @property
+    def _swaps(self) -> GuestSwaps:
+        return GuestSwaps(self.link, self.folders, self.spec.uuid)

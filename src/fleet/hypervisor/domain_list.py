@@ -7,6 +7,7 @@ from fleet.hypervisor.connection import LibvirtConnection
 from fleet.hypervisor.disk_reader import READER_PREFIX
 from fleet.hypervisor.domain_states import SAVED, STOP_CAUSES, domain_state, pause_reason
 from fleet.hypervisor.domain_xml import ParsedDomain, read_definition
+from fleet.hypervisor.guest_pause import is_suspended, was_own_pause
 from fleet.hypervisor.probe import PROBE_PREFIX
 from fleet.model.domain import Domain, DomainState, StopCause
 
@@ -26,6 +27,8 @@ def read_domains(link: LibvirtConnection, connection: Any, *, needs_pins: bool) 
             definition = link.definition(domain)
             if needs_pins and stats["state.state"] == lib.VIR_DOMAIN_SHUTOFF:
                 definition = read_definition(domain.XMLDesc(0))  # `virsh vcpupin --config` sends no event
+            if is_suspended(lib, stats["state.state"], stats["state.reason"]) and was_own_pause(link, domain):
+                stats["state.state"] = lib.VIR_DOMAIN_RUNNING
             found.append((_describe(domain, definition, stats), definition.disk_sources))
         except lib.libvirtError as error:
             if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:  # removed since the list was made

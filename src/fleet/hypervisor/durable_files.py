@@ -6,7 +6,11 @@ from pathlib import Path
 
 def rename_durably(source: Path, target: Path) -> None:
     source.rename(target)
-    folder = os.open(target.parent, os.O_RDONLY)
+    sync_folder(target.parent)
+
+
+def sync_folder(path: Path) -> None:
+    folder = os.open(path, os.O_RDONLY)
     try:
         os.fsync(folder)
     finally:

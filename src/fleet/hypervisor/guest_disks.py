@@ -76,6 +76,7 @@ class GuestDisks(GuestCopies):
     def delete_disk(self, uuid: str, disk: Disk) -> None:
         require_data_disk(disk.name)
         folder = self._folders.online(uuid, [disk.pool])[disk.pool]
+        self._finish_restore(uuid, [disk.pool])
         self._change_disks(uuid, partial(disk_changes.undefine, self._link.libvirt, name=disk.name))
         with file_errors(f"disk {disk.name} cannot be removed", transient=True):
             for path in files_of(folder, disk.name):
@@ -95,6 +96,7 @@ class GuestDisks(GuestCopies):
 
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
         folders = self._folders.online(uuid, {disk.pool for disk in disks})
+        self._finish_restore(uuid, folders.keys())
         has_domain = self._exists(uuid)
         paths = {}
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
@@ -108,6 +110,7 @@ class GuestDisks(GuestCopies):
 
     def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
         folders = self._folders.online(uuid, {disk.pool for disk in disks})
+        self._finish_restore(uuid, folders.keys())
         with file_errors(f"the disks of {uuid} cannot be put back", transient=True):
             for disk in disks:
                 aside = AsideFolder(folders[disk.pool], suffix)
@@ -129,6 +132,7 @@ class GuestDisks(GuestCopies):
             self._prepare_files(domain)
             return change(domain)
 
+        self._finish_restore(uuid)
         try:
             return self._link.on_domain(uuid, run, START_SECONDS, lane=Lane.JOB)
         finally:

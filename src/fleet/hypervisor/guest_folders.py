@@ -10,6 +10,7 @@ from fleet.hypervisor import shared_files
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused
 from fleet.hypervisor.disk_files import files_of, remove_outdated_disks
 from fleet.hypervisor.disk_marks import DiskMarks
+from fleet.hypervisor.disk_swap import swaps_in
 from fleet.hypervisor.host import Host
 from fleet.model.disks import DEFAULT_POOL
 from fleet.pool_folders import PoolFolders
@@ -63,6 +64,9 @@ class GuestFolders:
             names = [disk.name for disk in confirmed if disk.pool == pool]
             self.marks(spec.uuid, pool).receiving(names, shared=pool in shared_pools)
         unshared = {pool: folder for pool, folder in folders.items() if pool not in shared_pools}
+        with file_errors("the guest's folder cannot be used"):
+            for swap in swaps_in(unshared):  # from an earlier stay of the guest
+                swap.remove()
         for folder in unshared.values():
             remove_outdated_disks(folder, own_disk=spec.own_disk)
         return unshared

@@ -222,6 +222,7 @@ class LibvirtHypervisor(GuestDisks):
     def _create_new(self, spec: DomainSpec, host: Host, attached: Sequence[NodeNetwork], progress: Progress) -> None:
         folders = self._folders.online(spec.uuid, spec.pools)
         folder = folders[DEFAULT_POOL]
+        self._finish_restore(spec.uuid, spec.pools)
         self._folders.require_data(spec)
         spec = for_present_disk(folder, spec)
         with self.images.holding(spec.needed_image, progress) as image:
@@ -280,6 +281,7 @@ class LibvirtHypervisor(GuestDisks):
         managed_save.save(self._link, uuid, folder, self.images.reservation_bytes, progress, cancelled)
 
     def start(self, uuid: str) -> None:
+        self._finish_restore(uuid)
         power.start(self._link, uuid, self._prepare_start)
 
     def assign(self, spec: DomainSpec) -> None:
@@ -308,6 +310,7 @@ class LibvirtHypervisor(GuestDisks):
             power.reboot_in_place(self._link, uuid, cancelled)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
+        self._finish_restore(uuid)
         self.sizes(uuid)  # refuses a missing domain
 
         def change(domain: Any) -> None:
@@ -416,6 +419,7 @@ class LibvirtHypervisor(GuestDisks):
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
+        self._finish_restore(spec.uuid)
         OutgoingMigration(
             link=self._link,
             spec=spec,
