@@ -1,7 +1,8 @@
-"""The steps of a fork: copy the source's disk, then start a guest on the copy. A fork never changes its node."""
+"""The steps of a fork: copy the source's disks, then start a guest on the copy. A fork never changes its node."""
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import WorkResult
 from fleet.services.operations import fork
 
@@ -34,7 +35,7 @@ def _undo(attempt: OperationAttempt, why: str) -> WorkResult:
     """Remove the copy. The charge stays until the node has done that."""
     attempt.renew_lease()
     try:
-        attempt.driver.delete(attempt.instance_uuid)
+        attempt.driver.delete(attempt.instance_uuid, pools=(DEFAULT_POOL, *attempt.leased.pools))
     except HypervisorError as error:
         return attempt.retry(f"{why}; the copy is not removed yet: {error.detail}")
     attempt.fault("worker_after_fork_undone")

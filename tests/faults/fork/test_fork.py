@@ -1,28 +1,35 @@
 """The fork operation on simulated nodes."""
 
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
 
+from fleet.hypervisor.simulated_state import read_state
 from fleet.ledger.nodes import node_registry
+from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
 from fleet.model.sizes import Size
+from fleet.services.operations import fork as forking
 from fleet.services.operations.cancel import cancel, end_overdue
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.resize import resize_instance
+from fleet.services.scheduling.place import Refusal
 from tests.faults.operation_steps import assert_sizes, begin, carry_on, forked, running
 from tests.faults.rig import Rig, assert_made_once
+from tests.faults.sites import Outage
 from tests.support.fleet_setup import execute
 from tests.support.operation_requests import retry_operation
 
 
 @pytest.fixture
 def rig(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Rig]:
-    made = Rig(tmp_path, mariadb_ledger_url, redis_url)
+    made = Outage(tmp_path, mariadb_ledger_url, redis_url)
     yield made
     made.close()
 
@@ -134,3 +141,81 @@ def test_deadline_releases_the_charge_before_and_during_the_copy(rig: Rig) -> No
     for copy in (copying, queued):
         assert_undone(rig, copy, "failed")
         assert "deadline" in (rig.instance(copy.uuid).error or "")
+
+
+DISKS = (Disk("data", 10, "bulk"), Disk("logs", 2, snapshot=False))
+CHANGES = [AddDisk(Disk("new", 3, "bulk")), UpdateDisk("logs", size_gb=5), RemoveDisk("data")]
+
+
+def with_disks(rig: Outage) -> str:
+    rig.publish(storage_pools={"bulk": {"total_gb": 1000, "foreign_gb": 0}})
+    return running(rig, "n1", data_disks=[asdict(disk) for disk in DISKS])
+
+
+def assert_has_disks(rig: Rig, uuid: str, disks: tuple[Disk, ...]) -> None:
+    [domain] = [domain for domain in rig.driver("n1").domains() if domain.uuid == uuid]
+    assert rig.instance(uuid).data_disks == domain.data_disks == disks
+    assert rig.differences() == []
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("change", CHANGES)
+def test_fork_gets_the_disks_that_an_earlier_change_leaves(rig: Outage, change, *, is_cancelled: bool) -> None:
+    source = with_disks(rig)
+    earlier = change_disk(rig.context, source, None, change).operation_id
+    copy = forked(rig, source)
+
+    if is_cancelled:
+        cancel(rig.context, rig.operation(earlier))
+    else:
+        assert rig.carry_out(earlier) is WorkResult.DONE
+
+    assert rig.carry_out(copy.operation_id) is WorkResult.DONE
+    assert_has_disks(rig, copy.uuid, DISKS if is_cancelled else rig.instance(source).data_disks)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_later_change_of_a_disk_waits_for_the_fork(rig: Outage, change) -> None:
+    source = with_disks(rig)
+    copy = forked(rig, source)
+    later = change_disk(rig.context, source, None, change).operation_id
+
+    assert rig.carry_out(later) is WorkResult.WAITS
+    assert rig.carry_out(copy.operation_id) is WorkResult.DONE
+    assert_has_disks(rig, copy.uuid, DISKS)
+
+
+def test_disk_that_is_added_while_the_fork_is_placed_is_charged_too(rig: Outage, monkeypatch) -> None:
+    def add_first(*arguments):
+        monkeypatch.setattr(forking, "place_new", place_new)
+        rig.carry_out(change_disk(rig.context, source, None, CHANGES[0]).operation_id)
+        return place_new(*arguments)
+
+    source = with_disks(rig)
+    place_new = forking.place_new
+    monkeypatch.setattr(forking, "place_new", add_first)
+
+    copy = forked(rig, source)
+
+    assert rig.carry_out(copy.operation_id) is WorkResult.DONE
+    assert_has_disks(rig, copy.uuid, (*DISKS, CHANGES[0].disk))
+
+
+def test_full_pool_needs_force_and_an_undo_cleans_every_pool(rig: Outage) -> None:
+    source = with_disks(rig)
+    files = read_state(rig.driver("n1").path).data_files
+    rig.publish(storage_pools={"bulk": {"total_gb": 1, "foreign_gb": 0}})
+    request = fork_request(rig.instance(source))
+    assert isinstance(fork(rig.context, source, request), Refusal)
+
+    copy = fork(rig.context, source, request, force=True)
+    assert rig.differences() == []
+
+    def cancel_after_copy(point: str) -> None:
+        if point == "worker_after_hypervisor_copy_disk":
+            assert read_state(rig.driver("n1").path).data_files != files
+            cancel(rig.context, rig.operation(copy.operation_id))
+
+    rig.carry_out(copy.operation_id, fault=cancel_after_copy)
+    assert_undone(rig, copy, "cancelled")
+    assert read_state(rig.driver("n1").path).data_files == files

@@ -1,18 +1,21 @@
-"""Forking: a new instance on the source's node, which starts from a copy of the source's disk."""
+"""Forking: a new instance on the source's node, which starts from a copy of the source's disks."""
 
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.ledger.capacity import guest_sizes
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import disk_charges, guest_sizes
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
-from fleet.ledger.plan import Plan, SettleCharge
+from fleet.ledger.plan import Plan, SettleCharge, Written
 from fleet.ledger.records import forks, images, instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.admission import Admitted
+from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
@@ -32,7 +35,14 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.new_instance import Created, place_new, prepare, replayed
-from fleet.services.operations.submit import CONTENDED, require_machine, settled_sizes
+from fleet.services.operations.submit import (
+    CONTENDED,
+    TRIES_MAX,
+    require_confirmed,
+    require_machine,
+    settled_sizes,
+    unconfirmed_problem,
+)
 from fleet.services.operations.undo import failed_fork
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
@@ -83,10 +93,26 @@ def fork(
     retry_key: RetryKey | None = None,
     by: str = "",
 ) -> Created | Refusal:
-    """Create an instance on the source's node, in its namespace. `force` skips the guard."""
+    """Create an instance on the source's node, in its namespace. It gets the source's data disks.
+
+    `force` skips the guard.
+    """
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        source = subject(ctx, source_uuid).instance
+        for _ in range(TRIES_MAX):
+            queue = operations.unfinished(ctx.database, source_uuid)
+            source = subject(ctx, source_uuid).instance
+            if source.unconfirmed_disks:  # their operation may have ended, or begun, between two of these reads
+                require_confirmed(source, [*queue, *operations.unfinished(ctx.database, source_uuid)])
+            try:
+                return place_beside(source, keyed)
+            except NotFound as error:
+                present = instances.get(ctx.database, source_uuid)
+                if present is None or present.revision == source.revision:
+                    raise Conflict("the instance was deleted or moved while its fork was placed") from error
+        raise Conflict(CONTENDED)
+
+    def place_beside(source: InstanceView, keyed: Keyed | None) -> Created | Refusal:
         _require_forkable(ctx.database, source)
         has_cores_or_pages = request.dedicated or request.huge_pages_mb > 0
         if force and has_cores_or_pages:
@@ -97,14 +123,14 @@ def fork(
         size = larger(Size(request.cpus, request.memory_mb, request.disk_gb), _size_of_copy(ctx.database, source))
         if has_cores_or_pages:
             size = size._replace(cpus=request.cpus, memory_mb=request.memory_mb)
-        reserved = request.model_copy(update=size._asdict())
+        reserved = request.model_copy(update={**size._asdict(), "data_disks": as_requested(source.data_disks)})
         new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
 
         def make_plan(on: Candidate) -> Plan:
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
             assert plan.operation is not None
             assert plan.instance is not None
-            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * size.disk_gb
+            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * sum(disk.size_gb for disk in reserved.disks)
             params = {"source": source.uuid, "machine": source.guest.get("machine", "")}
             operation = replace(plan.operation, kind=OperationKind.FORK, params=params, deadline_seconds=seconds)
             asked = {"operation": operation.uuid, "fork": new.uuid, "force": force}
@@ -113,18 +139,20 @@ def fork(
                 payload = {"node_id": on.node_id, "forked_from": source.uuid, **on.charge.amounts.as_dict()}
                 if request.custom_resources:
                     payload["custom_resources"] = request.custom_resources
+                if source.data_disks:
+                    payload["data_disks"] = as_stored(source.data_disks)
                 events += (Event("instance", new.uuid, FORCED, payload, "warning", by),)
             guards = None if force else replace(on.guards, rules=None)
-            still_there = InstanceChange(uuid=source.uuid, states=PLACEABLE, on_node=on.node_id)
+            # A change of its data disks raises the revision. So each is either in this charge, or waits for the fork.
+            still_there = InstanceChange(
+                uuid=source.uuid, states=PLACEABLE, on_node=on.node_id, revision=source.revision
+            )
             copy = replace(plan.instance, descent=())  # the source may be restored before its turn comes
             return replace(
                 plan, instance=copy, guards=guards, changes=(still_there,), operation=operation, events=events
             )
 
-        try:
-            return place_new(ctx, new, make_plan)
-        except NotFound as error:
-            raise Conflict("the instance was deleted or moved while its fork was placed") from error
+        return place_new(ctx, new, make_plan)
 
     return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 
@@ -146,6 +174,8 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
         require_feature(db, source.node, Feature.HARDWARE)
     if source.custom_resources:  # a fork passes no stage, and its node may have been rolled back
         require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
+    if source.data_disks:
+        require_feature(db, source.node, Feature.DATA_DISKS)
     node = node_registry.get(db, source.node or "")
     if node is not None and node.worker is not None:
         if not node.worker.get("forks"):  # compat(0.1.0): workers of builds before it
@@ -175,6 +205,12 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     if forks.copying(operation.db, before=leased.uuid) >= COPIES_MAX:
         return operation.wait("waits for other forks on its node")
     source = instances.get(operation.db, leased.params["source"])
+    if source is not None:
+        if problem := _disks_problem(operation.db, instance, source):
+            return Definition(None, problem)
+        instance = _release_surplus_disks(operation, instance, source)
+        if instance is None:
+            return operation.wait(CONTENDED)
     size = _size_of_copy(operation.db, source) if source else instance.size
     if size.disk_gb > instance.disk_gb:  # a resize overtook the request
         return Definition(None, f"the source's disk grew from {instance.disk_gb} to {size.disk_gb} GiB; fork it again")
@@ -186,6 +222,31 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
         if not guest_sizes.record(operation.db, instance, sizes, event):
             return operation.wait(CONTENDED)
     return operation.definition(instance, disk_of=source, machine=leased.params["machine"], **size._asdict())
+
+
+def _disks_problem(db: Database, copy: InstanceView, source: InstanceView) -> str | None:
+    """What later operations will add is listed already, as unconfirmed. They wait for the fork, so it needs none."""
+    reserved_gb = {(disk.name, disk.pool): disk.size_gb for disk in copy.data_disks}
+    for disk in source.data_disks:
+        if disk.name not in source.unconfirmed_disks and disk.size_gb > reserved_gb.get((disk.name, disk.pool), 0):
+            return f"the fork has not reserved the {disk.size_gb} GiB of the source's disk {disk.name}; fork it again"
+    return unconfirmed_problem(source, operations.unfinished(db, source.uuid))
+
+
+def _release_surplus_disks(operation: HeldOperation, copy: InstanceView, source: InstanceView) -> InstanceView | None:
+    """An earlier operation may have removed a disk, or failed to add or grow one. None: the fork has just changed."""
+    listed_gb = {disk.name: disk.size_gb for disk in source.data_disks}
+    disks = tuple(
+        replace(disk, size_gb=min(disk.size_gb, listed_gb[disk.name]))
+        for disk in copy.data_disks
+        if disk.name in listed_gb
+    )
+    if disks == copy.data_disks:
+        return copy
+    event = operation.event("fork takes the disks of its source", data_disks=as_stored(disks))
+    plan = disk_charges.plan_for(operation.db, copy, disks, unconfirmed=())
+    (outcome,) = apply(operation.db, [replace(plan, events=(event,))])
+    return instances.get(operation.db, copy.uuid) if isinstance(outcome, Written | Admitted) else None
 
 
 @operation_call("fork.done", OperationKind.FORK)
