@@ -206,6 +206,21 @@ def test_each_use_of_the_disks_completes_the_restore_first(site: Site, use: str)
     assert site.contents() == NEW
 
 
+def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def stall(swap: DiskSwap) -> None:
+        shutil.rmtree(swap.folders["fast"] / swap.name)  # the first that `remove` takes
+        commit(swap)
+
+    commit = DiskSwap.commit
+    monkeypatch.setattr(DiskSwap, "commit", stall)
+
+    with pytest.raises(HypervisorError):
+        site.restore()
+    site.driver.start(UUID)
+
+    assert (site.contents(), site.defined()) == (OLD, OLD.keys())
+
+
 def test_guest_waits_for_an_offline_pool_of_its_restore(site: Site) -> None:
     site.fail_after_commit()
     (site.folder / "fast" / MARK_FILE).unlink()

@@ -165,7 +165,7 @@ class DiskInstall:
         swap.stage(intent, received.drafts)
         if domain is not None and domain.hasManagedSaveImage():
             domain.managedSaveRemove()
-        self._swaps.complete(swap, intent, domain)
+        self._swaps.carry_out(swap, intent, domain)
 
     def _stopped_domain(self, connection: Any) -> Any:
         domain = self.link.find(connection, self.spec.uuid)

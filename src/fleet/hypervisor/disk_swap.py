@@ -42,7 +42,7 @@ class Intent:
 
 @dataclass(frozen=True, slots=True)
 class DiskSwap:
-    """Its methods raise OSError. All but `stage` can be repeated."""
+    """Its methods raise OSError. All but `stage` and `commit` can be repeated."""
 
     name: str
     folders: Mapping[str, Path]  # the guest's, by pool
@@ -63,6 +63,11 @@ class DiskSwap:
             rename_durably(draft, self._staged(path))
 
     def commit(self) -> None:
+        """It fails if another worker has removed a part of the swap while this one stalled."""
+        for staging in reversed(self._default_first()):  # the order of `remove`, so that it fails at once
+            rename_durably(staging / _PREPARED, staging / _COMMITTED)
+
+    def finish_commit(self) -> None:
         for record in self._present(_PREPARED):
             rename_durably(record, record.with_name(_COMMITTED))
 
@@ -147,7 +152,7 @@ class DiskSwap:
 
     def _default_first(self) -> list[Path]:
         """That staging folder leads to the others, also in a pool that the domain does not use yet."""
-        pools = sorted(self.folders, key=lambda pool: pool != DEFAULT_POOL)
+        pools = sorted(self.folders, key=lambda pool: (pool != DEFAULT_POOL, pool))
         return [self.folders[pool] / self.name for pool in pools]
 
 

@@ -30,7 +30,7 @@ class GuestSwaps:
     uuid: str
 
     def new(self, pools: Iterable[str]) -> DiskSwap:
-        return DiskSwap(self._own_prefix + uuid4().hex, self.folders.online(self.uuid, sorted(pools)))
+        return DiskSwap(self._own_prefix + uuid4().hex, self.folders.online(self.uuid, pools))
 
     def unfinished(self, pools: Iterable[str] = ()) -> list[DiskSwap]:
         """Look in the default pool and in `pools`. Raises StorageOffline if a swap needs an offline pool."""
@@ -51,17 +51,20 @@ class GuestSwaps:
         """Complete a committed swap, and remove any other. The lane waits for a call that is still at work on it."""
         self.link.call(partial(self._settle, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
 
-    def complete(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
-        """Use it inside a call to libvirt."""
+    def carry_out(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
+        """Commit and complete a staged swap, inside a call to libvirt."""
         with self._unfinished_on_error():
             swap.commit()
-            swap.replace_files(intent)
-            if domain is not None and intent.definition is not None and self.is_own(swap):
-                stored = domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)
-                domain.connect().defineXML(_restored_definition(stored, intent.definition, intent.disks))
-                self.link.changed(self.uuid)
-            swap.remove_obsolete(intent)
-            self._end(swap, Outcome.COMPLETED)
+            self._complete(swap, intent, domain)
+
+    def _complete(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
+        swap.replace_files(intent)
+        if domain is not None and intent.definition is not None and self.is_own(swap):
+            stored = domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)
+            domain.connect().defineXML(_restored_definition(stored, intent.definition, intent.disks))
+            self.link.changed(self.uuid)
+        swap.remove_obsolete(intent)
+        self._end(swap, Outcome.COMPLETED)
 
     def _settle(self, connection: Any, swap: DiskSwap) -> None:
         with self._unfinished_on_error():
@@ -70,7 +73,8 @@ class GuestSwaps:
             if intent is None or not swap.is_committed():
                 self._end(swap, Outcome.ABANDONED)
             elif not _has_used(domain, swap.old_files(intent)):
-                self.complete(swap, intent, domain)
+                swap.finish_commit()
+                self._complete(swap, intent, domain)
             elif not swap.has_replaced_any(intent):
                 _log.warning("restore.given_up", instance_id=self.uuid, hint="its old disks have been used since")
                 self._end(swap, Outcome.ABANDONED)
