@@ -32,9 +32,6 @@ class GuestFolders:
             self.pools.require_online(pool)
         return folders
 
-    def online_pools(self) -> list[str]:
-        return [DEFAULT_POOL, *filter(self.pools.is_online, self.pools.further)]
-
     def marks(self, uuid: str, pool: str = DEFAULT_POOL) -> DiskMarks:
         return DiskMarks(self.of(uuid, pool), self.node, pool)
 
