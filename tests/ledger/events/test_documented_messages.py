@@ -60,6 +60,7 @@ from fleet.services.operations import attach, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.disk_requests import AddDisk, change_disk
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
@@ -337,6 +338,12 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
     carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
+    awake = created(ctx)
+    carry_out(worker, awake.operation_id)
+    adding = change_disk(ctx, awake.uuid, None, AddDisk(Disk("data", 1)))
+    copy = fork(ctx, awake.uuid, fork_request(instances.get(db, awake.uuid)), force=True)
+    cancel(ctx, operations.get(db, adding.operation_id))
+    carry_out(worker, copy.operation_id)
 
 
 def disturbed(ctx: Context) -> None:
