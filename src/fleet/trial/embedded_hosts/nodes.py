@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config.shell_file import write_shell_file
+from fleet.model.pool_setting import parse_pools
 from fleet.pool_folders import PoolMark
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import CannotRunHosts
@@ -53,6 +54,15 @@ def make_pool(name: str, folder: Path, size_gb: int = BULK_GB) -> None:
     PoolMark(name, fixed_size_gb=size_gb).write(folder)
 
 
+def _pool_path(folder: Path) -> Path:
+    """Events should name a path that the user can open. But the setting cannot hold every path, such as `/a,b`."""
+    try:
+        parse_pools(f"{BULK}={folder / BULK}")
+    except ValueError:
+        return machine.HOSTS / folder.name / BULK
+    return folder / BULK
+
+
 def command(
     packages: Path, folder: Path, logs: Path, shared: Mapping[str, str], token: str, programs: Sequence[str]
 ) -> list[str]:
@@ -67,8 +77,7 @@ def command(
         "NODE_TOKEN_FILE": str(folder / "token"),
         "INSTANCES_PATH": str(folder / "instances"),
         "BLOBS_PATH": str(folder / "blobs"),
-        # The state folder's own path may have a comma, which the setting cannot hold.
-        "NODE_STORAGE_POOLS": f"{BULK}={machine.HOSTS / folder.name / BULK}",
+        "NODE_STORAGE_POOLS": f"{BULK}={_pool_path(folder)}",
     }
     storage = folder.with_name(SHARED)
     if storage.exists():
