@@ -1,4 +1,4 @@
-"""A node's real daemons, libvirtd and guest, while the kernel blocks every call on INSTANCES_PATH."""
+"""A node's real daemons, libvirtd and guest, while the kernel blocks every call on INSTANCES_PATH or a pool."""
 
 import os
 import signal
@@ -11,6 +11,7 @@ from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records import events
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
+from fleet.model.storage_pools import PoolSample, pools_in
 from fleet.services.inventory import nodes
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
@@ -19,7 +20,7 @@ from fleet.services.recovery import domain_audit
 from fleet.services.scheduling.place import Refusal
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
-from fleet.trial.embedded_hosts.nodes import DAEMONS, SETTINGS
+from fleet.trial.embedded_hosts.nodes import DAEMONS, SETTINGS, make_pool
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.hanging_mount import DEVICE, hanging
@@ -43,6 +44,8 @@ def rig(hosts_folder: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
 def host(rig: Rig, host_packages: Path, hosts_folder: Path) -> Iterator[LibvirtHost]:
     settings = {name.removeprefix("FLEET_"): value for name, value in rig.environment.items()}
     settings |= {**SETTINGS, "NODE_NAME": "n1", "NODE_STORAGE": "nfs", "LIBVIRT_URI": machine.uri("n1")}
+    make_pool("bulk", rig.folder / "bulk")
+    settings["NODE_STORAGE_POOLS"] = f"bulk={rig.folder}/bulk"
     config = rig.folder / "node-config"
     write_shell_file(config, settings)
     services = {rig.folder / f"{name}.log": [str(command_path(name)), "--config", str(config)] for name in DAEMONS}
@@ -93,3 +96,35 @@ def test_node_stays_active_takes_no_guest_loses_no_disk_and_recovers(rig: Rig, h
     assert not (rig.instances_folder / guest.uuid).exists()
     messages = [event.message for event in events.listing(rig.db, "node", "n1")]
     assert (messages.count("node storage online"), messages.count("node state changed")) == (1, 1)
+
+
+def test_hanging_pool_stalls_only_its_own_guests(rig: Rig, host: LibvirtHost) -> None:
+    def eventually(condition: Callable[[], object], what: str) -> None:
+        wait_until(lambda: rig.sweep() and condition(), seconds=WAIT_SECONDS_MAX, what=what)
+
+    def pool() -> PoolSample:
+        return pools_in(nodes.get(rig.db, "n1").metrics).get("bulk", PoolSample())
+
+    eventually(lambda: nodes.get(rig.db, "n1").worker and pool().total_gb, "the node's first reports")
+    rig.context.snapshots.refresh()
+    guest = rig.create("db", memory_mb=64, data_disks=[{"name": "data", "size_gb": 1, "pool": "bulk"}])
+    eventually(lambda: rig.instance(guest.uuid).state == "running", "the guest runs")
+    disk = rig.folder / "bulk" / guest.uuid / "data.data.qcow2"
+
+    with hanging(rig.folder / "bulk", host.pids()["init"]):
+        for name in DAEMONS:  # the host starts them again
+            os.kill(host.pids()[name], signal.SIGKILL)
+        eventually(lambda: "does not answer" in pool().offline, "the sample names the pool")
+        change_power(rig.context, guest.uuid, None, OperationKind.STOP, force=True)
+        eventually(lambda: rig.instance(guest.uuid).state == "stopped", "the forced stop")
+        delete = delete_instance(rig.context, guest.uuid, None).operation_id
+        plain = rig.create("web", memory_mb=64)
+        eventually(lambda: rig.instance(plain.uuid).state == "running", "a plain guest runs")
+        eventually(lambda: pool().offline in (rig.operation(delete).error or ""), "the delete waits")
+        assert domain_audit.audit(rig.context).differences == []
+        assert nodes.get(rig.db, "n1").state == "active"
+        assert disk.exists()
+
+    eventually(lambda: rig.instance(guest.uuid).state == "deleted", "the delete")
+    assert not disk.parent.exists()
+    assert rig.differences() == []
