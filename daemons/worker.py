@@ -4,6 +4,7 @@ import argparse
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import Event, Thread
@@ -40,9 +41,11 @@ from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
 from fleet.storage_folder import StorageFolder
 from fleet.telemetry import get_logger, logged_errors
+from fleet.time_limit import TimeLimit
 
 SLOTS_OF_A_NODE = 4
 SLOTS_OF_MANY = 16
+THAW_SECONDS = 20.0  # each pool that hangs prolongs the thaw, and systemd limits the start
 
 Threads = dict[str, Callable[[Event], None]]  # by name; each runs until its event is set
 
@@ -143,8 +146,10 @@ def _watch_storage(settings: Settings, driver: Hypervisor, stop: Event) -> Worke
     """Thaw the guests now, or as soon as the storage answers."""
     folder = StorageFolder(settings.instances_path, shared_as=settings.node_storage, notes=settings.blobs_path)
     storage = WorkerStorage(folder, driver)
-    if not storage.is_online():
-        Thread(target=storage.thaw_when_online, args=(stop,), name="thaw", daemon=True).start()
+    with suppress(TimeoutError):
+        if TimeLimit(THAW_SECONDS).run(storage.is_online):
+            return storage
+    Thread(target=storage.thaw_when_online, args=(stop,), name="thaw", daemon=True).start()
     return storage
 
 

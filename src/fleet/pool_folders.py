@@ -13,11 +13,9 @@ An offline pool says nothing about its files: none of them may be taken for abse
 import json
 import os
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
-from itertools import compress
 from pathlib import Path
 from typing import Final, Self
 from uuid import uuid4
@@ -26,7 +24,6 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.input_errors import shown
 from fleet.model.machine_config import NodeKeys
 from fleet.model.pool_setting import PoolLocation
-from fleet.model.storage_pools import POOLS_MAX
 from fleet.storage_folder import ANSWER_SECONDS, StorageFolder, StorageOffline
 from fleet.sysfs.mounts import device_of
 from fleet.time_limit import TimeLimit
@@ -107,11 +104,6 @@ class PoolFolders:
         except StorageOffline:
             return False
         return True
-
-    def further_online(self) -> list[str]:
-        """Asks all at once, so that several pools that hang cost one time limit."""
-        with ThreadPoolExecutor(POOLS_MAX) as executor:
-            return list(compress(self.further, executor.map(self.is_online, self.further)))
 
     def valid_mark(self, name: str) -> PoolMark:
         """Return the mark of a further pool that is online. Raises StorageOffline."""

@@ -148,7 +148,7 @@ def test_second_pool_on_a_file_system_leaves_the_first_online(node):
     PoolMark("added", time.time()).write(Path("added"))
 
     assert "shares the file system of pool bulk" in cause(node, "added")
-    assert PoolFolders.of(node).further_online() == ["bulk"]
+    assert PoolFolders.of(node).is_online("bulk")
 
 
 @with_own_mounts
