@@ -35,7 +35,7 @@ class LibvirtNode:
 
     def is_ready(self) -> bool:
         """A sample from before libvirtd answered also makes the node active, but nothing can be placed on it."""
-        node = self.caller.request("GET", f"/nodes/{NODE}")
+        node = self.caller.request("GET", f"/nodes/{self.host.state.name}")
         return node["state"] == "active" and "cpu_max_per_instance" in node["metrics"] and node["worker"] is not None
 
     def finish(self, accepted: Mapping[str, Any], seconds: float = WORK_SECONDS_MAX) -> dict[str, Any]:
@@ -89,25 +89,32 @@ def libvirt_node(
         log_level="warning",
     )
     try:
-        with plane:
-            caller = plane.client()
-            caller.request("POST", "/nodes", {"name": NODE, "backend": "libvirt"})
-            state = folder / NODE
-            config = _configure(plane, state, caller.request("POST", f"/nodes/{NODE}/token")["token"], settings or {})
-            services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
-            host = LibvirtHost(packages, state, services)
-            node = LibvirtNode(plane, host, caller)
-            try:
-                wait_until(node.is_ready, seconds=ACTIVE_SECONDS_MAX, what=f"the reports of both daemons of {NODE}")
-                yield node
-            except BaseException:
-                print(node.logs())
-                raise
-            finally:
-                host.stop()
-                caller.close()
+        with plane, joined_node(plane, packages, folder / NODE, settings or {}) as node:
+            yield node
     finally:
         shutil.rmtree(folder)
+
+
+@contextmanager
+def joined_node(
+    plane: LocalControlPlane, packages: Path, state: Path, settings: Mapping[str, str]
+) -> Iterator[LibvirtNode]:
+    """Run a node that has the name of its folder `state`."""
+    caller = plane.client()
+    caller.request("POST", "/nodes", {"name": state.name, "backend": "libvirt"})
+    config = _configure(plane, state, caller.request("POST", f"/nodes/{state.name}/token")["token"], settings)
+    services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
+    host = LibvirtHost(packages, state, services)
+    node = LibvirtNode(plane, host, caller)
+    try:
+        wait_until(node.is_ready, seconds=ACTIVE_SECONDS_MAX, what=f"the reports of both daemons of {state.name}")
+        yield node
+    except BaseException:
+        print(node.logs())
+        raise
+    finally:
+        host.stop()
+        caller.close()
 
 
 def _configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapping[str, str]) -> Path:
@@ -116,10 +123,11 @@ def _configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapp
     token_file = state / "token"
     token_file.write_text(token)
     values = {
-        "NODE_NAME": NODE,
+        "NODE_NAME": state.name,
         "NODE_BACKEND": "libvirt",
         "NODE_NETWORKS": NETWORKS,
-        "LIBVIRT_URI": machine.uri(NODE),
+        "LIBVIRT_URI": machine.uri(state.name),
+        "NODE_MIGRATION_URI": machine.uri(state.name),
         "API_URL": plane.url,
         "NODE_TOKEN_FILE": str(token_file),
         "INSTANCES_PATH": str(state / "instances"),

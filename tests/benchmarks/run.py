@@ -37,6 +37,7 @@ from tests.benchmarks import (
     idle_fleet,
     idle_node,
     keep_room,
+    migrations,
     rebalances,
     reconcile_passes,
     snapshots,
@@ -66,6 +67,7 @@ NAMES = (
     "guests",
     "attach",
     "snapshots",
+    "migration",
     "idle-node",
     "idle-fleet",
     "whole-create",
@@ -109,6 +111,8 @@ class Bench:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
+        if "migration" in self._only:
+            self._migration()
         self._idle()
         if "whole-create" in self._only:
             self._whole_creates()
@@ -207,6 +211,13 @@ class Bench:
             if node is not None:
                 for size_mb in snapshots.QUICK_SIZES_MB if rounds == 1 else snapshots.SIZES_MB:
                     self._measure(partial(snapshots.snapshot_and_restore, node, size_mb, rounds))
+
+    def _migration(self) -> None:
+        rounds = self._pace[0]
+        data_mb = migrations.QUICK_DATA_MB if rounds == 1 else migrations.DATA_MB
+        with guests.guest_node() as node:
+            if node is not None:
+                self._measure(partial(migrations.three_local_disks, node, data_mb, rounds))
 
     def _on(self, built: Stage) -> None:
         self._grow(built, 1000)

@@ -69,13 +69,13 @@ def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[F
             node.caller.request("DELETE", f"/snapshots/{name}")
         floors.append(_convert_and_upload(node, disk))
         with taking.watching():
-            snapshots.append(_seconds_of(node, f"{instance}/snapshots", {"name": name}))
+            snapshots.append(seconds_of(node, f"{instance}/snapshots", {"name": name}))
     stored_mb = node.caller.request("GET", f"/snapshots/{name}")["size_bytes"] / MIB
 
-    _seconds_of(node, f"{instance}/stop", {"force": True})
+    seconds_of(node, f"{instance}/stop", {"force": True})
     restoring = Growth(node)
     with restoring.watching():
-        restore_seconds = _seconds_of(node, f"{instance}/restore", {"snapshot": name})
+        restore_seconds = seconds_of(node, f"{instance}/restore", {"snapshot": name})
     node.caller.request("DELETE", f"/snapshots/{name}")
     node.finish(node.caller.request("DELETE", instance))
 
@@ -107,7 +107,7 @@ def _guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
     body = {"name": name, "image": "boot-sector", "cpus": 1, "memory_mb": 64, "disk_gb": DISK_GB}
     made = node.caller.request("POST", "/instances", body)
     node.finish(made)
-    _seconds_of(node, f"/instances/{name}/stop", {"force": True})
+    seconds_of(node, f"/instances/{name}/stop", {"force": True})
     data = node.host.state / "data.raw"
     draw = random.Random(size_mb)
     sixteen_letters = bytes(ord("a") + byte % 16 for byte in range(256))
@@ -120,7 +120,7 @@ def _guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
     fill = ["qemu-img", "convert", "-n", "-t", "writeback", "-f", "raw", "-O", "qcow2"]
     node.host.run([*fill, data, disk], timeout=WORK_SECONDS_MAX)
     data.unlink()
-    _seconds_of(node, f"/instances/{name}/start", None)
+    seconds_of(node, f"/instances/{name}/start", None)
     return disk
 
 
@@ -154,7 +154,7 @@ def _convert_and_upload(node: LibvirtNode, disk: Path) -> float:
     return seconds
 
 
-def _seconds_of(node: LibvirtNode, path: str, body: Mapping[str, Any] | None) -> float:
+def seconds_of(node: LibvirtNode, path: str, body: Mapping[str, Any] | None) -> float:
     """Return the time from a request until its operation has ended."""
     started = time.time()
     accepted = node.caller.request("POST", path, body)
