@@ -12,6 +12,7 @@ import pytest
 from fleet.hypervisor import connection
 from fleet.hypervisor.firmware import read_variables
 from fleet.hypervisor.host import AARCH64, read_host
+from fleet.model.disks import Disk
 from fleet.trial.embedded_hosts.packages import DOWNLOAD_SECONDS_MAX, output
 from tests.hypervisor import conftest
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
@@ -74,7 +75,9 @@ def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_
     try:
         driver = open_driver(host.uri, folder)
         assert "uefi" in driver.abilities().features
-        driver.create(replace(GUEST, cpus=2, memory_mb=512, boot=image, cpu_model="Skylake-Server"))
+        driver.create(
+            replace(GUEST, cpus=2, memory_mb=512, boot=image, cpu_model="Skylake-Server", data_disks=(Disk("data", 1),))
+        )
 
         # The initramfs is empty, so this is the end of a complete boot.
         wait_until(
@@ -83,6 +86,7 @@ def test_linux_boots_through_uefi_and_prints_to_the_console(arm_packages, hosts_
             what="the kernel's message on the serial port",
         )
 
+        assert all(driver.add_disk(UUID, Disk(f"more-{number}", 1)) for number in range(7))
         assert "uefi" in driver.guest(UUID).features
         assert read_variables(driver.folder / UUID) != (folder / "firmware/AAVMF_VARS.fd").read_bytes()
         driver.delete(UUID)
