@@ -144,6 +144,7 @@ def test_refusal_names_nodes_with_room_unless_they_are_hidden(site):
     requests = [(f"/disks/{name}", dry_run) for name in ("data", "archive") for dry_run in (False, True)]
     for path, dry_run in requests:
         refusal = site.call("PATCH", path, 507, size_gb=51, dry_run=dry_run)
+        assert refusal["detail"].startswith("the instance's node small cannot give it")
         assert "there is room on large" in refusal["detail"]
     assert site.call("POST", "/disks", 507, name="x", size_gb=490, pool="bulk")["nodes_with_room"] == []
 
@@ -151,7 +152,7 @@ def test_refusal_names_nodes_with_room_unless_they_are_hidden(site):
     for path, dry_run in requests:
         text = str(site.call("PATCH", path, 507, size_gb=51, dry_run=dry_run))
         assert "large" not in text
-        assert "small" not in text
+        assert "0 of 1 nodes fit" in text
     site.ends_with(DATA, ARCHIVE)
 
 

@@ -100,7 +100,7 @@ def refusal_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Seq
     own = counts.get("scheduling_state", {})
     if MIGRATION_SOURCE.code not in own and NOT_A_DESTINATION.code not in own:
         return drop_counts(counts, short_resources)
-    meanings = {(named.name, reason.code): reason.meaning for named in all_stages() for reason in named.stage.reasons}
+    meanings = _meanings()
     parts = []
     for stage, reasons in counts.items():
         if stage == "resources" and short_resources:
@@ -114,6 +114,17 @@ def refusal_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Seq
     if MIGRATION_SOURCE.code in own:
         parts.append("1 is its current node")
     return ", ".join(parts)
+
+
+def reasons_of_one_node(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str]) -> str:
+    if short_resources and counts.get("resources", {}).keys() - {POOL_MISSING.code, POOL_OFFLINE.code}:
+        return not_enough(short_resources)
+    meanings = _meanings()
+    return ", ".join(meanings.get((stage, reason), reason) for stage, reasons in counts.items() for reason in reasons)
+
+
+def _meanings() -> dict[tuple[str, str], str]:
+    return {(named.name, reason.code): reason.meaning for named in all_stages() for reason in named.stage.reasons}
 
 
 def other_kind(query: PlacementQuery, frame: FleetColumns) -> str | None:

@@ -6,7 +6,7 @@ from fleet.services.base.context import Context
 from fleet.services.explaining.explain import explain_request
 from fleet.services.operations.disk_requests import ChangingDisk, DiskRequest, check
 from fleet.services.scheduling import reschedule
-from fleet.services.scheduling.disk_admission import growth_request, with_nodes_with_room
+from fleet.services.scheduling.disk_admission import disk_refusal, growth_request
 from fleet.services.scheduling.place import Refusal
 
 
@@ -21,8 +21,7 @@ def foresee(
     request, added = growth_request(ctx, current, checked.data_disks)
     explanation = explain_request(ctx, request, None, added)
     if explanation.decision.refused:
-        refusal = Refusal.of(explanation.decision)
-        return with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
+        return disk_refusal(ctx, current, request, Refusal.of(explanation.decision), names_nodes=names_nodes)
     if denial := explanation.charged_to["refuses"]:
         extra = {"failing_stage": explanation.charged_to["payer"]}
         return Refusal(denial["code"], denial["detail"], transient=True, extra=extra)

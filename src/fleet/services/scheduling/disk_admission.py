@@ -13,9 +13,11 @@ from fleet.model.data_disks import as_stored
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
+from fleet.placement.explain.explanation import reasons_of_one_node
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
+from fleet.placement.stages.scheduling_state import NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
@@ -56,8 +58,7 @@ def admit_disks(
 
     chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan)
     if isinstance(chosen, Refusal):
-        refusal = replace(chosen, remedies=None)  # they are those of a resize, which may move its guest
-        return with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
+        return disk_refusal(ctx, current, request, chosen, names_nodes=names_nodes)
     if isinstance(chosen, Chosen) and chosen.decision_id is None:  # another request has just added as much
         return Outdated("instance")
     return chosen
@@ -75,7 +76,26 @@ def growth_request(
     return parse_placement_request(body), added
 
 
-def with_nodes_with_room(
+def disk_refusal(
+    ctx: Context, current: ChargedInstance, request: PlacementRequest, refusal: Refusal, *, names_nodes: bool
+) -> Refusal:
+    """Reword the refusal of a resize, whose counts and remedies assume that any node would do."""
+    counts = {
+        stage: {reason: count}
+        for stage, reasons in refusal.counts.items()
+        for reason, count in reasons.items()
+        if reason != NOT_A_DESTINATION.code
+    }
+    refusal = replace(refusal, counts=counts, remedies=None)
+    if counts and refusal.stage not in {"capacity_guard", "failure_reserve"}:
+        added = gb_by_pool(request.disks) - gb_by_pool(current.instance.disks)
+        amounts = " and ".join(f"{size_gb} GiB more in pool {pool}" for pool, size_gb in added.items())
+        why = reasons_of_one_node(counts, refusal.short_resources)
+        refusal = replace(refusal, detail=f"the instance's node {current.node} cannot give it {amounts}: {why}")
+    return _with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
+
+
+def _with_nodes_with_room(
     ctx: Context, current: ChargedInstance, request: PlacementRequest, refusal: Refusal
 ) -> Refusal:
     """Name the best nodes that could take the whole instance with its new disks, unless no other node can help."""
