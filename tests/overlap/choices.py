@@ -3,6 +3,7 @@
 Faults hide where operations meet, so instances and nodes with open operations are preferred.
 """
 
+import json
 from collections.abc import Callable, Sequence
 from string import ascii_lowercase
 
@@ -66,6 +67,16 @@ def resizes(world: World) -> list[str]:
                 changes += [f"cpus={too_many}"] * 12
             found += [f"{row['name']} {change}" for change in changes]
     return found
+
+
+def data_disks(world: World) -> list[str]:
+    """An instance and one of its data disks."""
+    return [
+        f"{row['name']} {disk['name']}"
+        for row in world.instances()
+        if row["state"] in {"running", "stopped"}
+        for disk in json.loads(row["request"]).get("data_disks", ())
+    ]
 
 
 def migrations(world: World) -> list[str]:

@@ -7,6 +7,7 @@ kind; a second one of that name is `a.migrate2`. The other jobs are in `ROUNDS`.
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import asdict
 from decimal import Decimal
 from functools import partial
 
@@ -26,9 +27,11 @@ from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.errors import ApiUnavailable, FleetError
 from fleet.model.sample import STORAGE_OFFLINE
+from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import NodeScope
 from fleet.storage_folder import StorageOffline
 from tests.overlap.hosts import Host
+from tests.overlap.pools import BULK
 from tests.overlap.processes import Process
 
 OFFLINE = "the storage does not answer"
@@ -48,8 +51,14 @@ REFUSABLE = {
     "copy_disk",
     "copy_out",
     "install_disk",
+    "add_disk",
+    "grow_disk",
+    "release_disk",
+    "delete_disk",
+    "attach_disks",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}
+CHANGING |= {"set_aside_disks", "put_back_disks"}
 
 
 class NodeCalls:
@@ -242,5 +251,8 @@ class Node:
             sample.metrics["storage"] = self.storage
         if self.is_storage_offline:
             sample.metrics[STORAGE_OFFLINE] = OFFLINE
+        if bulk := self.host.pools.get(BULK):
+            storage = bulk.storage and f"{bulk.storage}-{BULK}"
+            sample.metrics["storage_pools"] = {BULK: asdict(PoolSample(storage=storage, total_gb=8, foreign_gb=0))}
         sample.hardware = self.host.offer
         return sample

@@ -26,7 +26,6 @@ from fleet.hypervisor.contract import (
     DomainSpec,
     Fault,
     GuestInfo,
-    Hypervisor,
     HypervisorError,
     MigrationSpec,
     never,
@@ -43,8 +42,11 @@ from fleet.model.idleness import Activity
 from fleet.model.sizes import GuestSizes, Size
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History, read_file, write_file
+from tests.overlap.host_disks import HostDisks
+from tests.overlap.pools import Folder, Pool
 
-POLLS = ("copying", "saving", "stopping", "growing", "migrating")  # the pauses inside long calls
+# The pauses inside long calls.
+POLLS = ("copying", "saving", "stopping", "growing", "migrating", "defining", "plugging", "releasing", "unlinking")
 MACHINE = "pc-q35-7.2"
 LEASE_SECONDS = 90  # of NFS 4
 LOCKED = "another host has locked the disk"
@@ -53,14 +55,6 @@ LOCKED = "another host has locked the disk"
 class Shape(NamedTuple):
     cpus: int
     memory_mb: int
-
-
-@dataclass
-class Folder:
-    disk: Disk | None = None
-    own_disk: bool = False  # it comes from a snapshot, and has no base
-    mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
-    lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
 
 
 @dataclass(kw_only=True)
@@ -78,6 +72,10 @@ class Guest:
     adopted: bool = False
     saved_spec: DomainSpec | None = None  # the definition in its saved memory, which a restore brings back
     is_carrier: bool = False  # its process exists only for the move of a stopped guest
+    detached: frozenset[str] = frozenset()  # the data disks that its process lacks
+    asked_for: frozenset[str] = frozenset()  # those that it was asked to release
+    holds_disks: bool = False  # it does not react to that yet
+    has_free_port: bool = True
 
     @property
     def used_hardware(self) -> Assignment:
@@ -91,6 +89,19 @@ class Guest:
     def is_saved(self) -> bool:
         return self.stopped_by is StopCause.SAVED
 
+    def disk_named(self, name: str):
+        return next((disk for disk in self.spec.disks if disk.name == name), None)
+
+    def define(self, disk) -> None:
+        disks = {present.name: present for present in self.spec.disks} | {disk.name: disk}
+        root, *data_disks = disks.values()
+        self.spec = replace(self.spec, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+
+    def release_disks(self) -> None:
+        self.holds_disks = False
+        self.detached |= self.asked_for
+        self.asked_for = frozenset()
+
     def describe(self) -> Domain:
         return Domain(
             uuid=self.spec.uuid,
@@ -100,6 +111,9 @@ class Guest:
             memory_mb=self.live.memory_mb,
             disk_gb=self.spec.disk_gb,
             owned=self.owned,
+            data_disks=self.spec.data_disks,
+            detached_disks=tuple(sorted(self.detached)) if self.is_active else (),
+            has_free_port=self.has_free_port,
             disk_occupied_mb=0,
             stopped_by=self.stopped_by,
             is_defined=self.is_defined if self.state is DomainState.PAUSED else None,
@@ -119,15 +133,14 @@ class Transfer:
     destination: "Host"
     original: Guest
     copy: Guest
-    shared: bool
+    copied: list  # the disks that the two hosts do not share
     has_switched: bool = False
 
 
 @dataclass(eq=False, kw_only=True)
-class Host(Hypervisor):
+class Host(HostDisks):
     name: str
-    folders: dict[str, Folder]  # by uuid; hosts on shared storage have the same dictionary
-    shares_folder: bool
+    pools: dict[str, Pool]
     peers: dict[str, "Host"]  # by migration URI
     numbers: Iterator[int]  # for the histories of disks
     poll: Callable[[str], None]  # lets others act in the middle of a long call
@@ -145,12 +158,16 @@ class Host(Hypervisor):
     def uri(self) -> str:
         return f"qemu+tls://{self.name}/system"
 
+    @property
+    def folders(self) -> dict[str, Folder]:
+        return self.pools[DEFAULT_POOL].folders
+
     # What happens without a worker.
 
     def power_off(self, lease_seconds: int = LEASE_SECONDS) -> None:
         self.is_on = False
         for uuid, guest in list(self.guests.items()):
-            if self.shares_folder and guest.state is DomainState.RUNNING and uuid in self.folders:
+            if self.pools[DEFAULT_POOL].storage and guest.state is DomainState.RUNNING and uuid in self.folders:
                 self.folders[uuid].lock = (self.name, self.clock() + lease_seconds)
             self.halt(uuid, StopCause.HOST)
             if not guest.is_saved:  # libvirt forgets why a guest stopped
@@ -164,9 +181,6 @@ class Host(Hypervisor):
             if folder.lock and folder.lock[0] == self.name:
                 folder.lock = None
 
-    def grow_disk(self, uuid: str, size_gb: int) -> None:
-        self.folders[uuid].disk = replace(self.disk(uuid), size_gb=size_gb)
-
     def halt(self, uuid: str, cause: StopCause) -> None:
         guest = self.guests.get(uuid)
         if guest is None or not guest.is_active:
@@ -177,6 +191,8 @@ class Host(Hypervisor):
         guest.saved_spec = guest.spec if cause is StopCause.SAVED else None
         if cause is not StopCause.SAVED:
             guest.live = guest.defined
+            guest.detached = frozenset()
+            guest.asked_for = frozenset()
         if not guest.is_defined:
             del self.guests[uuid]
 
@@ -189,8 +205,8 @@ class Host(Hypervisor):
                 del self.guests[uuid]
         elif transfer.original.is_active and transfer.copy.is_active and uuid in destination.folders:
             transfer.has_switched = True
-            if not transfer.shared:
-                destination.folders[uuid].disk = self.disk(uuid)
+            for disk in transfer.copied:
+                destination.put_file(uuid, disk, self.file(uuid, disk))
             transfer.copy.is_defined = True
             transfer.copy.state = transfer.original.state
             transfer.copy.paused_by = PauseReason.USER  # libvirt's reason for a guest that arrives paused
@@ -218,8 +234,9 @@ class Host(Hypervisor):
         return disk and disk.size_gb
 
     def write(self, uuid: str, kind: str = "write") -> None:
-        if disk := self.disk(uuid):
-            self.folders[uuid].disk = disk.after(self._entry(kind))
+        for disk in self.guests[uuid].spec.disks:
+            if file := self.file(uuid, disk):
+                self.put_file(uuid, disk, file.after(self._entry(kind)))
 
     # The driver's contract.
 
@@ -241,6 +258,7 @@ class Host(Hypervisor):
                 Feature.RESTART,
                 Feature.CUSTOM_RESOURCES,
                 Feature.HARDWARE,
+                Feature.DATA_DISKS,
             ),
             updates=True,
         )
@@ -260,20 +278,31 @@ class Host(Hypervisor):
         if spec.uuid in self.guests:
             spec.require_match(self.guests[spec.uuid].describe())
             self.guests[spec.uuid].is_defined = True
-            return
+        else:
+            self._create_new(spec)
+        for disk in spec.disks_with_data:
+            if disk.name in spec.unconfirmed_disks:
+                self.grow_disk(spec.uuid, disk.name, disk.size_gb)
+
+    def _create_new(self, spec):
         hardware.require_present(self.offer, spec.hardware)
+        for disk in spec.disks_with_data:
+            if disk.name not in spec.unconfirmed_disks and self.file(spec.uuid, disk) is None:
+                raise refused(f"disk {disk.name} is not on this node")
         has_own_disk = self.disk(spec.uuid) is not None and self.folders[spec.uuid].own_disk
         if spec.own_disk and not has_own_disk:
             raise refused("the disk comes from a snapshot and is not on this node")
         spec = replace(spec, own_disk=has_own_disk)
-        self._mark_creating(spec.uuid)
-        self._write_files(spec)
+        self._mark_creating(spec)
+        for disk in spec.disks:
+            self.write_blank(spec.uuid, disk)
         failure = refused("QEMU did not start") if self.refuses_to_boot else None
         if failure is None and spec.starts:
             failure = self._lock_conflict(spec.uuid)
         if failure is not None:
-            if not spec.reuses_disk and (not self.shares_folder or self.has_own_copy(spec.uuid)):
-                del self.folders[spec.uuid]
+            for pool in set(spec.pools) - {disk.pool for disk in spec.disks_with_data}:
+                if not self.pools[pool].storage or self.has_own_copy(spec.uuid, pool):
+                    del self.pools[pool].folders[spec.uuid]
             raise failure
         shape = Shape(spec.cpus, spec.memory_mb)
         self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape)
@@ -283,7 +312,7 @@ class Host(Hypervisor):
     def copy_disk(self, source, spec, progress, cancelled):
         if source in self.guests and min(self.guests[source].spec.disk_gb, self.disk_gb(source)) > spec.disk_gb:
             raise refused("the source's disk is larger than the fork has reserved")
-        self._mark_creating(spec.uuid)
+        self._mark_creating(spec)
         if self.disk(spec.uuid) is not None:
             return
         if source not in self.guests:
@@ -292,25 +321,33 @@ class Host(Hypervisor):
         self.poll("copying")
         if source not in self.guests:
             raise HypervisorError(Fault.REFUSED, "the copy of the disk ended early", transient=True)
-        self.folders.setdefault(spec.uuid, Folder()).disk = self.disk(source)
+        if not all(self.file(source, disk) for disk in spec.disks):
+            raise refused("the source lacks a disk")
+        for disk in spec.disks:
+            self.put_file(spec.uuid, disk, self.file(source, disk))
         self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
     def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
         self._existing(uuid)
         self._require_lock(uuid)
         self.copies.add(uuid)
-        path = self.scratch / f"{next(self.numbers)}.qcow2"
+        copies = {}
         try:
             self.poll("copying")
             raise_if_cancelled(cancelled)
-            disk_gb = self.sizes(uuid).current.disk_gb
+            disks = list(map(self._existing(uuid).disk_named, names))
+            if not all(disk and self.file(uuid, disk) for disk in disks):
+                raise refused("the guest's disk is missing")
             self.write(uuid, "snapshot")
-            write_file(path, self.disk(uuid))
-            check_size(path.stat().st_size)
+            for disk in disks:
+                file = self.file(uuid, disk)
+                copies[disk.name] = CopiedDisk(self.scratch / f"{next(self.numbers)}.qcow2", file.size_gb)
+                write_file(copies[disk.name].path, file)
+            check_size(sum(copy.path.stat().st_size for copy in copies.values()))
         except HypervisorError:
             self.discard_copy(uuid)
             raise
-        return DiskCopyOut(disks={ROOT: CopiedDisk(path, disk_gb)}, variables=None, frozen=False)
+        return DiskCopyOut(disks=copies, variables=None, frozen=False)
 
     def discard_copy(self, uuid):
         self.copies.discard(uuid)
@@ -322,26 +359,31 @@ class Host(Hypervisor):
         uuid = spec.uuid
         if not replaces and uuid in self.guests:
             return
-        draft = self.scratch / f"{next(self.numbers)}.qcow2"
-        receive_file(source.disks[ROOT], draft, no_progress, never)  # it would call these two by the real clock
-        check_disk(draft, spec.disk_gb)
+        disks = [disk for disk in spec.disks if disk.name in source.disks]
+        files = {}
+        for disk in disks:
+            draft = self.scratch / f"{next(self.numbers)}.qcow2"
+            receive_file(source.disks[disk.name], draft, no_progress, never)  # it would call these by the real clock
+            check_disk(draft, disk.size_gb)
+            files[disk.name] = replace(read_file(draft), size_gb=disk.size_gb).after(self._entry("install"))
         raise_if_cancelled(cancelled)
         self.poll("copying")
-        disk = replace(read_file(draft), size_gb=spec.disk_gb).after(self._entry("install"))
         if replaces:
             guest = self._existing(uuid)
             if guest.is_active:
                 raise refused("the guest is running")
-            self.before_restore(self, uuid, disk.history)
+            self.before_restore(self, uuid, files[ROOT].history)
             self.stop(uuid, force=True)  # discards its saved memory
-            guest.spec = replace(guest.spec, own_disk=True, disk_gb=spec.disk_gb)
+            guest.spec = replace(guest.spec, own_disk=True)
+            for disk in disks:
+                guest.define(disk)
         elif uuid in self.guests:
             return
         else:
-            self._mark_creating(uuid)
-        folder = self.folders.setdefault(uuid, Folder())
-        folder.disk = disk
-        folder.own_disk = True
+            self._mark_creating(spec)
+        for disk in disks:
+            self.put_file(uuid, disk, files[disk.name])
+        self.folders[uuid].own_disk = True
 
     def save(self, uuid, progress, cancelled):
         if uuid in self.guests and self.guests[uuid].state is DomainState.RUNNING and not cancelled():
@@ -356,7 +398,7 @@ class Host(Hypervisor):
             return
         if uuid in self.transfers or not guest.is_defined:
             raise refused("the domain is being migrated")
-        if self.disk(uuid) is None and not guest.adopted:
+        if not guest.adopted and not all(self.file(uuid, disk) for disk in guest.spec.disks):
             raise refused("the guest's disk is missing")
         self._require_lock(uuid)
         if guest.state is DomainState.CRASHED:
@@ -399,6 +441,8 @@ class Host(Hypervisor):
         if force and guest.is_saved:
             guest.stopped_by = StopCause.FORCED
             guest.live = guest.defined
+            guest.detached = frozenset()
+            guest.asked_for = frozenset()
         elif guest.is_saved:
             self.start(uuid)
         if not force and guest.is_active:
@@ -416,13 +460,7 @@ class Host(Hypervisor):
         guest = self._existing(uuid)
         if guest.is_saved:
             raise refused("the guest is asleep; start it first")
-        if target.disk_gb > self.sizes(uuid).current.disk_gb:
-            self._require_lock(uuid)
-            self.grow_disk(uuid, target.disk_gb)
-            if not guest.is_active:
-                guest.stopped_by = StopCause.FORCED  # the driver starts it paused to grow the disk
-            self.poll("growing")
-        guest.spec = replace(guest.spec, disk_gb=self.sizes(uuid).current.disk_gb)
+        self.grow_disk(uuid, ROOT, target.disk_gb)
         guest.defined = Shape(target.cpus, target.memory_mb)
         if not guest.is_active:
             guest.live = guest.defined
@@ -438,9 +476,6 @@ class Host(Hypervisor):
         if disk_gb is None:
             raise refused("the guest's disk is missing")
         return GuestSizes(Size(*guest.live, disk_gb), Size(*guest.defined, disk_gb))
-
-    def disk_sizes(self):
-        return {uuid: {ROOT: disk_gb} for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
 
     def adopt(self, uuid, name, namespace):
         guest = self._existing(uuid)
@@ -459,33 +494,24 @@ class Host(Hypervisor):
         self.halt(uuid, StopCause.FORCED)
         self.guests.pop(uuid, None)
         self.discard_copy(uuid)
-        if not keep_disks and DEFAULT_POOL in pools:
-            self.folders.pop(uuid, None)
-
-    def set_aside(self, uuid, suffix, pool=DEFAULT_POOL):
-        kept = f"{uuid}.{suffix}"
-        if uuid in self.folders and kept not in self.folders:
-            self.folders[kept] = self.folders.pop(uuid)
-        return kept if kept in self.folders else None
-
-    def has_own_copy(self, uuid, pool=DEFAULT_POOL):
-        return uuid in self.folders and self.folders[uuid].mark == ("copy", self.name)
+        if not keep_disks:
+            for pool in pools:
+                self.pools[pool].folders.pop(uuid, None)
 
     def receive(self, spec, progress=None, *, shared_pools=frozenset()):
-        shared = DEFAULT_POOL in shared_pools
         if spec.uuid in self.guests:
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
-        if shared and self.disk(spec.uuid) is None:
-            raise refused("the nodes do not share the guest's folder")
-        if not shared and not self._is_free(spec.uuid):
-            raise refused("the folder holds a disk of the guest already")
-        self._mark(spec.uuid, "shared" if shared else "copy")
-        if not shared:
-            folder = self.folders[spec.uuid]
-            if spec.own_disk or folder.own_disk:  # only an overlay of the image may stay
-                folder.disk = None
+        for pool in spec.pools:
+            names = [disk.name for disk in spec.disks if disk.pool == pool and disk.name not in spec.unconfirmed_disks]
+            self.pools[pool].mark_receiving(spec.uuid, names, shared=pool in shared_pools)
+        for pool in set(spec.pools) - shared_pools:
+            folder = self.pools[pool].folder(spec.uuid)
+            may_stay = folder.disk and not (spec.own_disk or folder.own_disk)  # only an overlay of the image
+            folder.files = {ROOT: folder.disk} if may_stay else {}
             folder.own_disk = spec.own_disk
-        self._write_files(spec)
+        for disk in spec.disks:
+            if disk.pool not in shared_pools:
+                self.write_blank(spec.uuid, disk)
 
     def migrate(self, spec: MigrationSpec):
         uuid = spec.uuid
@@ -514,7 +540,10 @@ class Host(Hypervisor):
         original = self._existing(spec.uuid)
         arriving = hardware_rules.hardware_on_arrival(original.describe(), spec, is_saved=original.is_saved)
         hardware.require_present(destination.offer, arriving)
-        self._mark_sending(spec.uuid, destination.name, shared=DEFAULT_POOL in spec.shared_pools)
+        for pool in original.spec.pools:
+            self.pools[pool].mark_sending(spec.uuid, destination.name, shared=pool in spec.shared_pools)
+        if original.detached:
+            raise refused("the running guest lacks a disk that may hold data")
         if original.state is DomainState.CRASHED:
             if spec.running:
                 raise refused("the guest's kernel has just panicked")
@@ -532,14 +561,18 @@ class Host(Hypervisor):
             raise refused("the destination does not take the guest")
         if destination.folders[spec.uuid].own_disk != original.spec.own_disk:
             raise refused("the destination has prepared another kind of disk")
-        if destination.disk(spec.uuid).size_gb != self.disk_gb(spec.uuid):
-            raise refused("the source and the target of the copy have different sizes")
+        for disk in original.spec.disks:
+            target = destination.file(spec.uuid, disk)
+            if target is None or target.size_gb != self.file(spec.uuid, disk).size_gb:
+                raise refused("the source and the target of the copy have different sizes")
         copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
         copy.spec = replace(copy.spec, hardware=arriving)
         destination.guests[spec.uuid] = copy
-        if DEFAULT_POOL not in spec.shared_pools:
-            destination.folders[spec.uuid].disk = Disk(self.disk_gb(spec.uuid), (self._entry("partial"),))
-        self.transfers[spec.uuid] = Transfer(destination, original, copy, DEFAULT_POOL in spec.shared_pools)
+        copied = [disk for disk in original.spec.disks if disk.pool not in spec.shared_pools]
+        for disk in copied:
+            partial = replace(self.file(spec.uuid, disk), history=(self._entry("partial"),))
+            destination.put_file(spec.uuid, disk, partial)
+        self.transfers[spec.uuid] = Transfer(destination, original, copy, copied)
 
     def _abort_transfer(self, uuid: str) -> None:
         transfer = self.transfers.pop(uuid)
@@ -561,31 +594,9 @@ class Host(Hypervisor):
         if conflict := self._lock_conflict(uuid):
             raise conflict
 
-    def _write_files(self, spec: DomainSpec) -> None:
-        folder = self.folders.setdefault(spec.uuid, Folder())
-        if folder.disk is None:
-            folder.disk = Disk(spec.disk_gb, (self._entry("blank"),))
-
     def _entry(self, kind: str) -> str:
         return f"{kind} {next(self.numbers)}"
 
-    def _is_free(self, uuid: str) -> bool:
-        return self.disk(uuid) is None or self.has_own_copy(uuid)
-
-    def _mark(self, uuid: str, kind: str | None) -> None:
-        self.folders.setdefault(uuid, Folder()).mark = (kind, self.name) if kind else None
-
-    def _mark_creating(self, uuid: str) -> None:
-        if self.shares_folder:
-            self._mark(uuid, "copy" if self._is_free(uuid) else None)
-
-    def _mark_sending(self, uuid: str, destination: str, *, shared: bool) -> None:
-        mark = self.folders.get(uuid, Folder()).mark
-        if shared:
-            if mark != ("shared", destination):
-                raise refused("the nodes do not share the guest's folder")
-        elif mark is not None and mark[1] == destination:
-            self._mark(uuid, None)
-            raise refused("both nodes share the guest's folder")
-        else:
-            self._mark(uuid, "copy")
+    def _mark_creating(self, spec: DomainSpec) -> None:
+        for pool in spec.pools:
+            self.pools[pool].mark_creating(spec.uuid)

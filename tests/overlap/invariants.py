@@ -6,6 +6,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.recovery.moves_in_doubt import OLDER_DISK
 from tests.overlap import hardware, promises
 from tests.overlap.contents import Contents
+from tests.overlap.data_disks import DataDisks
 from tests.overlap.disks import History, continues
 from tests.overlap.hosts import Host
 from tests.overlap.ledger import Row
@@ -37,6 +38,7 @@ class Invariants:
         self.deleted_snapshots: set[str] = set()  # by users
         self.has_unguarded_disks = False  # one was grown by hand, and its charge follows whatever the limit
         self.sizes = Sizes(world)
+        self.data_disks = DataDisks(world)
         self.contents = Contents(world)
         self._snapshots: dict[str, Row] = {}
         self._may_exceed = False  # in the current step
@@ -81,6 +83,7 @@ class Invariants:
             hardware.check_exclusive(node.host)
         self._check_disks()
         self.sizes.check()
+        self.data_disks.check()
 
     def _check_ledger(self) -> None:
         for row in self._world.db.rows(UNPROTECTED):

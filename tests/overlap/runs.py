@@ -32,8 +32,10 @@ class Run:
         return "\n    ".join([f"{self.violation}\nafter these steps and the settling:", *self.lines])
 
 
-def explore(seed: int, *, with_hardware: bool = False) -> Run:
-    return _run(lambda world: random_lines(world, random.Random(seed), with_hardware=with_hardware))
+def explore(seed: int, *, with_hardware: bool = False, with_disks: bool = False) -> Run:
+    return _run(
+        lambda world: random_lines(world, random.Random(seed), with_hardware=with_hardware, with_disks=with_disks)
+    )
 
 
 def replay(lines: Iterable[str]) -> Run:

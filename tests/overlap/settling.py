@@ -6,6 +6,7 @@ from contextlib import suppress
 from fleet.ledger.capacity.charges import of_instance
 from fleet.ledger.records import decisions, instances
 from fleet.model.custom_resources import amounts_of
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.hardware import Assignment
@@ -53,6 +54,7 @@ def settle_and_check(world: World) -> dict[str, str]:
     _check_domains(world)
     _check_replays_with_mix(world)
     _delete_everything(world)
+    world.invariants.data_disks.check_nothing_is_left()
     _check_domains(world)
     return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
 
@@ -112,7 +114,16 @@ def _open_work(world: World) -> list[str]:
         for row in world.operations("pending", "running")
     ]
     waiting = [f"{row['name']} waits" for row in world.instances() if row["state"] == "creating" and not row["node_id"]]
+    waiting += [f"{row['name']} needs a repair" for row in world.instances() if _lacks_disk(world, row)]
     return [*operations, *waiting, *(f"{task['kind']} task" for task in world.running_tasks())]
+
+
+def _lacks_disk(world: World, instance) -> bool:
+    if instance["state"] not in {"running", "stopped"}:
+        return False
+    guest = world.node_with(instance["node_id"]).host.guests.get(instance["uuid"])
+    is_detached = guest and guest.state is DomainState.RUNNING and guest.detached and guest.has_free_port
+    return bool(is_detached or json.loads(instance["unconfirmed_disks"] or "[]"))
 
 
 def _check_instance(world: World, instance) -> None:
@@ -140,7 +151,10 @@ def _check_instance(world: World, instance) -> None:
     if instance.has_cores_or_pages and instance.is_off:  # its start gives it the size of its charge
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)
         sizes = GuestSizes(size, size)
-    charged = [(charge.node_id, charge.size.cpus, charge.size.memory_mb, charge.size.disk_gb) for charge in charges]
+    data_gb = sum(disk.size_gb for disk in guest.spec.data_disks if disk.pool == DEFAULT_POOL)
+    charged = [
+        (charge.node_id, charge.size.cpus, charge.size.memory_mb, charge.size.disk_gb - data_gb) for charge in charges
+    ]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
         raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
     if guest.is_active and guest.used_hardware != Assignment.of(charges[0].holdings):

@@ -12,6 +12,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import cluster_config, disk_snapshots, instances, operations
 from fleet.model.backtest import BacktestRequest
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import Scheduling
@@ -28,6 +29,7 @@ from fleet.services.operations import snapshot_schedule
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from fleet.services.operations.fork import fork as fork_instance
 from fleet.services.operations.fork import fork_request
 from fleet.services.operations.migrate import migrate_instance
@@ -52,6 +54,7 @@ from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, 
 from tests.overlap.fencer import fencing_turn
 from tests.overlap.hosts import LEASE_SECONDS, POLLS, Guest, Shape
 from tests.overlap.ledger import TENANTS
+from tests.overlap.pools import BULK
 from tests.overlap.violation import Violation
 from tests.overlap.world import RENAMED, World
 
@@ -319,6 +322,67 @@ def equip(world, name, layout="smt"):
         world.ctx.snapshots.refresh()
 
 
+# Data disks. Only the runs with the subject `swarm.DATA_DISKS` draw these steps.
+
+
+@step(0)
+def pool(world, name, storage=""):
+    """A new host gets the pool `bulk`."""
+    node = _node(world, name)
+    node.host.pools[BULK] = world.pool(name, BULK, storage)
+    node.sample()
+    world.ctx.snapshots.refresh()
+
+
+@step(0, choices.new_names, one_of("", "", "sleepy"))
+def create_with_disks(world, name, sleepy=""):
+    require(name not in world.uuids)
+    disks = [{"name": "data", "size_gb": 1, "pool": BULK}, {"name": "logs", "size_gb": 1}]
+    options = {"data_disks": disks, "sleep_after_idle_seconds": 1 if sleepy else 0}
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, **options)
+    world.uuids[name] = _placed(create_instance(world.ctx, TENANTS[0], request)).uuid
+
+
+@step(0, choices.guests, one_of("data", "logs", "new", "new"), one_of(DEFAULT_POOL, BULK))
+def add_disk(world, name, disk, pool_name=DEFAULT_POOL):
+    _placed(change_disk(world.ctx, _instance(world, name).uuid, None, AddDisk(Disk(disk, 1, pool_name))))
+
+
+@step(0, choices.data_disks)
+def resize_disk(world, name, disk):
+    instance = _instance(world, name)
+    size_gb = sum(listed.size_gb for listed in instance.data_disks if listed.name == disk) + 1
+    _placed(change_disk(world.ctx, instance.uuid, None, UpdateDisk(disk, size_gb)))
+
+
+@step(0, choices.data_disks)
+def leave_out(world, name, disk):
+    change_disk(world.ctx, _instance(world, name).uuid, None, UpdateDisk(disk, snapshot=False))
+
+
+@step(0, choices.data_disks)
+def remove_disk(world, name, disk):
+    change_disk(world.ctx, _instance(world, name).uuid, None, RemoveDisk(disk))
+
+
+@step(0, choices.guests)
+def hold_disks(world, name):
+    """The guest releases no disk until `release_disks`."""
+    _running_guest(world, name).holds_disks = True
+
+
+@step(0, choices.guests)
+def release_disks(world, name):
+    _running_guest(world, name).release_disks()
+
+
+def _running_guest(world: World, name: str) -> Guest:
+    instance = _instance(world, name)
+    guest = _node(world, instance.node).host.guests.get(instance.uuid)
+    require(guest and guest.state is DomainState.RUNNING)
+    return guest
+
+
 # Operators.
 
 
@@ -401,7 +465,7 @@ def grow_disk(world, name):
     host = _node(world, instance.node).host
     guest = host.guests.get(instance.uuid)
     require(guest and guest.state is DomainState.RUNNING and not guest.adopted and instance.uuid not in host.transfers)
-    host.grow_disk(instance.uuid, host.disk_gb(instance.uuid) + 1)
+    host.grow_file(instance.uuid, guest.spec.disks[0], host.disk_gb(instance.uuid) + 1)
     host.write(instance.uuid, "grown")
     world.invariants.has_unguarded_disks = True
 

@@ -12,7 +12,7 @@ from tests.support.sizes import sized
 FIRST_SEED = int(os.environ.get("FLEET_TEST_SEED", "0"))
 RUNS_MAX = sized(100, soak=None)
 SECONDS_MAX = sized(45, soak=20 * 60)
-HARDWARE_EVERY = 5  # of the seeds
+SUBJECT_EVERY = 5  # one in so many seeds has hardware, and another has data disks
 SHRINKING_SECONDS = 400
 
 
@@ -22,7 +22,7 @@ def test_random_steps_break_no_invariant(record_property):
     began = time.monotonic()
     steps = 0
     for seed in itertools.islice(itertools.count(FIRST_SEED), RUNS_MAX):
-        run = explore(seed, with_hardware=seed % HARDWARE_EVERY == 0)
+        run = explore(seed, with_hardware=seed % SUBJECT_EVERY == 0, with_disks=seed % SUBJECT_EVERY == 1)
         steps += run.steps
         if run.violation is not None:
             pytest.fail(f"seed {seed}: {shrink(run).report()}", pytrace=False)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import fleet
 from fleet.config import load_settings
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import WorkerSilent
 from fleet.queue.jobs import NOTICE, WakeUp
 from fleet.services.base.census import CensusCache
@@ -25,9 +26,10 @@ from fleet.services.base.snapshots import SnapshotCache
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.overlap.daemons import Node
-from tests.overlap.hosts import Folder, Host
+from tests.overlap.hosts import Host
 from tests.overlap.invariants import Invariants
 from tests.overlap.ledger import Clock, MemoryDatabase
+from tests.overlap.pools import Folder, Pool
 from tests.overlap.processes import Process
 
 RENAMED = "-renamed"  # a rename adds or removes this, and steps know an instance by its name without it
@@ -46,7 +48,7 @@ class World:
         self.steps = 0  # commands and single calls; the invariants are checked after each
         self.invariants = Invariants(self)
         self._random = random.Random(0)
-        self._storages: dict[str, dict[str, Folder]] = defaultdict(dict)
+        self._storages: dict[tuple[str, str], dict[str, Folder]] = defaultdict(dict)
         self._hosts: dict[str, Host] = {}
         self._numbers = itertools.count(1)
         self._running: Process | None = None
@@ -85,8 +87,7 @@ class World:
     def add_node(self, name: str, cpus: int, storage: str) -> Node:
         host = Host(
             name=name,
-            folders=self._storages[storage or name],
-            shares_folder=bool(storage),
+            pools={DEFAULT_POOL: self.pool(name, DEFAULT_POOL, storage)},
             peers=self._hosts,
             numbers=self._numbers,
             poll=self._poll,
@@ -97,6 +98,14 @@ class World:
         self._hosts[host.uri] = host
         self.nodes[name] = Node(self, host, cpus, storage)
         return self.nodes[name]
+
+    def pool(self, host: str, name: str, storage: str) -> Pool:
+        return Pool(host, storage, self._storages[name, storage or host])
+
+    @property
+    def has_data_disks(self) -> bool:
+        """Only the runs with a further pool have any."""
+        return any(len(node.host.pools) > 1 for node in self.nodes.values())
 
     def new_uuid(self) -> str:
         return str(uuid.UUID(int=self._random.getrandbits(128), version=4))

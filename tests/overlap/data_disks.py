@@ -1,0 +1,101 @@
+"""An instance's list of data disks, against its charge, its domain and the files on its node."""
+
+import json
+from collections import Counter
+
+from fleet.ledger.capacity.charges import holdings_of
+from fleet.model.disks import DEFAULT_POOL, ROOT
+from tests.overlap.disks import History, continues
+from tests.overlap.hosts import Host
+from tests.overlap.ledger import Row
+from tests.overlap.violation import Violation
+
+GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_disks, i.unconfirmed_disks, c.holdings,
+        c.disk_gb - i.disk_gb AS charged_gb
+    FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
+    WHERE i.state IN ('running', 'stopped')"""
+# The operations that may have given up the data of a disk. The row of an open one differs at each step.
+DESTROYERS = """SELECT uuid, COALESCE(finished_at, -?) FROM operations WHERE instance_uuid = ? AND (
+    (kind = 'remove_disk' AND params ->> '$.disk.name' = ? AND (step = 'change' OR state = 'done'))
+    OR (kind = 'restore' AND (step = 'replace' OR state = 'done'))
+    OR (params ->> 'method' IN ('rebuild', 'restore') AND state = 'done'))"""
+
+
+class DataDisks:
+    def __init__(self, world) -> None:
+        self._world = world
+        self._seen: dict[tuple[str, str], tuple[History, list[tuple]]] = {}  # with `DESTROYERS` then; by uuid and name
+
+    def check(self) -> None:
+        if not self._world.has_data_disks:
+            return
+        for instance in self._world.db.rows(GUESTS):
+            listed = {
+                (disk["name"], disk.get("pool", DEFAULT_POOL)): disk["size_gb"]
+                for disk in json.loads(instance["data_disks"] or "[]")
+            }
+            _check_charge(instance, listed)
+            host = self._world.node_with(instance["node_id"]).host
+            if instance["uuid"] in host.guests:
+                _check_files(instance, listed, host)
+                self._check_contents(instance, listed, host)
+
+    def check_nothing_is_left(self) -> None:
+        """After all deletes, a data disk remains only if an operator has removed a node or ended a clean-up."""
+        nodes = self._world.nodes.values()
+        has_cancelled = self._world.db.rows("SELECT 1 FROM operations WHERE kind = 'clean' AND cancel_requested_at")
+        if has_cancelled or any(node.was_removed for node in nodes):
+            return
+        for node in nodes:
+            for name, uuid in self._world.uuids.items():
+                if left := _files(node.host, uuid):
+                    raise Violation("a data disk is left behind", f"{left} of {name} on {node.name}")
+
+    def _check_contents(self, instance: Row, listed: dict[tuple[str, str], int], host: Host) -> None:
+        """From when a disk is confirmed, it keeps its data until a user or an operator gives that up."""
+        uuid = instance["uuid"]
+        now = {name: host.pools[pool].files(uuid).get(name) for name, pool in listed}
+        for name in sorted(now.keys() | {name for owner, name in self._seen if owner == uuid}):
+            file = now.get(name)
+            destroyers = list(map(tuple, self._world.db.rows(DESTROYERS, self._world.steps, uuid, name)))
+            history, earlier_destroyers = self._seen.pop((uuid, name), ((), None))
+            if destroyers == earlier_destroyers and not (file and continues(file.history, history)):
+                raise Violation("a data disk has lost its data", f"{name} of {instance['name']} is {file}")
+            if file and (history or name not in _unconfirmed(instance)):
+                self._seen[uuid, name] = (file.history, destroyers)
+
+
+def _check_charge(instance: Row, listed: dict[tuple[str, str], int]) -> None:
+    surplus = Counter({DEFAULT_POOL: instance["charged_gb"]})
+    for holding in holdings_of(instance["holdings"]):
+        if holding.name.startswith("pool/"):
+            surplus[holding.name.removeprefix("pool/")] += holding.amount
+    for (_name, pool), size_gb in listed.items():
+        surplus[pool] -= size_gb
+    if any(surplus.values()):
+        raise Violation("a charge differs from the list of disks", f"{instance['name']}: {listed}, {surplus}")
+
+
+def _check_files(instance: Row, listed: dict[tuple[str, str], int], host: Host) -> None:
+    """The file of an unconfirmed disk may be missing or smaller, but no file is ever uncharged."""
+    files = _files(host, instance["uuid"])
+    defined = {(disk.name, disk.pool): disk.size_gb for disk in host.guests[instance["uuid"]].spec.data_disks}
+    found = f"{instance['name']} lists {listed}; {host.name} has the files {files} and defines {defined}"
+    if any(size_gb > listed.get(disk, 0) for disk, size_gb in (*files.items(), *defined.items())):
+        raise Violation("a data disk is not charged", found)
+    for (name, pool), size_gb in listed.items():
+        if name not in _unconfirmed(instance) and not size_gb == files.get((name, pool)) == defined.get((name, pool)):
+            raise Violation("a confirmed data disk differs from its file", found)
+
+
+def _unconfirmed(instance: Row) -> list[str]:
+    return json.loads(instance["unconfirmed_disks"] or "[]")
+
+
+def _files(host: Host, uuid: str) -> dict[tuple[str, str], int]:
+    return {
+        (name, pool_name): file.size_gb
+        for pool_name, pool in host.pools.items()
+        for name, file in pool.files(uuid).items()
+        if name != ROOT
+    }

@@ -1,0 +1,125 @@
+"""The calls of a simulated host that change single disks. They follow `fleet.hypervisor.guest_disks`."""
+
+from dataclasses import replace
+
+from fleet.hypervisor.contract import Hypervisor, never, raise_if_cancelled, refused
+from fleet.hypervisor.disk_rules import asleep, disk_in_use
+from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.domain import DomainState, StopCause
+from tests.overlap.disks import Disk
+
+
+class HostDisks(Hypervisor):
+    """A base of `Host`. Here `disk` is an entry of a definition, and `file` what a pool has for it."""
+
+    def file(self, uuid, disk) -> Disk | None:
+        return self.pools[disk.pool].files(uuid).get(disk.name)
+
+    def put_file(self, uuid, disk, file: Disk) -> None:
+        self.pools[disk.pool].folder(uuid).files[disk.name] = file
+
+    def write_blank(self, uuid, disk) -> None:
+        if self.file(uuid, disk) is None:
+            self.put_file(uuid, disk, Disk(disk.size_gb, (self._entry("blank"),)))
+
+    def grow_file(self, uuid, disk, size_gb: int) -> None:
+        self.put_file(uuid, disk, replace(self.file(uuid, disk), size_gb=size_gb))
+
+    def disk_sizes(self):
+        sizes = {uuid: {ROOT: disk_gb} for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
+        for uuid, sizes_gb in sizes.items():
+            for disk in self.guests[uuid].spec.data_disks:
+                file = self.file(uuid, disk)
+                sizes_gb[disk.name] = file.size_gb if file else 0
+        return sizes
+
+    def add_disk(self, uuid, disk):
+        guest = self._existing(uuid)
+        is_new = guest.disk_named(disk.name) is None
+        if is_new and guest.is_saved:
+            raise asleep()
+        self.write_blank(uuid, disk)
+        self.poll("defining")
+        if is_new:
+            guest.define(disk)
+            if guest.is_active:
+                guest.detached |= {disk.name}
+        self.poll("plugging")
+        return disk.name not in self.attach_disks(uuid)
+
+    def grow_disk(self, uuid, name, size_gb):
+        guest = self._existing(uuid)
+        disk = guest.disk_named(name)
+        if disk is None or self.file(uuid, disk) is None:
+            raise refused("the guest's disk is missing")
+        real_gb = self.file(uuid, disk).size_gb
+        if size_gb > real_gb:
+            if guest.is_saved:
+                raise asleep()
+            self._require_lock(uuid)
+            self.grow_file(uuid, disk, size_gb)
+            if not guest.is_active:
+                guest.stopped_by = StopCause.FORCED  # the driver starts it paused to grow the disk
+            self.poll("growing")
+        guest.define(replace(disk, size_gb=max(size_gb, real_gb)))
+
+    def release_disk(self, uuid, name, cancelled=never):
+        if not self._is_attached(uuid, name):
+            return
+        guest = self.guests[uuid]
+        raise_if_cancelled(cancelled)
+        if guest.state is not DomainState.RUNNING:
+            raise disk_in_use(name, "it is paused")
+        guest.asked_for |= {name}
+        self.poll("releasing")
+        if not guest.holds_disks:
+            guest.release_disks()
+        if self._is_attached(uuid, name):
+            raise_if_cancelled(cancelled)
+            raise disk_in_use(name, "it did not react")
+
+    def delete_disk(self, uuid, disk):
+        if self._is_attached(uuid, disk.name):
+            raise disk_in_use(disk.name, "it is still attached")
+        if guest := self.guests.get(uuid):
+            others = tuple(other for other in guest.spec.data_disks if other.name != disk.name)
+            guest.spec = replace(guest.spec, data_disks=others)
+            guest.detached -= {disk.name}
+        self.poll("unlinking")
+        pool = self.pools[disk.pool]
+        pool.files(uuid).pop(disk.name, None)
+        if disk.pool != DEFAULT_POOL and not pool.files(uuid):
+            pool.folders.pop(uuid, None)
+
+    def attach_disks(self, uuid):
+        guest = self.guests.get(uuid)
+        if guest is None:
+            return ()
+        if guest.has_free_port and guest.is_active:
+            guest.detached = frozenset()
+        return tuple(sorted(guest.detached))
+
+    def set_aside(self, uuid, suffix, pool=DEFAULT_POOL):
+        return self.pools[pool].set_aside(uuid, suffix)
+
+    def set_aside_disks(self, uuid, disks, suffix):
+        if uuid not in self.guests:
+            for disk in disks:
+                self.pools[disk.pool].set_aside_disk(uuid, disk.name, suffix)
+        kept = f"{uuid}.{suffix}"
+        return {disk.name: kept for disk in disks if self.file(kept, disk)}
+
+    def put_back_disks(self, uuid, disks, suffix):
+        for disk in disks:
+            self.pools[disk.pool].put_back_disk(uuid, disk.name, suffix)
+
+    def has_own_copy(self, uuid, pool=DEFAULT_POOL):
+        return self.pools[pool].has_own_copy(uuid)
+
+    def _is_attached(self, uuid, name) -> bool:
+        guest = self.guests.get(uuid)
+        if guest is None or guest.disk_named(name) is None or name in guest.detached:
+            return False
+        if guest.is_saved:
+            raise asleep()
+        return guest.is_active

@@ -1,0 +1,93 @@
+"""A model of a storage pool as one host sees it: the guests' folders, their files and their marks."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from fleet.hypervisor.contract import refused
+from fleet.model.disks import ROOT
+from tests.overlap.disks import Disk
+
+BULK = "bulk"
+
+
+@dataclass
+class Folder:
+    files: dict[str, Disk] = field(default_factory=dict)  # by the disk's name
+    own_disk: bool = False  # the root disk comes from a snapshot, and has no base
+    mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
+    lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
+    taken: set[str] = field(default_factory=set)  # the disks that were set aside into this folder, if they had a file
+
+    @property
+    def disk(self) -> Disk | None:
+        return self.files.get(ROOT)
+
+
+@dataclass
+class Pool:
+    host: str
+    storage: str  # empty: it is local
+    folders: dict[str, Folder]  # by uuid; hosts on shared storage have the same dictionary
+
+    def files(self, uuid: str) -> dict[str, Disk]:
+        return self.folders[uuid].files if uuid in self.folders else {}
+
+    def folder(self, uuid: str) -> Folder:
+        return self.folders.setdefault(uuid, Folder())
+
+    def set_aside(self, uuid: str, suffix: str) -> str | None:
+        kept = f"{uuid}.{suffix}"
+        if uuid in self.folders and kept not in self.folders:
+            self.folders[kept] = self.folders.pop(uuid)
+        return kept if kept in self.folders else None
+
+    def set_aside_disk(self, uuid: str, name: str, suffix: str) -> None:
+        aside = self.folder(f"{uuid}.{suffix}")
+        if name not in aside.taken and name in self.files(uuid):
+            _move(name, self.folders[uuid], aside)
+        aside.taken.add(name)
+
+    def put_back_disk(self, uuid: str, name: str, suffix: str) -> None:
+        aside = self.folders.get(f"{uuid}.{suffix}", Folder())
+        aside.taken.discard(name)
+        if name in aside.files:
+            self._mark(uuid, None)
+            _move(name, aside, self.folders[uuid])
+
+    def has_own_copy(self, uuid: str) -> bool:
+        return uuid in self.folders and self.folders[uuid].mark == ("copy", self.host)
+
+    def mark_creating(self, uuid: str) -> None:
+        if self.storage:
+            self._mark(uuid, "copy" if self._is_free(uuid) else None)
+
+    def mark_receiving(self, uuid: str, names: Iterable[str], *, shared: bool) -> None:
+        if shared and not all(name in self.files(uuid) for name in names):
+            raise refused("the nodes do not share the guest's folder")
+        if not shared and not self._is_free(uuid):
+            raise refused("the folder holds a disk of the guest already")
+        self._mark(uuid, "shared" if shared else "copy")
+
+    def mark_sending(self, uuid: str, destination: str, *, shared: bool) -> None:
+        mark = self.folders.get(uuid, Folder()).mark
+        if shared:
+            if mark != ("shared", destination):
+                raise refused("the nodes do not share the guest's folder")
+        elif mark is not None and mark[1] == destination:
+            self._mark(uuid, None)
+            raise refused("both nodes share the guest's folder")
+        else:
+            self._mark(uuid, "copy")
+
+    def _is_free(self, uuid: str) -> bool:
+        return not self.files(uuid) or self.has_own_copy(uuid)
+
+    def _mark(self, uuid: str, kind: str | None) -> None:
+        self.folder(uuid).mark = (kind, self.host) if kind else None
+
+
+def _move(name: str, source: Folder, target: Folder) -> None:
+    target.files[name] = source.files.pop(name)
+    if name == ROOT:
+        target.own_disk = source.own_disk
+        source.own_disk = False
