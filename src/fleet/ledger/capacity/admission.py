@@ -13,7 +13,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
 A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and supplies add some. A
-batch of creates takes the same, and one more for each create that needs supplies.
+batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
 from collections.abc import Collection, Sequence
@@ -208,7 +208,7 @@ def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admis
     if any(admission.has_rules_to_check for admission in charged):
         changes = {admission: admission.as_change(conn) for admission in charged}
     vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
-    stocks = _stocks_for(conn, charged)
+    stocks = _stocks_for(conn, charged, defers=True)
     admitted = []
     totals = TotalsChange()
     refunds = Batch(conn)
@@ -222,6 +222,7 @@ def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admis
         admitted.append(admission)
         if change is not None:
             vicinity.add(change)
+    stocks.flush()
     refunds.send()
 
     # Steps 4 to 7
@@ -301,10 +302,11 @@ def _credit_source(conn: Connection, instance_uuid: str, node_id: int, refunds: 
     locked_memory.restore_limit(conn, node_id, held[0].holdings, refunds.totals)
 
 
-def _stocks_for(conn: Connection, admissions: Sequence[Admission]) -> LockedStocks:
+def _stocks_for(conn: Connection, admissions: Sequence[Admission], *, defers: bool = False) -> LockedStocks:
     """Read what step 3 takes from. The nodes are locked."""
     needs = [(admission.growth.node_id, need) for admission in admissions for need in admission.growth.needs]
-    return LockedStocks(conn, needs, [holding for admission in admissions for holding in admission.held])
+    held = [holding for admission in admissions for holding in admission.held]
+    return LockedStocks(conn, needs, held, defers=defers)
 
 
 def _write_creates(batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()) -> None:

@@ -14,8 +14,10 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.nodes import supplies
-from fleet.model.admission import Charge
+from fleet.ledger.plan import GuardRefused
+from fleet.model.admission import Charge, Stage
 from fleet.model.gpu_inventory import NO_GPUS, is_gpu, profile_of
+from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.stock import Stock
 from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, Supply, counter_of, use_of, with_shared_use
 
@@ -38,9 +40,16 @@ Use = Counter[CounterKey]
 class LockedStocks:
     """The stocks of some locked nodes. They are read once, however many instances take from them."""
 
-    def __init__(self, conn: Connection, needs: Iterable[tuple[int, Need]], held: Iterable[Holding] = ()) -> None:
-        """`needs` has the node id of each. `held` is what the instances have so far."""
+    def __init__(
+        self, conn: Connection, needs: Iterable[tuple[int, Need]], held: Iterable[Holding] = (), *, defers: bool = False
+    ) -> None:
+        """`needs` has the node id of each. `held` is what the instances have so far.
+
+        With `defers`, the guards of several instances share a round trip, and the caller must end with `flush`.
+        """
         self._conn = conn
+        self._defers = defers
+        self._unsent = Batch(conn)
         wanted = {(node_id, name) for node_id, need in needs for name in (need.name, *need.only_with)}
         cards = gpus.of_nodes(conn, {node_id for node_id, name in wanted if is_gpu(name)})
         others = supplies.of_nodes(conn, {node_id for node_id, name in wanted if not is_gpu(name)})
@@ -60,18 +69,27 @@ class LockedStocks:
         stock = self.of_node(node_id)
         totals = {counter_of(node_id, supply): supply.total for supply in stock.supplies}
         added = use_of([(node_id, holdings)]) - before
-        batch = Batch(self._conn)
+        # GPUs have guards of their own, and the next admission reads the locked memory from its row.
+        can_wait = self._defers and not any(is_gpu(key.name) or key.name == LOCKED_MEMORY for key in added)
+        if not can_wait:
+            self.flush()
         for key, amount in added.items():
             own_statement = TAKE if guarded else TAKE_ANYWAY
             statement = gpus.take_statement(key) if is_gpu(key.name) else own_statement
-            statement.into(batch, _values(key, amount, holder), total=totals.get(key, 0))
-        taken = [key for key, result in zip(added, batch.send(), strict=True) if result.matched]
-        if len(taken) < len(added):
-            give_back(self._conn, holder, Counter({key: added[key] for key in taken}))
-            return False
+            statement.into(self._unsent, _values(key, amount, holder), total=totals.get(key, 0))
+        if not can_wait:
+            taken = [key for key, result in zip(added, self._unsent.send(), strict=True) if result.matched]
+            if len(taken) < len(added):
+                give_back(self._conn, holder, Counter({key: added[key] for key in taken}))
+                return False
         self._stocks[node_id] = stock.taking(holdings, holder)
         self._shared.update({key.name: amount for key, amount in added.items() if key.node_id == NO_NODE})
         return True
+
+    def flush(self) -> None:
+        """The holdings were fitted under the locks, so their guards should match. If not, the caller must roll back."""
+        if not all(result.matched for result in self._unsent.send()):
+            raise GuardRefused(Stage.NODE)
 
 
 def lock_shared(conn: Connection, names: Collection[str]) -> dict[str, int]:

@@ -17,6 +17,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.errors import FleetError
 from fleet.model.gpu_inventory import GpuInventory, is_gpu
 from fleet.model.node import NodeRecord
+from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Need, Supply
 from fleet.placement import stocks
 from fleet.placement.columns import CounterRow, LocalCharge
@@ -126,6 +127,7 @@ class _OnDemand(Generic[T]):
         self.update = update
         self.cursor = Cursor()
         self.reads = _LatestReads[T]()
+        self.read_at = float("-inf")
 
 
 class SnapshotCache:
@@ -164,6 +166,9 @@ class SnapshotCache:
 
     def view(self, *, fresh_since: float | None = None, needs: Collection[Need] = ()) -> View:
         """Return the view for one decision. `fresh_since` demands a thorough read begun after that monotonic time."""
+        if fresh_since is None and needs and self._is_recent(self._supplies.read_at):
+            # A pool holds many disks, so its counter may be as old as that of `default`.
+            needs = [need for need in needs if pool_of(need.name) is None]
         of_gpus = [is_gpu(need.name) for need in stocks.relevant(self._snapshot.frame, list(needs))]
         self._update(fresh_since, gpus=any(of_gpus), supplies=not all(of_gpus))
         # While one thread stores a base, the others keep using the old one if they can.
@@ -231,14 +236,17 @@ class SnapshotCache:
     def _update(self, fresh_since: float | None, *, gpus: bool, supplies: bool) -> None:
         # A request reloads only at first use, or if the background thread has fallen far behind.
         self._reload_if_older(RELOAD_SECONDS + 3 * float(self._configuration().scheduler_cache_timeout))
-        interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
         thorough = fresh_since is not None and self._thorough_at < fresh_since
-        if thorough or self._elapsed() - self._quick_at >= interval:
+        if thorough or not self._is_recent(self._quick_at):
             self._read_counters(thorough=thorough)
         if gpus:
             self._read_part(self._gpus, rows.gpus_changed, thorough=fresh_since is not None)
         if supplies:
             self._read_part(self._supplies, rows.supplies_changed, thorough=fresh_since is not None)
+
+    def _is_recent(self, read_at: float) -> bool:
+        interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
+        return self._elapsed() - read_at < interval
 
     def _reload_if_older(self, seconds: float) -> bool:
         """Read all nodes in pages. Callers wait here for the first load, so none sees a partial fleet."""
@@ -299,6 +307,7 @@ class SnapshotCache:
     def _read_part(
         self, part: _OnDemand[T], read_changes: Callable[[Database, int], rows.StockChanges[T]], *, thorough: bool
     ) -> None:
+        now = self._elapsed()
         read = next(self._read_numbers)
         changed = read_changes(self._db, part.cursor.since(thorough=thorough))
         with self._lock:
@@ -309,6 +318,7 @@ class SnapshotCache:
             }
             part.update(latest)
             part.reads.note(read, latest)
+            part.read_at = max(part.read_at, now)
             part.cursor.advance(changed.now_us, thorough=thorough)
 
     def _take_records(self, read: int, records: Sequence[NodeRecord]) -> None:
