@@ -141,6 +141,10 @@ class Survey:
             return "with GPUs"
         if request.device_names:
             return "with devices"
+        nodes = self._frame.nodes
+        offline = dict(nodes.attributes[nodes.index[instance.node or ""]].offline_pools)
+        if any(disk.pool in offline for disk in request.data_disks):
+            return "with an offline pool"
         try:
             require_movable(instance)
         except Conflict:
