@@ -34,6 +34,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
             attempt.driver.discard_copy(attempt.instance_uuid)
         if error.fault in {Fault.TIMED_OUT, Fault.UNREACHABLE} and not error.by_request:  # it may have taken effect
             is_in_doubt = True
+        if error.fault is Fault.UNFINISHED:  # the node completes it later
+            is_in_doubt = True
         return attempt.call(restore.failed, error.detail, attempt.guest(), is_in_doubt=is_in_doubt)
     attempt.fault("worker_after_hypervisor_replace_disk")
     return attempt.settle(restore.done, attempt.guest())

@@ -19,6 +19,7 @@ CHANGING_STEP = "change"  # of an operation on a data disk: from now on, its fil
 NEXT_START = "next_start"  # of a finished add of a disk: the running guest had no free port
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
+DISKS_BEFORE = "disks_before"  # a parameter of a restore during which data disks are unconfirmed
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
 
 # A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have

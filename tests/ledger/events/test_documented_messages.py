@@ -52,7 +52,7 @@ from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, imports
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining import decisions, timeline
@@ -464,6 +464,15 @@ def backed_up(db: Database, folder: Path) -> None:
     domain_comparison.record_disk_size(NodeScope(db), next(one for one in found if one.uuid == made.uuid))
     hypervisor.add_disk(made.uuid, Disk("found", 1))
     domain_comparison.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0])
+
+    source = catalogue.find(db, "lost", None)
+    wanted = imports.NewImport(
+        name="in", namespace=source.namespace, cpus=1, memory_mb=64, arch="amd64", firmware=source.firmware
+    )
+    begun = imports.begin(ctx, wanted, source.disks, source.disk_contents)
+    with store.open(source, "disk") as file:
+        store.upload_path(begun.uuid, "disk", source.sha256).write_bytes(file.read())
+    catalogue.delete(ctx, imports.complete(ctx, begun, by="system/admin"), by="system/admin")
 
     cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
     fleet_setup.execute(db, "UPDATE snapshot_schedules SET attempt_at = 0")

@@ -24,6 +24,7 @@ from fleet.api.instance_schemas import AcceptedAnswer
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
+from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import FILE_CONTENT, streamed
@@ -45,6 +46,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.snapshot_transfers import Download
+from fleet.services.scheduling.place import Refusal
 from fleet.telemetry import get_logger, logged_errors
 
 router = make_router("snapshots")
@@ -185,14 +187,19 @@ async def take(
     "/instances/{uuid}/restore",
     operation_id="instance_restore",
     status_code=202,
+    response_model=AcceptedAnswer,
     response_model_exclude_defaults=True,
-    responses=errors(404, 409),
+    responses=errors(404, 409, 507),
 )
 def restore(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RestoreBody, response: Response
-) -> AcceptedAnswer:
+) -> AcceptedAnswer | Response:
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
-    accepted = restore_instance(ctx, uuid, caller.scope, body.snapshot, by=caller.by)
+    accepted = restore_instance(
+        ctx, uuid, caller.scope, body.snapshot, names_nodes=sees_nodes(ctx, caller), by=caller.by
+    )
+    if isinstance(accepted, Refusal):
+        return refusal_response(ctx, accepted)
     response.headers["Location"] = f"/operations/{accepted.operation_id}"
     return AcceptedAnswer.of(accepted)
 

@@ -271,7 +271,7 @@ def restore(
     snapshot: Annotated[str, Option(help="A name or a uuid", autocompletion=completion.snapshots)],
     yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
 ) -> None:
-    """Replace the disk of a stopped instance with a snapshot, and discard its saved memory. It stays stopped."""
+    """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
     if not yes and sys.stdin.isatty() and sys.stderr.isatty():
         snapshot = _confirmed_snapshot(cli, instance, snapshot)
     _change(cli, [instance], waiting.for_a_disk(), "/restore", {"snapshot": snapshot})
@@ -282,8 +282,9 @@ def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str) -> str:
     target = cli.api.instances.get(instance)
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
     if found.instance_uuid != target.uuid:
-        warn(f"snapshot {found.name} was taken of another instance, {found.instance_name} ({found.instance_uuid})")
-        note(f"{target.name} will lose all its data. Replace its disk? [y/N]")
+        other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
+        warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
+        note(f"{target.name} will lose all data on the disks that the snapshot holds. Replace them? [y/N]")
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
             raise Misused("nothing was changed", f"its own snapshots: fleet snapshot list --instance {instance}")
     return found.uuid

@@ -1,15 +1,20 @@
-"""Replacing the disk of a stopped instance with a snapshot: the request, and the reports of its node.
+"""Replacing the disks of a stopped instance with a snapshot: the request, and the reports of its node.
 
 Just before the node can swap the disks, it stores the step `replace`. An attempt that finds this step cannot tell which
 disk the guest has. So it ignores a cancel and the deadline, and installs the snapshot again. If the operation
 ends with this step and is not done, the descent of the disk is unknown (`ledger/records/descents.py`).
+
+The request charges the data disks that come back or grow, and marks them as unconfirmed. `done` confirms them, and a
+failure that has changed nothing takes them back. After any other end they stay marked, until the worker repairs them.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import Plan
+from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import disk_snapshots, images, operations
 from fleet.ledger.records.disk_snapshots import LeavingRotation, Reading
 from fleet.ledger.records.events import Event
@@ -17,11 +22,15 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
+from fleet.model.features import Feature
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, WorkResult
+from fleet.model.operation import DISKS_BEFORE, REPLACING_STEP, RESTORE_IN_DOUBT, OperationView, WorkResult
+from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.operations import undo
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     GONE,
@@ -37,13 +46,18 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.snapshot import deadline_seconds, require_own_disk
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, AcceptedRequest, own_instance, submit
+from fleet.services.scheduling.disk_admission import admit_disks
+from fleet.services.scheduling.place import Refusal
+
+_AFTER_COMMIT: Final = "api_after_restore_commit_before_wake"
 
 # The request
 
 
 def restore_instance(
-    ctx: Context, uuid: str, namespace: str | None, reference: str, *, by: str = ""
-) -> AcceptedRequest:
+    ctx: Context, uuid: str, namespace: str | None, reference: str, *, names_nodes: bool = False, by: str = ""
+) -> AcceptedRequest | Refusal:
+    """`names_nodes`: a refusal may name the nodes that have room."""
     db = ctx.database
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(db, uuid)
@@ -58,41 +72,99 @@ def restore_instance(
             if is_same and earlier.cancel_requested_at is None:
                 return AcceptedRequest(uuid, instance.shown_state, earlier.uuid, warnings)
         require_place_in_queue(OperationKind.RESTORE, queue)
-        assert instance.node_id is not None
-        operation = NewOperation(
-            uuid=ctx.new_uuid(),
-            kind=OperationKind.RESTORE,
-            instance_uuid=uuid,
-            namespace=instance.namespace,
-            node_id=instance.node_id,
-            known=[earlier.uuid for earlier in queue],
-            params={"snapshot": snapshot.uuid},
-            deadline_seconds=deadline_seconds(instance.disk_gb),
-        )
-        unchanged = InstanceChange(
-            uuid=uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision
-        )
-        payload = {"operation": operation.uuid, **_about(snapshot, instance)}
-        event = Event("instance", uuid, "instance restore requested", payload, "warning" if warnings else "info", by)
-        plan = Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
-        if submit(ctx, plan, "api_after_restore_commit_before_wake"):
-            return AcceptedRequest(uuid, instance.shown_state, operation.uuid, warnings)
+        plan = _plan(ctx, snapshot, instance, queue, by)
+        assert plan.operation is not None
+        accepted = AcceptedRequest(uuid, instance.shown_state, plan.operation.uuid, warnings)
+        if snapshot.fits(instance.data_disks):
+            if submit(ctx, plan, _AFTER_COMMIT):
+                return accepted
+            continue
+        _require_growth_possible(db, instance, queue)
+        merged = snapshot.merged_with(instance.data_disks)
+        changed = [disk.name for disk in merged if disk not in instance.data_disks]
+        unconfirmed = {*instance.unconfirmed_disks, *changed}
+        # The admission raises the revision, after its own check that the instance is as it was read.
+        chosen = admit_disks(ctx, instance, merged, unconfirmed, replace(plan, changes=()), names_nodes=names_nodes)
+        if isinstance(chosen, Refusal):
+            need = f"snapshot {snapshot.name} needs room for {_named(changed)}"
+            return replace(chosen, detail=f"{need}: {chosen.detail}")
+        if not isinstance(chosen, Outdated):
+            ctx.fault(_AFTER_COMMIT)
+            ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
+            return replace(accepted, warnings=(*warnings, *chosen.warnings))
     raise Conflict(CONTENDED)
 
 
+def _plan(
+    ctx: Context, snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str
+) -> Plan:
+    assert instance.node_id is not None
+    params: dict[str, Any] = {"snapshot": snapshot.uuid}
+    if instance.unconfirmed_disks or not snapshot.fits(instance.data_disks):
+        sizes_gb = {disk.name: disk.size_gb for disk in instance.data_disks}
+        params[DISKS_BEFORE] = {"sizes_gb": sizes_gb, "unconfirmed": instance.unconfirmed_disks}
+    operation = NewOperation(
+        uuid=ctx.new_uuid(),
+        kind=OperationKind.RESTORE,
+        instance_uuid=instance.uuid,
+        namespace=instance.namespace,
+        node_id=instance.node_id,
+        known=[earlier.uuid for earlier in queue],
+        params=params,
+        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in snapshot.disks)),
+    )
+    unchanged = InstanceChange(
+        uuid=instance.uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision
+    )
+    payload = {"operation": operation.uuid, **_about(snapshot, instance)}
+    level = "warning" if _warnings(snapshot, instance) else "info"
+    event = Event("instance", instance.uuid, "instance restore requested", payload, level, by)
+    return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
+
+
+def _require_growth_possible(db: Database, instance: InstanceView, queue: Sequence[OperationView]) -> None:
+    require_feature(db, instance.node, Feature.DATA_DISKS)
+    for earlier in queue:
+        if earlier.kind is OperationKind.SNAPSHOT:  # it would find disks in the list that do not exist yet
+            problem = "this restore adds or grows a disk, and the instance has an unfinished snapshot"
+            raise Conflict(f"{problem}; wait for it", operation=earlier.uuid)
+
+
 def _warnings(snapshot: DiskSnapshot, instance: InstanceView) -> tuple[str, ...]:
-    """Names are unique in a namespace, not for an instance, so the snapshot of another one is easily mistaken."""
-    if snapshot.instance_uuid == instance.uuid:
-        return ()
-    origin = f"snapshot {snapshot.name} was taken of another instance, {snapshot.instance_name}"
-    return (f"{origin} ({snapshot.instance_uuid}); {instance.name} loses all its data and gets that one's",)
-
-
-def _about(snapshot: DiskSnapshot, instance: InstanceView) -> dict[str, str]:
-    """Return what the events of a restore say about its snapshot."""
-    about = {"snapshot": snapshot.uuid, "name": snapshot.name}
+    warnings = []
+    left = [disk.name for disk in snapshot.lacks(instance.disks)]
+    # Names are unique in a namespace, not for an instance, so the snapshot of another one is easily mistaken.
     if snapshot.instance_uuid != instance.uuid:
+        other = f"taken of another instance, {snapshot.instance_name} ({snapshot.instance_uuid})"
+        origin = "imported" if snapshot.is_imported else other
+        loss = "the data of the replaced disks" if left else "all its data"
+        warnings.append(f"snapshot {snapshot.name} was {origin}; {instance.name} loses {loss} and gets that one's")
+    if left:
+        warnings.append(f"the restore does not change {_named(left)}, which snapshot {snapshot.name} does not hold")
+    if added := _added(snapshot, instance):
+        warnings.append(f"the restore adds {_named(added)} from snapshot {snapshot.name}")
+    return tuple(warnings)
+
+
+def _added(snapshot: DiskSnapshot, instance: InstanceView) -> list[str]:
+    present = {disk.name for disk in instance.disks}
+    return [disk.name for disk in snapshot.disks if disk.name not in present]
+
+
+def _named(disk_names: Sequence[str]) -> str:
+    noun = "disk" if len(disk_names) == 1 else "disks"
+    return f"the {noun} {', '.join(disk_names)}"
+
+
+def _about(snapshot: DiskSnapshot, instance: InstanceView) -> dict[str, Any]:
+    """Return what the events of a restore say about its snapshot."""
+    about: dict[str, Any] = {"snapshot": snapshot.uuid, "name": snapshot.name}
+    if snapshot.instance_uuid != instance.uuid and not snapshot.is_imported:
         about |= {"taken_of": snapshot.instance_uuid, "taken_of_name": snapshot.instance_name}
+    if left := snapshot.lacks(instance.disks):
+        about["disks_left"] = [disk.name for disk in left]
+    if added := _added(snapshot, instance):
+        about["disks_added"] = added
     return about
 
 
@@ -176,6 +248,8 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.STOPPED, guest=facts)
     # The disk is replaced, whatever state the instance has by now.
     replaced = operation.change(descent=history.after_replacement(operation.db, instance.uuid, snapshot_uuid))
+    if snapshot is not None and instance.unconfirmed_disks:
+        replaced = replace(replaced, unconfirmed_disks=instance.unconfirmed_disks - snapshot.disk_contents.keys())
     about = _about(snapshot, instance) if snapshot else {"snapshot": snapshot_uuid, "name": None}
     event = operation.event("instance restored", "warning", **about)
     plan = Plan(changes=(change, replaced), disk_snapshot=LeavingRotation(instance.uuid), events=(event,))
@@ -185,8 +259,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
 @operation_call("restore.failed", OperationKind.RESTORE)
 def failed(operation: HeldOperation, error: Text, guest: GuestInfo | None, *, is_in_doubt: bool) -> WorkResult:
     operation.require_charge()
-    if not is_in_doubt:
-        return operation.end(*operation.ending(error), step="")  # the disk is untouched, and so is its descent
+    if not is_in_doubt:  # the disks are untouched, and so is their descent
+        undone = undo.disks_before_restore(operation.db, operation.leased)
+        return operation.end(*operation.ending(error), undone, step="")
     plan = Plan(disk_snapshot=LeavingRotation(operation.instance_uuid))
     if guest is not None:  # it says whether the disk has a base
         plan = replace(plan, changes=(operation.change(guest=facts_of(guest)),))

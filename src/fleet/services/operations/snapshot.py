@@ -51,7 +51,16 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.power import POWERED
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_machine, settled_sizes, submit
+from fleet.services.operations.submit import (
+    CONTENDED,
+    TRIES_MAX,
+    own_instance,
+    require_confirmed,
+    require_machine,
+    settled_sizes,
+    submit,
+    unconfirmed_problem,
+)
 from fleet.telemetry import get_logger, logged_errors
 
 DEADLINE_SECONDS: Final = 3600
@@ -108,6 +117,7 @@ def queue_snapshot(
             problem = f"the instance is in state {instance.state}; only a running or stopped one has a disk to copy"
             raise Conflict(problem, state=str(instance.state))
         require_place_in_queue(OperationKind.SNAPSHOT, queue)
+        require_confirmed(instance, queue)
         snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, scheduled=scheduled)
         if store is None:
             limits.require_maximum(ctx, snapshot)
@@ -233,6 +243,8 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
     instance = operation.instance()
     if instance is None or instance.state not in {*POWERED, InstanceState.DELETING}:
         return operation.end(OperationState.FAILED, "its instance has no guest")
+    if problem := unconfirmed_problem(instance, ()):
+        return operation.end(OperationState.FAILED, problem)
     if operations.running_before(operation.db, leased) >= COPIES_MAX:
         return operation.wait("waits for other snapshots on its node")
     # The earlier operations have ended by now. The disk's charge limits the copy, whose real size `done` records.
