@@ -24,7 +24,7 @@ from fleet.ledger.plan import Plan
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import OperationView
+from fleet.model.operation import DISKS_BEFORE, OperationView
 from fleet.services.operations import undo
 
 OPEN_MAX: Final = 8  # operations in the queue of one instance
@@ -137,7 +137,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.RESTORE: Kind(
         module="restore",
         cancel=Cancel.ANY_TIME,
-        undo=undo.unless_begun,
+        undo=undo.restore,
         waits_behind=frozenset({OperationKind.SNAPSHOT, OperationKind.STOP}),  # the guest must stay off
         instead_of_retry="the instance or the snapshot may have changed since; restore it again instead",
     ),
@@ -158,7 +158,8 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
 def require_place_in_queue(kind: OperationKind, queue: Sequence[OperationView], *, forced: bool = False) -> None:
     """Raise unless an operation may join an instance's queue. Its plan must fail if the queue grows meanwhile."""
     for earlier in queue:
-        if earlier.kind not in KINDS[kind].waits_behind:
+        freezes_charge = kind is OperationKind.MIGRATE and DISKS_BEFORE in earlier.params  # as behind a disk change
+        if freezes_charge or earlier.kind not in KINDS[kind].waits_behind:
             raise Conflict(f"the instance has an unfinished {earlier.kind}; wait for it", operation=earlier.uuid)
     is_exempt = forced or kind in {OperationKind.DELETE, OperationKind.CLEAN}
     if len(queue) >= OPEN_MAX and not is_exempt:

@@ -3,6 +3,7 @@
 Each function for a kind returns None if the node may have changed something that only its worker can undo.
 """
 
+from dataclasses import replace
 from enum import Enum, auto
 from uuid import UUID, uuid5
 
@@ -15,7 +16,7 @@ from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import OperationUpdate
 from fleet.model.disk_change import DiskChange
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import CHANGING_STEP, MigrationStep, OperationView, StoredOperation
+from fleet.model.operation import CHANGING_STEP, DISKS_BEFORE, MigrationStep, OperationView, StoredOperation
 from fleet.model.sizes import GuestSizes
 from fleet.services.operations import clean
 
@@ -54,6 +55,17 @@ def disk_as_before(db: Database, instance: InstanceView, operation: StoredOperat
     return disk_charges.plan_for(db, instance, change.undone_in(instance.data_disks), unconfirmed)
 
 
+def disks_before_restore(db: Database, operation: StoredOperation) -> Plan:
+    """Return the plan for a restore that has left all files as they were."""
+    before = operation.params.get(DISKS_BEFORE)
+    instance = instances.get(db, operation.instance_uuid) if before else None
+    if before is None or instance is None or instance.state is InstanceState.DELETED:
+        return Plan()
+    sizes_gb = before["sizes_gb"]
+    disks = [replace(disk, size_gb=sizes_gb[disk.name]) for disk in instance.data_disks if disk.name in sizes_gb]
+    return disk_charges.plan_for(db, instance, disks, before["unconfirmed"])
+
+
 def nothing(db: Database, operation: OperationView, why: str) -> Plan | None:
     return Plan()
 
@@ -83,6 +95,10 @@ def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None
     if operation.step == CHANGING_STEP or instance is None:
         return None
     return Plan() if operation.kind is OperationKind.REMOVE_DISK else disk_as_before(db, instance, operation)
+
+
+def restore(db: Database, operation: OperationView, why: str) -> Plan | None:
+    return None if operation.was_leased else disks_before_restore(db, operation)
 
 
 def migrate(db: Database, operation: OperationView, why: str) -> Plan | None:
