@@ -1,5 +1,15 @@
 """Fixtures of the long tests."""
 
+import pytest
+
 from tests.hypervisor.conftest import host_packages, hosts_folder
+from tests.support.trial import shared_storage_trial
 
 __all__ = ["host_packages", "hosts_folder"]
+
+
+@pytest.fixture
+def trial(request, tmp_path):
+    request.getfixturevalue("host_packages")
+    with shared_storage_trial(tmp_path) as running:
+        yield running
