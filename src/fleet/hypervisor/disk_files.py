@@ -12,6 +12,7 @@ from typing import Final
 from uuid import uuid4
 
 from fleet.hypervisor.contract import file_errors
+from fleet.hypervisor.durable_files import sync_folder
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
@@ -57,8 +58,11 @@ def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
     make_folder(path.parent)
     if path.name == _EMPTY_DISK:
         write_once(path, lambda draft: os.truncate(draft, size_gb * GIB))
-    else:
-        write_once(path, lambda draft: write_empty_qcow2(draft, size_gb * GIB, base))
+        return
+    write_once(path, lambda draft: write_empty_qcow2(draft, size_gb * GIB, base))
+    if base is None:
+        sync_folder(path.parent)
+        sync_folder(path.parent.parent)
 
 
 def is_blank(path: Path) -> bool:

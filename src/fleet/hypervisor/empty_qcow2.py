@@ -31,3 +31,5 @@ def write_empty_qcow2(path: Path, size_bytes: int, base: Path | None = None) -> 
         file.seek(2 * cluster)
         file.write(struct.pack(">H", 1) * clusters)  # each cluster has one reference
         file.truncate(clusters * cluster)
+        if base is None:  # a guest may never flush a blank data disk, and cannot start if a power cut has damaged it
+            os.fsync(file)
