@@ -14,6 +14,8 @@ from tests.lab import emulator
 BOOT_SECONDS_MAX = 900
 # These spare the emulator work, or keep the kernel from distrusting its clock.
 KERNEL_OPTIONS = "no_timer_check mitigations=off tsc=reliable norandmaps nokaslr numa_balancing=disable init_on_alloc=0"
+# On a busy machine, udev can take longer to load these than systemd waits for a device.
+EARLY_MODULES = "modules_load=virtio_net,kvm_amd"
 SSH_OPTIONS = ("-oControlMaster=auto", "-oControlPersist=600", "-oControlPath=/run/ssh-%h", "-oServerAliveInterval=30")
 GUEST_BRIDGE = "guests"
 CARD_ADDRESS = "0000:01:00.0"
@@ -79,7 +81,7 @@ class Machine:
         kernel_options = (
             f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 {KERNEL_OPTIONS} {self.hardware.kernel_options}"
             f" systemd.hostname={self.name} systemd.machine_id={uuid.uuid5(uuid.NAMESPACE_DNS, self.name).hex}"
-            f" systemd.setenv=LAB_ADDRESS={self.address}"
+            f" systemd.setenv=LAB_ADDRESS={self.address} {EARLY_MODULES}"
         )
         command = [
             *emulator.command("qemu-system-x86_64"),
