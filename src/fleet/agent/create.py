@@ -66,7 +66,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         with logged_errors(_log, "domain.left_over", instance_id=spec.uuid, node=leased.node):
             leftover = attempt.control.call(clean.leftover, leased.node_id, spec.uuid)
             if leftover:
-                attempt.driver.delete(spec.uuid, keep_disks=leftover.disk_in_use)
+                attempt.driver.delete(spec.uuid, pools=leftover.unused(spec.pools))
         raise
 
 
