@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 
+from fleet.model.disks import ROOT
 from fleet.model.operation import RESTORE_IN_DOUBT
 from fleet.model.task import Move, Task
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
@@ -43,7 +44,8 @@ class Contents:
         world = self._world
         store = DiskSnapshotStore(world.ctx.settings)
         uuid = snapshot["instance_uuid"]
-        copy = read_file(store.folder / snapshot["uuid"] / file_name("disk"))
+        stored = store.manifest(snapshot["uuid"]).snapshot
+        copy = read_file(store.folder / stored.uuid / file_name(stored.part_of(ROOT)))
         instance = next(name for name, known in world.uuids.items() if known == uuid)
         self._counts[instance] += 1
         name = f"{instance}.{self._counts[instance]}"
@@ -51,7 +53,7 @@ class Contents:
         ((node_id,),) = world.db.rows("SELECT node_id FROM instances WHERE uuid = ?", uuid)
         if not descends(world.node_with(node_id).host.history(uuid) or (), copy.history):
             raise Violation("a snapshot is not of its instance's disk", f"{name} has {copy.history}")
-        for record in (snapshot, asdict(store.manifest(snapshot["uuid"]).snapshot)):
+        for record in (snapshot, asdict(stored)):
             world.invariants.sizes.check_record(f"snapshot {name}", uuid, record)
             if record["disk_gb"] != copy.size_gb:
                 raise Violation("a recorded size was never true", f"the file of {name} has {copy.size_gb} GiB")
@@ -113,6 +115,7 @@ class Contents:
         params = json.loads(operation["params"] or "{}")
         history = self._world.node_with(operation["node_id"]).host.history(uuid) or ("no disk",)
         method = params.get("method", operation["kind"])
+        keeps_root = "disks" in params and params["disks"][0]["fate"] == "kept"
         if operation["kind"] == "evacuate":
             self._check_as_announced(operation, params)
         if operation["kind"] == "restore":
@@ -122,7 +125,7 @@ class Contents:
             is_right = installed(history) == self.snapshots[params["snapshot"]].history
         elif method == "create" and uuid in self.asked_for:
             is_right = installed(history) == self.snapshots[self.asked_for[uuid]].history
-        elif method in {"create", "rebuild"}:
+        elif method == "create" or (method == "rebuild" and not keeps_root):
             is_new = method == "create" or history[0] not in self._origins[uuid]
             is_right = is_new and history[0].startswith("blank ") and installed(history) is None
         elif method == "fork":

@@ -15,10 +15,11 @@ GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     WHERE i.state IN ('running', 'stopped')"""
 # The operations that may have given up the data of a disk. The row of an open one differs at each step.
-DESTROYERS = """SELECT uuid, COALESCE(finished_at, -?) FROM operations WHERE instance_uuid = ? AND (
-    (kind = 'remove_disk' AND params ->> '$.disk.name' = ? AND (step = 'change' OR state = 'done'))
+DESTROYERS = """SELECT uuid, COALESCE(finished_at, -?1) FROM operations WHERE instance_uuid = ?2 AND (
+    (kind = 'remove_disk' AND params ->> '$.disk.name' = ?3 AND (step = 'change' OR state = 'done'))
     OR (kind = 'restore' AND (step = 'replace' OR state = 'done'))
-    OR (params ->> 'method' IN ('rebuild', 'restore') AND state = 'done'))"""
+    OR (params ->> 'method' IN ('rebuild', 'restore') AND state = 'done' AND NOT EXISTS (
+        SELECT 1 FROM json_each(params, '$.disks') WHERE value ->> 'name' = ?3 AND value ->> 'fate' = 'kept')))"""
 
 
 class DataDisks:

@@ -17,6 +17,7 @@ from tests.overlap.violation import Violation
 MISSING = ("missing",)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
     WHERE kind = 'evacuate' AND state = 'done' AND params ->> 'method' IN ('rebuild', 'restore')
+        AND params ->> '$.disks[0].fate' IS NOT 'kept'
     GROUP BY instance_uuid"""
 UNPROTECTED = """SELECT name FROM instances i WHERE protected AND (state IN ('deleting', 'deleted') OR EXISTS (
     SELECT 1 FROM operations WHERE instance_uuid = i.uuid

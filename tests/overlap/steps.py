@@ -277,7 +277,8 @@ def delete_snapshot(world, source):
 @step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
 def damage(world, source, how):
     """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
-    path = DiskSnapshotStore(world.ctx.settings).folder / _snapshot(world, source).uuid / file_name("disk")
+    found = _snapshot(world, source)
+    path = DiskSnapshotStore(world.ctx.settings).folder / found.uuid / file_name(found.part_of(found.disks[-1].name))
     require(path.exists())
     content = path.read_bytes()
     if how == "altered":

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.services.tasks import evacuate
+from fleet.services.tasks import evacuation_verdicts
 from tests.overlap.hosts import Host
 from tests.overlap.runs import play, simulated_world, take
 from tests.overlap.settling import settle_and_check
@@ -40,7 +40,7 @@ def test_a_restart_that_the_dry_run_could_have_announced_is_noticed(monkeypatch)
         for line in ("node n1 2 nfs", "create a", "run n1 a.create", "node n2 2 nfs", "power_off n1"):
             take(world, line)
         with monkeypatch.context() as patch:
-            patch.setattr(evacuate, "disk_survives", lambda *_: False)
+            patch.setattr(evacuation_verdicts, "surviving_pools", lambda *_: frozenset())
             take(world, "evacuate n1 rebuild")
         take(world, "lead")
         take(world, "lead")

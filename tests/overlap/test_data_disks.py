@@ -102,7 +102,7 @@ def test_disks_match_the_list_after_a_fence(world, kind, call, storage):
 def test_unconfirmed_disk_is_not_copied_before_its_repair(world):
     create(world)
     do(world, f"power a stop; run n1 a.stop; add_disk a new; {FENCE}; power_on n1")
-    do(world, "run n1 comparison; reconcile returned")
+    do(world, "run n1 comparison; reconcile returned; run n1 a.stop")
 
     for line in ("migrate a n2", "snapshot a", "fork a b", "resize_disk a new"):
         with pytest.raises(Conflict, match="disk new ended without a report"):

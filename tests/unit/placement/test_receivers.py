@@ -6,7 +6,7 @@ import pytest
 
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.node import NodeAbilities
-from fleet.placement.moves.receivers import Way, disk_survives, receivers
+from fleet.placement.moves.receivers import Way, receivers, surviving_pools
 
 REAL = NodeAbilities(
     node_id=1,
@@ -51,6 +51,6 @@ def test_receivers(source, way, expected):
 
 
 def test_disk_survives_only_if_another_node_sees_it():
-    assert disk_survives(REAL, NODES)
-    assert not disk_survives(REAL, [REAL, SIMULATED])
-    assert not disk_survives(SIMULATED, NODES)
+    assert surviving_pools(REAL, NODES, ["default", "bulk"]) == {"default"}
+    assert not surviving_pools(REAL, [REAL, SIMULATED], ["default"])
+    assert not surviving_pools(SIMULATED, NODES, ["default"])
