@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,7 +76,7 @@ class LibvirtNode:
 
 @contextmanager
 def libvirt_node(
-    packages: Path, *, database_url: str = "", settings: Mapping[str, str] | None = None
+    packages: Path, *, database_url: str = "", settings: Mapping[str, str] | None = None, worker: Sequence[str] = ()
 ) -> Iterator[LibvirtNode]:
     """Run a libvirt node for the duration of the block, then clean up. `settings` override those of the node."""
     # The path of libvirt's socket has at most 107 bytes.
@@ -89,7 +89,7 @@ def libvirt_node(
         log_level="warning",
     )
     try:
-        with plane, joined_node(plane, packages, folder / NODE, settings or {}) as node:
+        with plane, joined_node(plane, packages, folder / NODE, settings or {}, worker) as node:
             yield node
     finally:
         shutil.rmtree(folder)
@@ -97,13 +97,15 @@ def libvirt_node(
 
 @contextmanager
 def joined_node(
-    plane: LocalControlPlane, packages: Path, state: Path, settings: Mapping[str, str]
+    plane: LocalControlPlane, packages: Path, state: Path, settings: Mapping[str, str], worker: Sequence[str] = ()
 ) -> Iterator[LibvirtNode]:
-    """Run a node that has the name of its folder `state`."""
+    """Run a node that has the name of its folder `state`. `worker` replaces the command `sf-worker`."""
     caller = plane.client()
     caller.request("POST", "/nodes", {"name": state.name, "backend": "libvirt"})
     config = _configure(plane, state, caller.request("POST", f"/nodes/{state.name}/token")["token"], settings)
     services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
+    if worker:
+        services[state / "sf-worker.log"] = [*worker, "--config", str(config)]
     host = LibvirtHost(packages, state, services)
     node = LibvirtNode(plane, host, caller)
     try:

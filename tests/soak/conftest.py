@@ -9,7 +9,7 @@ __all__ = ["host_packages", "hosts_folder"]
 
 
 @pytest.fixture
-def trial(request, tmp_path):
+def trial(request):
     request.getfixturevalue("host_packages")
-    with shared_storage_trial(tmp_path) as running:
+    with shared_storage_trial(request.getfixturevalue("hosts_folder")) as running:
         yield running

@@ -5,7 +5,7 @@ import pytest
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
 from tests.support.numbered_blocks import NumberedBlocks
-from tests.support.trial import SECONDS_MAX, TrialGuest
+from tests.support.trial import SECONDS_MAX
 
 pytestmark = pytest.mark.timeout(1800)
 DISKS = ("shared", "local")
@@ -54,7 +54,7 @@ def fork(trial, blocks):
     trial.fleet("instance fork db --name twin --wait")
     after = blocks.advance()
 
-    assert before <= NumberedBlocks(TrialGuest(trial, "twin").run, DISKS).moment() < after
+    assert before <= NumberedBlocks(trial.guest("twin").run, DISKS).moment() < after
     trial.fleet("instance delete twin --wait")
 
 
@@ -84,7 +84,12 @@ def evacuate(trial, db, blocks, moment):
     web_written = web_blocks.advance()
 
     assert power_switch.switch(trial.state, "host-b", on=False)
-    wait_until(lambda: trial.fleet("node show host-b")["state"] == "missing", seconds=SECONDS_MAX, what="the outage")
+    wait_until(
+        lambda: trial.fleet("node show host-b")["state"] == "missing",
+        seconds=SECONDS_MAX,
+        what="the outage",
+        poll_seconds=3,
+    )
     trial.fleet("node evacuate host-b --fenced --restore --wait")
     db.connect()
     web.connect()
