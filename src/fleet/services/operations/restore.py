@@ -31,6 +31,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations import undo
+from fleet.services.operations.data_disks import end_as_read
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
     GONE,
@@ -259,9 +260,13 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
 @operation_call("restore.failed", OperationKind.RESTORE)
 def failed(operation: HeldOperation, error: Text, guest: GuestInfo | None, *, is_in_doubt: bool) -> WorkResult:
     operation.require_charge()
-    if not is_in_doubt:  # the disks are untouched, and so is their descent
-        undone = undo.disks_before_restore(operation.db, operation.leased)
-        return operation.end(*operation.ending(error), undone, step="")
+
+    def end_unchanged(instance: InstanceView) -> WorkResult:
+        undone = undo.disks_before_restore(operation.db, instance, operation.leased)
+        return operation.end(*operation.ending(error), undone, step="")  # without the step, the descent stays known
+
+    if not is_in_doubt:
+        return end_as_read(operation, end_unchanged)
     plan = Plan(disk_snapshot=LeavingRotation(operation.instance_uuid))
     if guest is not None:  # it says whether the disk has a base
         plan = replace(plan, changes=(operation.change(guest=facts_of(guest)),))

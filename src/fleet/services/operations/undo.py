@@ -55,11 +55,10 @@ def disk_as_before(db: Database, instance: InstanceView, operation: StoredOperat
     return disk_charges.plan_for(db, instance, change.undone_in(instance.data_disks), unconfirmed)
 
 
-def disks_before_restore(db: Database, operation: StoredOperation) -> Plan:
+def disks_before_restore(db: Database, instance: InstanceView, operation: StoredOperation) -> Plan:
     """Return the plan for a restore that has left all files as they were."""
     before = operation.params.get(DISKS_BEFORE)
-    instance = instances.get(db, operation.instance_uuid) if before else None
-    if before is None or instance is None or instance.state is InstanceState.DELETED:
+    if before is None or instance.state is InstanceState.DELETED:
         return Plan()
     sizes_gb = before["sizes_gb"]
     disks = [replace(disk, size_gb=sizes_gb[disk.name]) for disk in instance.data_disks if disk.name in sizes_gb]
@@ -98,7 +97,10 @@ def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None
 
 
 def restore(db: Database, operation: OperationView, why: str) -> Plan | None:
-    return None if operation.was_leased else disks_before_restore(db, operation)
+    instance = instances.get(db, operation.instance_uuid)
+    if operation.was_leased or instance is None:
+        return None
+    return disks_before_restore(db, instance, operation)
 
 
 def migrate(db: Database, operation: OperationView, why: str) -> Plan | None:
