@@ -32,7 +32,7 @@ def points_of(kind, call):
 ADD = points_of("add_disk", "add_disk")
 RESIZE = points_of("resize_disk", "resize_disk")
 REMOVE = ["worker_after_hypervisor_release_disk", *points_of("remove_disk", "remove_disk")]
-RESTORE = points_of("restore", "replace_disk")
+RESTORE = ["worker_after_restore_mark", *points_of("restore", "replace_disk")]
 HOT_PLUG_EVENTS = "/sys/firmware/acpi/interrupts/gpe01"
 
 

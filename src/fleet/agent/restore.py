@@ -43,6 +43,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 
 def _mark_replacing(attempt: OperationAttempt) -> None:
     attempt.call(restore.replacing, attempt.lease_seconds)
+    attempt.fault("worker_after_restore_mark")
 
 
 def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: DiskSnapshot | None) -> None:

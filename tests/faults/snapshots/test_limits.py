@@ -52,9 +52,9 @@ def copies(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     ends = []
     copy_out = SimulatedHypervisor.copy_out
 
-    def noted(*arguments):
+    def noted(*arguments, **options):
         ends.append("stopped")
-        copy = copy_out(*arguments)
+        copy = copy_out(*arguments, **options)
         ends[-1] = "complete"
         return copy
 

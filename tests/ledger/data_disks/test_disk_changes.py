@@ -1,6 +1,7 @@
 """Data disks from their routes to a simulated node. `tests/overlap` has the changes that other work interrupts."""
 
 from dataclasses import asdict, replace
+from uuid import uuid4
 
 import pytest
 
@@ -10,9 +11,11 @@ from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.hypervisor.simulated_state import read_state
 from fleet.ledger.checks.verify import verify
+from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.disks import Disk
+from fleet.model.resources import Amounts
 from fleet.model.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
 from fleet.services.operations.disk_requests import AddDisk, change_disk
@@ -163,6 +166,15 @@ def test_hard_claim_refuses_a_growth(site):
     site.call("PATCH", "/disks/data", 403, size_gb=12, dry_run=True)
     assert "nodes_with_room" not in site.call("PATCH", "/disks/data", 403, size_gb=12)
     site.call("PATCH", "/disks/data", size_gb=11)
+
+
+def test_quota_on_a_pool_refuses_an_add(site):
+    site.configure("CLAIM_ENFORCEMENT", "hard")
+    limits = Amounts(2, 1024, 13)
+    claim_grants.grant(site.db, fleet_setup.NAMESPACE, limits, 3600, uuid=str(uuid4()), resources={"pool/bulk": 25})
+
+    site.call("POST", "/disks", 403, name="logs", size_gb=6, pool="bulk")
+    site.call("POST", "/disks", name="logs", size_gb=5, pool="bulk")
 
 
 def test_growth_that_no_other_node_could_restart_is_refused(site):
