@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from typing import Any, NoReturn
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import fakeredis
 import pytest
@@ -27,7 +27,7 @@ from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.contract import Abilities, DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
-from fleet.ledger.capacity import release
+from fleet.ledger.capacity import disk_charges, release
 from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
@@ -60,7 +60,7 @@ from fleet.services.operations import attach, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
-from fleet.services.operations.disk_requests import AddDisk, change_disk
+from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.power import change_power
@@ -364,6 +364,30 @@ def resized(db: Database, ctx: Context, folder: Path) -> None:
     GuestWatcher(NodeScope(ctx.database, ctx), "good", hypervisor).poll()
 
 
+def disks_changed(db: Database, ctx: Context, folder: Path) -> None:
+    hypervisor = SimulatedHypervisor(folder / "disks.json")
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    made = created(ctx, {"placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    for wanted in (AddDisk(Disk("a", 1)), UpdateDisk("a", 2), UpdateDisk("a", snapshot=False), RemoveDisk("a")):
+        change_disk(ctx, made.uuid, None, wanted)
+        finish_operations(db, worker, made.uuid)
+
+    fleet_setup.applied(db, disk_charges.plan_for(db, instances.get(db, made.uuid), [Disk("b", 1)], ["b"]))
+    GuestWatcher(NodeScope(db, ctx), "good", hypervisor).poll()
+    finish_operations(db, worker, made.uuid)
+
+    with patch.object(SimulatedHypervisor, "add_disk", return_value=False):  # it always has a port
+        carry_out(worker, change_disk(ctx, made.uuid, None, AddDisk(Disk("c", 1))).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+
+
+def pool_went_offline(db: Database) -> None:
+    fleet_setup.register(db, "pooled")
+    for cause in ("it is not mounted", ""):
+        fleet_setup.publish(db, "pooled", cpus=1, storage_pools={"bulk": {"offline": cause}})
+
+
 def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
     made = created(ctx)
     settled(db, made)
@@ -540,6 +564,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: used(db, ctx),
         lambda: update(ctx, created(ctx).uuid, placement={"labels": {"on": "none"}}, force=True),
         lambda: resized(db, ctx, tmp_path),
+        lambda: disks_changed(db, ctx, tmp_path),
         lambda: disturbed(ctx),
         lambda: forked_and_slept(db, ctx, tmp_path),
         lambda: changed_on_its_node(db, ctx, tmp_path),
@@ -553,6 +578,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: fenced(db, ctx, tmp_path),
         lambda: attached(db),
         lambda: equipped(db, tmp_path),
+        lambda: pool_went_offline(db),
     ]
     for part in parts:
         part()
