@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 from collections.abc import Iterator
 from types import ModuleType
 
@@ -12,6 +13,9 @@ from tests.lab.kept import kept_lab
 from tests.lab.lab import Lab
 
 DENIALS = "journalctl --quiet --output=cat _TRANSPORT=kernel _TRANSPORT=audit | grep 'apparmor=\"DENIED\"' || true"
+# When a snapshot's first disk is released, libvirt rewrites the profile without the scratch files of the others. QEMU
+# tries to reopen each read-only just before it closes it, and ignores the failure.
+HARMLESS_DENIAL = re.compile(r'operation="open" .*\.scratch\.qcow2" .* requested_mask="r" ')
 
 
 class RunningLab(contextlib.ExitStack):
@@ -58,4 +62,5 @@ def lab(request: pytest.FixtureRequest, running_lab: RunningLab) -> Iterator[Lab
     yield lab
     lab.fleet("ctl verify-ledger")
     for machine in lab.hypervisors.values():
-        assert machine.run(DENIALS) == ""
+        denials = machine.run(DENIALS).splitlines()
+        assert [denial for denial in denials if not HARMLESS_DENIAL.search(denial)] == []

@@ -71,6 +71,7 @@ def test_fork_and_restore_show_one_moment(lab, db):
     blocks.start(before)
 
     lab.complete("snapshot create db --name midway")
+    assert lab.server.run("find /srv/nfs-1 /srv/nfs-2 -name '*.scratch.*' -o -name '.nfs*'") == ""
     with deleted_afterwards(lab, "twin"):
         lab.complete("instance fork db --name twin")
         after = blocks.stop()
