@@ -14,7 +14,7 @@ from fleet.model.input_errors import Findings, invalid, kind_of, path_part, show
 from fleet.model.labels import is_label
 from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY
 from fleet.model.spelling import did_you_mean, nearest
-from fleet.model.supply import Holding, Need, totals_of
+from fleet.model.supply import Holding, totals_of
 
 REQUESTED_MAX: Final = 16
 DECLARED_MAX: Final = 64  # on one node, and in one claim
@@ -138,10 +138,6 @@ def parse_pairs(pairs: Iterable[str], name_problem: NameCheck = _requested_name_
             raise ValueError(f"{name} is given twice")
         amounts[name] = int(digits)
     return amounts
-
-
-def needs_of(amounts: Mapping[str, int]) -> tuple[Need, ...]:
-    return tuple(Need(name, amount) for name, amount in amounts.items() if amount)
 
 
 def amounts_of(holdings: Iterable[Holding]) -> dict[str, int]:

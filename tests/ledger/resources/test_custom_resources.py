@@ -13,6 +13,7 @@ from fleet.ledger.records import events, instances, operations, waiting
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.model.resources import Amounts
+from fleet.model.supply import Need
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.explain import capacity, explain, explain_again
@@ -369,12 +370,13 @@ def test_older_worker_gets_no_custom_resources(db, ctx):
     assert created(ctx, licences(1, external=True)).node == "n1"
 
 
-def test_charge_that_follows_its_domain_keeps_its_resources(db, ctx):
+def test_charge_that_follows_its_domain_takes_resources_even_without_room(db, ctx):
     node(ctx, "n1", licence=2)
     uuid = running(ctx, licences(2)).uuid
     found_on = node(ctx, "n2", licence=1)
 
-    seen = AddCharge(instance_uuid=uuid, namespace=NAMESPACE, node_id=found_on, amounts=Amounts())
+    needs = (Need("licence", 2),)
+    seen = AddCharge(instance_uuid=uuid, namespace=NAMESPACE, node_id=found_on, amounts=Amounts(), resources=needs)
 
     assert observed_domains.record(db, seen, Plan())
     assert used(db) == {"n2": 2}

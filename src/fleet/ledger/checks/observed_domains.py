@@ -19,7 +19,6 @@ from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.model.admission import Admitted
-from fleet.model.custom_resources import amounts_of, needs_of
 from fleet.model.disks import Disk, disks_from_json
 from fleet.model.domain import ComparedNode
 from fleet.model.hardware import Assignment
@@ -145,7 +144,7 @@ def report(db: Database, node_id: int, differences: Mapping[str, str], new_event
 def record(db: Database, seen: Growth, rows: Plan) -> bool:
     """Charge an instance to the node that has its domain, together with `rows`. Return whether that was written.
 
-    A charge on another node moves here, in its size and with its own resources unless others were seen.
+    A charge on another node moves here, in its size and with the resources that were seen.
     An open move is left to its operation.
     """
     uuid = seen.instance_uuid
@@ -162,7 +161,6 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
             amounts=old.amounts,
             held=old.amounts,
             gpus=old.gpus,
-            resources=seen.resources or needs_of(amounts_of(old.holdings)),
             sleepy=old.sleepy,
         )
     payload = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
