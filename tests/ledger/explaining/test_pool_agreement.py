@@ -6,7 +6,8 @@ from decimal import Decimal
 
 import pytest
 
-from fleet.ledger.nodes import node_registry, samples, snapshots
+from fleet.ledger.capacity import charges
+from fleet.ledger.nodes import node_registry, samples, snapshots, supplies
 from fleet.ledger.records import decisions, instances
 from fleet.model.admission import Admitted
 from fleet.model.disks import Disk
@@ -64,11 +65,24 @@ def random_fleet(ctx, draw):
     return {f"n{number}": node(ctx, f"n{number}", **pools) for number, pools in enumerate(offered)}
 
 
+def outgrown_by_peers(db, node_ids):
+    """Yield the nodes with disks in a shared pool that a node with a higher limit has filled beyond theirs."""
+    offered = supplies.of_nodes(db, list(node_ids.values()))
+    within_a_limit = {supply.shared for own in offered.values() for supply in own if supply.used <= supply.total}
+    for name, node_id in node_ids.items():
+        held = {holding.shared for charge in charges.with_holdings(db, node_id) for holding in charge.holdings}
+        exceeded = {
+            supply.shared for supply in offered.get(node_id, ()) if supply.shared and supply.used > supply.total
+        }
+        if held & exceeded & within_a_limit:
+            yield name
+
+
 @pytest.mark.parametrize("seed", range(sized(4, soak=200)))
 def test_count_dry_run_and_remedies_agree_with_creates(db, seed):
     draw = random.Random(seed)
     ctx = placement_setup.context(db)
-    random_fleet(ctx, draw)
+    node_ids = random_fleet(ctx, draw)
     request = request_with(random_disks(draw))
     counted = capacity(ctx, NAMESPACE, request)
     names = {need.name for need in request.needs}
@@ -90,6 +104,7 @@ def test_count_dry_run_and_remedies_agree_with_creates(db, seed):
         if remedy.by == "caller":
             assert explain(ctx, NAMESPACE, changed(request, remedy)).remedies is None
     assert replay_last(db, 100).differing == {}
+    fleet_setup.assert_exact(db, over_limit=outgrown_by_peers(db, node_ids))
 
 
 @pytest.mark.parametrize("seed", range(sized(4, soak=200)))
@@ -109,6 +124,7 @@ def test_stage_and_guard_agree_on_each_destination(db, seed):
             assert isinstance(outcome, Admitted) == (name in ranked), (name, request.data_disks, outcome)
             if isinstance(outcome, Admitted):
                 fleet_setup.abort(db, made.uuid, "only a try")
+    fleet_setup.assert_exact(db, over_limit=outgrown_by_peers(db, node_ids))
 
 
 def test_unknown_pool_is_invalid_everywhere(db):
@@ -222,3 +238,12 @@ def test_batch_shares_a_ranking_until_a_shared_pool_is_full(db):
     assert {recent.size["disk_gb"] for recent in decisions.recent_creates(db, since_us=0, limit=4)} == {5}
     snapshot.update_records(next(snapshots.everything(db)).records)
     assert not len(snapshot.supplies_changed_since(0))  # or each stored decision would list all nodes of the pool
+
+
+@pytest.mark.parametrize("size_gb", [0, 20])
+def test_only_a_node_with_disks_in_a_shared_pool_exceeds_its_limit(db, size_gb):
+    ctx, _ = fleet_with_guests(db, (30, "nfs"), (size_gb, "nfs"))
+    fleet_setup.assert_exact(db)
+
+    node(ctx, "n0", bulk=(size_gb, "nfs"))
+    fleet_setup.assert_exact(db, over_limit=["n0"])

@@ -139,5 +139,12 @@ def _over_limit(conn: Connection) -> Iterator[OverLimit]:
             limit = row[f"limit_{name}"]
             if limit is not None and used > limit:
                 yield OverLimit(row["name"], name, used, limit)
-    for supply in SUPPLIES_OVER.run(conn):
+    for supply in SUPPLIES_OVER.run(conn).all():
+        if pool_of(supply.name) and not _holds(conn, supply.node_id, supply.name):
+            continue  # all use of this shared pool is that of other nodes, which have their own limits
         yield OverLimit(supply.node, f"{supply.name} {supply.part}".strip(), supply.used, supply.total)
+
+
+def _holds(conn: Connection, node_id: int, resource: str) -> bool:
+    held = charges.with_holdings(conn, node_id)
+    return any(holding.name == resource for charge in held for holding in charge.holdings)
