@@ -84,7 +84,7 @@ def test_node_stays_active_takes_no_guest_loses_no_disk_and_recovers(rig: Rig, h
 
         delete = delete_instance(rig.context, guest.uuid, None).operation_id
         eventually(lambda: rig.operation(delete).lease_number > 1, "the delete is tried again")
-        assert rig.operation(delete).error == f"waits for its node's storage: {problem}"
+        assert rig.operation(delete).error == "waits for its node's storage: storage nfs is offline"
         assert (rig.instances_folder / guest.uuid / "disk.raw").exists()
         row = node().row
         assert (node().state, row.limits.disk_gb, row.used.disk_gb) == ("active", limit_gb, 1)

@@ -25,7 +25,7 @@ DISKS = [{"name": "data", "size_gb": 10, "pool": "bulk"}]
 
 
 def offline(pool: str) -> None:
-    raise StorageOffline(f"pool {pool} does not answer")
+    raise StorageOffline(f"pool {pool} at /srv/disks at rest does not answer")
 
 
 def test_only_guests_with_a_disk_in_the_pool_wait(site: Outage) -> None:
@@ -39,7 +39,8 @@ def test_only_guests_with_a_disk_in_the_pool_wait(site: Outage) -> None:
     assert site.carry_out(stop.operation_id, require_pool=offline) is WorkResult.DONE
     delete = delete_instance(site.context, guest.uuid, None).operation_id
     assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
-    assert site.operation(delete).error == "waits for its node's storage: pool bulk does not answer"
+    assert site.operation(delete).error == "waits for its node's storage: pool bulk is offline"
+    assert "/srv" not in str(events.listing(site.db, "instance", guest.uuid))
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,9 @@ def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
 
 @operation_call("operation.wait_for_storage", *OperationKind)
 def wait_for_storage(operation: HeldOperation, problem: Text) -> WorkResult:
-    return _wait(operation, WAITS_FOR_STORAGE, problem)
+    """Tenants read the error, so `SUBJECT at PATH CAUSE` keeps only its subject. The node's events have the rest."""
+    subject, _, path_and_cause = problem.partition(" at ")
+    return _wait(operation, WAITS_FOR_STORAGE, f"{subject} is offline" if path_and_cause else problem)
 
 
 def current_wait(operation: HeldOperation) -> str:
