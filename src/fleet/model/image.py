@@ -39,6 +39,11 @@ class Image:
     def files(self) -> tuple[ImageFile, ...]:
         return (self.file,) if self.initrd is None else (self.file, self.initrd)
 
+    @property
+    def has_file(self) -> bool:
+        """The image of an imported disk has none. It only says how the guest boots."""
+        return bool(self.file.size_bytes or self.file.url)
+
 
 def without_queries(text: str) -> str:
     """Remove the query of each URL in a text for tenants. It may be a signature or a token."""

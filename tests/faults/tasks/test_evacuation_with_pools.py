@@ -84,6 +84,8 @@ def test_guest_with_reachable_disks_restarts_whatever_the_options(site: Outage) 
     site.publish("n3", **files.metrics("n3", offline="fast"))
     move = foreseen(site, restore=True, rebuild=True)
     assert (move.state, fates(move)) == ("waiting", ["kept", "kept"])
+    assert "Its disk data may come back empty" in move.details["data_lost"]
+    assert ["empty" in disk["data_lost"] for disk in move.details["disks"]] == [False, True]
     assert fence_findings.find(site.context, nodes.get(site.db, "n1")).stuck_guests
 
     site.publish("n3", **files.metrics("n3"))

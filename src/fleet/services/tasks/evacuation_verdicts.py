@@ -6,12 +6,12 @@ from typing import Any, Final, NamedTuple
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import disk_snapshots, operations
+from fleet.ledger.records import disk_snapshots, images, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import disk_fates
 from fleet.model.disk_fates import Fate, Fates
 from fleet.model.disk_snapshot import DiskSnapshot
-from fleet.model.disks import Disk
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeAbilities
@@ -34,6 +34,7 @@ CHOOSE: Final = "--snapshot INSTANCE=SNAPSHOT chooses one"
 UNKNOWN_DESCENT: Final = (
     "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
 )
+_MAY_BE_BLANK: Final = "may come back empty: the node had not confirmed a change, so a missing file is made anew."
 _LOST_BY_FATE: Final = {
     Fate.KEPT: "Nothing: it stays as it is.",
     Fate.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
@@ -51,13 +52,19 @@ class Verdict(NamedTuple):
     why: str = ""
     details: Mapping[str, Any] = {}  # further fields of its move
     fates: Fates = MappingProxyType({})  # empty if it has no disks to lose
+    unconfirmed: Collection[str] = ()  # the names of kept disks whose files may be missing
 
     def as_details(self) -> dict[str, Any]:
         details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
         if disk_fates.data_disks_of(self.fates):
             entries = disk_fates.to_json(self.fates)
-            details["disks"] = [{**entry, "data_lost": _LOST_BY_FATE[entry["fate"]]} for entry in entries]
+            details["disks"] = [
+                {**entry, "data_lost": self._lost_on(entry["name"], entry["fate"])} for entry in entries
+            ]
         return details
+
+    def _lost_on(self, disk_name: str, fate: Fate) -> str:
+        return f"It {_MAY_BE_BLANK}" if disk_name in self.unconfirmed else _LOST_BY_FATE[fate]
 
 
 def as_announced(verdict: Verdict, announced: Mapping[str, Any]) -> Verdict:
@@ -115,10 +122,13 @@ def verdict_on(
             verdict = _verdict_without_disk(ctx, task, instance, reachable, Verdict(LOST, stranded, fates=untouched))
         else:
             intact = "Its disks are intact." if instance.data_disks else "Its disk is intact."
+            if instance.unconfirmed_disks:
+                intact = "Its disks are reachable."
             verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {intact}", fates=untouched)
         if reachable and task.details["rebuild"] and not has_arrived and _may_have_left(ctx, node, instance):
             data_lost = f"{verdict.data_lost} {LOST_IN_DOUBT}" if unreachable else LOST_IN_DOUBT
             verdict = verdict._replace(data_lost=data_lost)
+    verdict = _with_unconfirmed_disks(instance, verdict)
     return _with_devices(ctx, task, instance, verdict, memory)
 
 
@@ -137,6 +147,15 @@ def _named(instance: InstanceView, disks: Sequence[Disk]) -> str:
         return "disk"
     noun = "disks" if len(disks) > 1 else "disk"
     return f"{noun} {', '.join(disk.name for disk in disks)}"
+
+
+def _with_unconfirmed_disks(instance: InstanceView, verdict: Verdict) -> Verdict:
+    disks = [disk for disk in disk_fates.having(verdict.fates, Fate.KEPT) if disk.name in instance.unconfirmed_disks]
+    if not disks or verdict.action == LOST:
+        return verdict
+    others = verdict.data_lost.removeprefix(NOTHING).strip()
+    data_lost = f"{others} Its {_named(instance, disks)} {_MAY_BE_BLANK}"
+    return verdict._replace(data_lost=data_lost, unconfirmed=[disk.name for disk in disks])
 
 
 def _with_devices(ctx: Context, task: Task, instance: InstanceView, verdict: Verdict, memory_lost: str) -> Verdict:
@@ -176,9 +195,12 @@ def _verdict_without_disk(
     if ancestor is not None:
         advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
         if ancestor.snapshot.instance_uuid != instance.uuid:
-            advice = f"--restore uses {_of_another_instance(ancestor.snapshot)}"
+            advice = f"--restore uses {_of_other_origin(ancestor.snapshot)}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
+    if DEFAULT_POOL not in reachable and _is_imported(ctx, instance):
+        problem += ", and an imported root disk has no image to rebuild it from"
+        return lost._replace(why=f"{problem}; {advice}" if advice else problem)
     if task.details["rebuild"]:
         unused = f" Note that {advice}." if advice else ""
         data_lost = "All its data: it gets a new disk from its image."
@@ -193,6 +215,11 @@ def _verdict_without_disk(
     return lost._replace(why=f"{lacking}{problem}; --rebuild {effect}")
 
 
+def _is_imported(ctx: Context, instance: InstanceView) -> bool:
+    image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
+    return image is not None and not image.has_file
+
+
 def _restoring(
     ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, fates: Fates, *, is_certain: bool
 ) -> Verdict:
@@ -202,7 +229,7 @@ def _restoring(
     if snapshot.instance_uuid == instance.uuid:
         data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
     else:
-        data_lost = f"All that is not in {_of_another_instance(snapshot)}, {age}."
+        data_lost = f"All that is not in {_of_other_origin(snapshot)}, {age}."
     if blank := disk_fates.having(fates, Fate.BLANK):
         data_lost += f" All data on its {_named(instance, blank)}, which the snapshot lacks."
         if Fate.RESTORED not in fates.values():
@@ -213,7 +240,9 @@ def _restoring(
     return Verdict(EvacuationMethod.RESTORE, data_lost, details=details, fates=fates)
 
 
-def _of_another_instance(snapshot: DiskSnapshot) -> str:
+def _of_other_origin(snapshot: DiskSnapshot) -> str:
+    if snapshot.is_imported:
+        return f"the imported snapshot {snapshot.name}"
     return f"snapshot {snapshot.name} of another instance, {snapshot.instance_name}"
 
 
