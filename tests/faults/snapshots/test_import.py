@@ -19,6 +19,7 @@ from fleet.services.disk_snapshots import catalogue, history, imports
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.new_instance import placement_request, with_image
+from fleet.services.tasks import evacuate
 from tests.faults import sites
 from tests.faults.disk_snapshots import listed, set_limit, store_of
 from tests.faults.sites import Outage
@@ -158,3 +159,24 @@ def test_import_into_a_deleted_namespace_leaves_nothing(site: Outage, tenant: Te
     assert tenant.finish(uuid).status_code == 404
     catalogue.tidy(site.context)
     assert (listed(site), store_of(site).uuids()) == ([], set())
+
+
+def test_repeated_upload_frees_the_space_of_the_finished_one(site: Outage, tenant: Tenant) -> None:
+    uuid = tenant.begin()["uuid"]
+    assert tenant.upload(uuid, "data").status_code == 204
+    imports.ImportUpload(site.context, listed(site)[0], "data").close()
+    assert store_of(site).incoming_uuids() == set()
+
+
+def test_evacuation_offers_no_rebuild_of_an_imported_root_disk(site: Outage, tenant: Tenant) -> None:
+    tenant.finish(tenant.begin()["uuid"])
+    created = create_instance(site.context, "ci", InstanceRequest(cpus=1, memory_mb=64, snapshot="moved"))
+    site.carry_out(created.operation_id)
+    node = site.instance(created.uuid).node
+    site.kill(node)
+
+    (move,) = evacuate.preview(site.context, node, rebuild=True).moves
+    assert move.details["action"] == "lost"
+    assert move.why.endswith("--restore uses the imported snapshot moved")
+    assert tenant.api.delete("/snapshots/moved").status_code == 204
+    assert evacuate.preview(site.context, node).moves[0].why.endswith("has no image to rebuild it from")

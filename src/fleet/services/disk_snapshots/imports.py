@@ -153,7 +153,7 @@ def find(db: Database, uuid: str, namespace: str | None) -> DiskSnapshot:
 
 
 class ImportUpload(Upload):
-    """It keeps its import alive, and ends an earlier upload of the same disk: only one of them has space reserved."""
+    """It keeps its import alive, and removes an earlier upload of the same disk: only one has space reserved."""
 
     def __init__(self, ctx: Context, snapshot: DiskSnapshot, disk_name: str) -> None:
         if snapshot.state is DiskSnapshotState.READY:
@@ -163,7 +163,7 @@ class ImportUpload(Upload):
         self._ctx = ctx
         self._renew(snapshot.uuid)
         store = DiskSnapshotStore(ctx.settings)
-        store.remove_unfinished_uploads(snapshot.uuid, part)
+        store.remove_uploads(snapshot.uuid, part, reserved.sha256)
         super().__init__(store, snapshot.uuid, part, reserved)
 
     @store_errors()

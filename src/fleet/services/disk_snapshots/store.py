@@ -182,9 +182,11 @@ class DiskSnapshotStore:
                 path.unlink(missing_ok=True)
 
     @store_errors()
-    def remove_unfinished_uploads(self, uuid: str, part: str) -> None:
+    def remove_uploads(self, uuid: str, part: str, sha256: str) -> None:
+        """The finished one goes last, because another may finish meanwhile."""
         for path in self._incoming.glob(f"{uuid}.*.{part}"):
             path.unlink(missing_ok=True)
+        self.upload_path(uuid, part, sha256).unlink(missing_ok=True)
 
     def _folder_of(self, uuid: str) -> Path:
         return fresh(self.folder / uuid)
