@@ -3,9 +3,13 @@
 import pytest
 
 from fleet.model.disks import Disk
+from fleet.model.errors import Conflict
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.resize import resize_instance
+from fleet.services.scheduling.place import Refusal
+from fleet.services.tasks import rebalance
 from tests.faults import sites
 from tests.faults.domains import ledger_state
 from tests.faults.pool_files import PoolFiles
@@ -72,3 +76,38 @@ def test_clean_up_spares_a_storage_that_the_guest_uses_under_another_name(site: 
     site.work()
     assert ("nfs", "logs") in files.contents
     assert ("n1/default", "root") not in files.contents
+
+
+@pytest.mark.parametrize("pool", ["default", "fast"])
+def test_guest_stays_while_a_pool_of_its_source_is_offline(site: Outage, pool: str) -> None:
+    files = PoolFiles(site)
+    uuid = files.create(DATA)
+    requested_earlier = move(site, uuid, "n2", steps=0)
+    metrics = files.metrics("n1", offline="fast")
+    if pool == "default":
+        metrics = files.metrics("n1") | {"storage_offline": "it hangs", "disk_total_gb": None}
+    site.publish("n1", **metrics, cpu_max_per_instance=1)
+    problem = f"pool {pool} is offline on node n1"
+
+    assert site.carry_out(requested_earlier) == "failed"
+    assert problem in site.operation(requested_earlier).error
+    site.work()
+    with pytest.raises(Conflict, match=problem):
+        move(site, uuid, "n2")
+    site.context.snapshots.refresh()
+    assert rebalance.preview(site.context).details["left_out"] == {"with an offline pool": 1}
+    assert isinstance(resize_instance(site.context, uuid, {"cpus": 2}), Refusal)
+
+
+def test_drain_waits_for_an_offline_pool_that_the_guest_uses(site: Outage) -> None:
+    files = PoolFiles(site)
+    files.create(DATA)
+    task = site.drain()
+    site.publish("n1", **files.metrics("n1", offline="fast"))
+    for _ in range(2):  # only the second try has a dry run
+        (waiting,) = site.step(task).moves
+        assert (waiting.state, waiting.attempts) == ("waiting", 0)
+        assert "pool fast is offline" in waiting.why
+
+    site.publish("n1", **files.metrics("n1", offline="bulk"))
+    assert site.run(task).state == "done"

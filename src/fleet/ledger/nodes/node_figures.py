@@ -8,8 +8,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.model import storage_pools
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import HUGE_PAGES_MB
+from fleet.model.sample import HUGE_PAGES_MB, storage_problem
 
 
 class Counters(NamedTuple):
@@ -94,8 +95,8 @@ SUPPLY_SUMS = Sql(f"""
     WHERE n.name > :after AND n.name <= :last AND n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0)
     GROUP BY n.name, r.name
 """)
-POOL_SAMPLES = Sql(f"""
-    SELECT n.name, JSON_EXTRACT(m.metrics, '$.{storage_pools.METRIC}') AS pools
+POOL_SAMPLES = Sql("""
+    SELECT n.name, m.metrics
     FROM nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.name IN :names AND n.state <> 'deleted'
 """)
 
@@ -131,14 +132,16 @@ def supply_sums(db: Database, after: str, last: str) -> dict[str, dict[str, tupl
     return sums
 
 
-def with_offline_pool(db: Database, pool: str, among: Sequence[str]) -> set[str]:
-    """Return those of the named nodes whose last sample says that the pool is offline."""
-    nodes = set()
+def offline_pools(db: Database, among: Sequence[str]) -> dict[str, set[str]]:
+    """Return for each of the named nodes the pools that are offline by its last sample."""
+    offline: dict[str, set[str]] = {node: set() for node in among}
     for row in POOL_SAMPLES.all(db, names=among) if among else ():
-        samples = storage_pools.pools_in({storage_pools.METRIC: json.loads(row["pools"] or "{}")})
-        if pool in samples and samples[pool].offline:
-            nodes.add(row["name"])
-    return nodes
+        metrics = json.loads(row["metrics"] or "{}")
+        samples = storage_pools.pools_in(metrics)
+        offline[row["name"]] = {pool for pool, sample in samples.items() if sample.offline}
+        if storage_problem(metrics):
+            offline[row["name"]].add(DEFAULT_POOL)
+    return offline
 
 
 def _counters(array: str | None) -> Counters | None:

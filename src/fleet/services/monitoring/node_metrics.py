@@ -51,7 +51,7 @@ def exposition(db: Database) -> list[bytes]:
             if pool := pool_of(resource):
                 # An offline pool has the limit 0, so the samples of the other nodes need no parsing.
                 suspects = [node for node, (total, _) in by_node.items() if total == 0]
-                offline = node_figures.with_offline_pool(db, pool, suspects)
+                offline = {node for node, pools in node_figures.offline_pools(db, suspects).items() if pool in pools}
                 column = Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
                 parts[column.name].append(_lines(column, list(by_node)))
         after = names[-1]

@@ -83,7 +83,11 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.migration_destinations import allowed_destinations, reported_abilities
+from fleet.services.operations.migration_destinations import (
+    allowed_destinations,
+    offline_pool_problem,
+    reported_abilities,
+)
 from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.node_queries import Copy, ask_variables, copy_on, take_console
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_confirmed
@@ -306,6 +310,8 @@ def _preparation(
     leased = operation.leased
     if operation.interruption():
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
+    if problem := offline_pool_problem(db, instance.node, instance.disks):
+        return operation.scope.call(abort, leased, problem)
     if is_blocked:
         return operation.wait_while(operation.is_blocked)
     if clean.is_in_the_way(db, reservation):

@@ -4,9 +4,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import abilities, node_registry
+from fleet.ledger.nodes import abilities, node_figures, node_registry
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features
+from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import Origin
 from fleet.model.node import NodeAbilities
@@ -28,6 +29,15 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
         raise Conflict(f"the instance is pinned to node {instance.pin}; {remedy}")
 
 
+def offline_pool_problem(db: Database, source: str | None, disks: Sequence[Disk]) -> str | None:
+    """A copy would wait for the pool, and could not be cancelled: only its source knows whether the guest has left."""
+    offline = node_figures.offline_pools(db, [source])[source] if source else set()
+    for disk in disks:
+        if disk.pool in offline:
+            return f"pool {disk.pool} is offline on node {source}; the instance can move when it is online again"
+    return None
+
+
 def allowed_destinations(
     ctx: Context,
     instance: InstanceView,
@@ -43,6 +53,8 @@ def allowed_destinations(
     if pin and node_registry.get(ctx.database, pin) is None:
         raise Conflict(f"the instance is pinned to node {pin}, which was removed; change or remove the pin")
     able = _destinations(ctx, instance, node or pin)
+    if problem := offline_pool_problem(ctx.database, instance.node, instance.disks):
+        raise Conflict(problem)
     if pin:
         able = [pin] if able is None or pin in able else []
     if among is None:

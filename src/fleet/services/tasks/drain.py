@@ -28,7 +28,7 @@ from fleet.services.inventory import nodes
 from fleet.services.operations import migrate, snapshot_schedule
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.migration_destinations import allowed_destinations
+from fleet.services.operations.migration_destinations import allowed_destinations, offline_pool_problem
 from fleet.services.operations.submit import require_confirmed
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
@@ -209,7 +209,7 @@ def _foresee(
     """Return the move as planned, waiting or failed, and the first of its choices that has room."""
     choices = _choices(ctx, task, move)
     move = replace(move, destination=None, operation_id=None)
-    why = _why_not_now(node, resident)
+    why = _why_not_now(ctx, node, resident)
     instance = None if why else steps.instance_to_move(ctx, task, resident.uuid)
     if instance:
         for among in choices:
@@ -233,7 +233,7 @@ def _foresee_group(
 ) -> tuple[list[Move], list[Leaver]]:
     """Return the group's unstarted moves as planned, waiting or failed, and those of them that could leave."""
     for move in group.unstarted:
-        why = _why_not_now(node, residents[move.instance_uuid])
+        why = _why_not_now(ctx, node, residents[move.instance_uuid])
         if why is not None:
             return _all_waiting(group, move, why), []
     leavers = []
@@ -283,8 +283,10 @@ def _all_waiting(group: Group, cause: Move, why: str) -> list[Move]:
     ]
 
 
-def _why_not_now(node: NodeView, resident: NodeResident) -> str | None:
-    return f"node {node.name} does not respond" if node.state is NodeState.MISSING else _why_busy(resident)
+def _why_not_now(ctx: Context, node: NodeView, resident: NodeResident) -> str | None:
+    if node.state is NodeState.MISSING:
+        return f"node {node.name} does not respond"
+    return _why_busy(resident) or offline_pool_problem(ctx.database, node.name, resident.disks)
 
 
 def _why_busy(resident: NodeResident) -> str | None:

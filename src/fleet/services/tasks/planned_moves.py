@@ -142,8 +142,9 @@ class Survey:
         if request.device_names:
             return "with devices"
         nodes = self._frame.nodes
-        offline = dict(nodes.attributes[nodes.index[instance.node or ""]].offline_pools)
-        if any(disk.pool in offline for disk in request.data_disks):
+        source = nodes.attributes[nodes.index[instance.node or ""]]
+        offline = dict(source.offline_pools)
+        if source.storage_problem or any(disk.pool in offline for disk in request.data_disks):
             return "with an offline pool"
         try:
             require_movable(instance)
