@@ -5,14 +5,19 @@ from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, WorkResult
 from fleet.services.operations import delete
+from fleet.storage_folder import StorageOffline
+from fleet.telemetry import get_logger, logged_errors
+
+_log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
     leased = attempt.leased
     uuid = attempt.instance_uuid
-    job = attempt.begin(delete.begin)
+    job = attempt.begin(delete.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
+    _require_storage(attempt)
     pools = job.pools if job else [DEFAULT_POOL]
     attempt.fault("worker_before_hypervisor_delete")
     try:
@@ -24,3 +29,13 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return attempt.call(delete.failed, error.detail)
     attempt.fault("worker_after_hypervisor_delete")
     return attempt.settle(delete.done, kept)
+
+
+def _require_storage(attempt: OperationAttempt) -> None:
+    """A storage can stay offline for days. The files wait for it, but the guest must not run that long."""
+    try:
+        attempt.require_storage()
+    except StorageOffline:
+        with logged_errors(_log, "guest.not_stopped", instance_id=attempt.instance_uuid):  # the next try repeats it
+            attempt.driver.stop(attempt.instance_uuid, force=True)
+        raise

@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
+from fleet.model.domain import DomainState
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.pool_setting import PoolLocation
@@ -41,6 +42,16 @@ def test_only_guests_with_a_disk_in_the_pool_wait(site: Outage) -> None:
     assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
     assert site.operation(delete).error == "waits for its node's storage: pool bulk is offline"
     assert "/srv" not in str(events.listing(site.db, "instance", guest.uuid))
+
+
+def test_delete_stops_the_guest_before_it_waits(site: Outage) -> None:
+    site.publish("n1", storage_pools=POOLS)
+    guest = site.create("db", data_disks=DISKS)
+    site.carry_out(guest.operation_id)
+    delete = delete_instance(site.context, guest.uuid, None).operation_id
+
+    assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
+    assert site.states("n1") == {"db": DomainState.SHUT_OFF}
 
 
 @pytest.mark.parametrize(
