@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.ledger.records import descents, operations
+from fleet.ledger.records import descents, events, operations
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.task import Move
 from fleet.services.inventory import nodes
-from fleet.services.operations import displaced_disks
+from fleet.services.operations import clean, displaced_disks
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery import domain_audit, fencing, lost_node
@@ -184,3 +184,15 @@ def test_unfinished_create_needs_no_file_in_a_shared_pool(site: Outage) -> None:
     site.create(placement={"node": "n1"}, data_disks=as_stored([DATA, LOGS]))
     assert site.run(site.evacuate()).state == "done"
     assert by_disk(files) == dict.fromkeys(["root", "data", "logs"], "blank")
+
+
+def test_disks_that_stay_aside_after_a_delete_are_reported(site: Outage, files: PoolFiles) -> None:
+    lose_destination(site)
+    (clean_up,) = displaced_disks.open_clean_ups(site.db, files.uuid)
+    delete_instance(site.context, files.uuid, None)
+    files.revive("n1")
+
+    suffix = displaced_disks.recorded_in(clean_up).suffix
+    assert files.aside["nfs-2", "data", suffix] == "own"
+    assert f"fast/{files.uuid}.{suffix}" in str(events.listing(site.db, "node", "n1"))
+    assert clean.DISK_KEPT in str(events.listing(site.db, "instance", files.uuid))

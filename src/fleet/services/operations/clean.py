@@ -164,11 +164,15 @@ def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
 def _begin_put_back(operation: HeldOperation) -> Displacement | WorkResult:
     is_moving = migration.reservation(operation.db, operation.instance_uuid) is not None
     instance = operation.instance()  # read second, because the end of an evacuation changes both
+    displacement = displaced_disks.recorded_in(operation.leased)
     if instance is None or instance.state is not InstanceState.LOST:
-        return operation.end(OperationState.CANCELLED, "the instance is no longer lost")
+        # No node reports these folders, so a pool's name stands for its path.
+        folders = {f"{disk.pool}/{operation.instance_uuid}.{displacement.suffix}" for disk in displacement.set_aside}
+        kept = kept_events(operation, DISK_KEPT, path=", ".join(sorted(folders))) if folders else ()
+        return operation.end(OperationState.CANCELLED, "the instance is no longer lost", Plan(events=kept))
     if instance.node_missing or is_moving:
         return operation.wait("waits until no evacuation can use its disks", PUT_BACK_SECONDS)
-    return displaced_disks.recorded_in(operation.leased)
+    return displacement
 
 
 @operation_call("clean.done", OperationKind.CLEAN)

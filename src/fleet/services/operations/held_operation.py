@@ -175,7 +175,8 @@ class HeldOperation:
         """End the operation as FAILED or CANCELLED."""
         level = "error" if state is OperationState.FAILED else "info"
         event = self.event(f"operation {state}", level, kind=str(self.leased.kind), error=why)
-        self.commit(replace(plan or Plan(), events=(event,)), state, error=why, step=step)
+        plan = plan or Plan()
+        self.commit(replace(plan, events=(*plan.events, event)), state, error=why, step=step)
         return WorkResult(state)
 
     def interruption(self) -> Interruption | None:
