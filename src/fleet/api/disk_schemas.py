@@ -37,7 +37,8 @@ class DiskChangeAnswer(ResponseModel, json_schema_serialization_defaults_require
     operation_id: str | None = Field(description="null if nothing is left to do")
     disk: DataDiskAnswer
     needs_restart: bool | None = Field(
-        description="Whether the running guest has no free port, and so gets the disk at its next start or reboot. "
+        description="Whether the running guest has no free port, and so gets the disk only when fleet next starts "
+        "or reboots it; a reboot from inside the guest is not enough. "
         "null: not known yet; the operation then ends with the step `next_start` if that is so"
     )
     warnings: list[str] = Field([], description="Present if `SURVIVE` cannot protect the instance")

@@ -59,7 +59,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
 function progress(operation, { inDialog = true, kind = operation.kind }) {
   const { state, node, error } = operation;
   if (state === "done" && operation.step === "next_start")
-    return notice("warn", "The running guest cannot take the disk, so it gets it at its next start or reboot.");
+    return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
   if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".");
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));
