@@ -279,3 +279,29 @@ def test_disk_that_is_set_aside_outlasts_a_delete(nodes: list[Node]) -> None:
     b.driver.delete(UUID, pools=SPEC.pools)
 
     assert (Path(kept["shared"]).exists(), path_of(b, SHARED).exists()) == (True, False)
+
+
+@pytest.mark.parametrize("disk", [Disk("logs", 1), LOCAL], ids=lambda disk: disk.pool)
+def test_guest_does_not_leave_a_file_that_its_definition_lacks(nodes: list[Node], disk: Disk) -> None:
+    a, b = nodes
+    spec = replace(GUEST, data_disks=(disk,), starts=False)
+    a.driver.create(spec)
+    disk_changes.undefine(import_libvirt()[0], domain_on(a), disk.name)
+
+    with pytest.raises(HypervisorError, match=f"data.{disk.name}.qcow2 in pool {disk.pool} would not be copied"):
+        move(a, b, spec, frozenset(), running=False, pools=frozenset(spec.pools))
+
+    assert not a.driver.has_own_copy(UUID, disk.pool)
+
+
+def test_missing_file_of_a_defined_disk_is_not_replaced(nodes: list[Node]) -> None:
+    a, _ = nodes
+    a.driver.create(replace(SPEC, starts=False))
+    path_of(a, LOCAL).unlink()
+
+    with pytest.raises(HypervisorError, match="file of disk local is missing"):
+        a.driver.add_disk(UUID, LOCAL)
+    with pytest.raises(HypervisorError):
+        a.driver.grow_disk(UUID, "local", 2)
+
+    assert not path_of(a, LOCAL).exists()

@@ -79,7 +79,8 @@ def _take_back(attempt: OperationAttempt, change: DiskChange) -> bool:
     uuid = attempt.instance_uuid
     with suppress(HypervisorError):
         if change.previous_size_gb is not None:
-            return attempt.driver.disk_sizes().get(uuid, {}).get(change.disk.name) == change.previous_size_gb
+            size_gb = attempt.driver.disk_sizes().get(uuid, {}).get(change.disk.name)
+            return size_gb in {0, change.previous_size_gb}  # no change takes the file of a disk that is still defined
         may_hold_data = attempt.leased.step == CHANGING_STEP and _is_defined(attempt, change.disk)
         if not may_hold_data:
             attempt.renew_lease()

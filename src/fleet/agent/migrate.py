@@ -72,6 +72,7 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         attempt.instance_uuid,
         job.landing or MigrationEndpoint(uri=""),
         running=job.running,
+        pools=frozenset(attempt.leased.pools),
         shared_pools=job.shared_pools,
         progress=attempt.progress,
         cancelled=lambda: job.landing is None or attempt.cancelled(),

@@ -191,6 +191,7 @@ class MigrationSpec:
     uuid: str
     landing: MigrationEndpoint
     running: bool = True  # False: the guest arrives paused, and the destination must stop it
+    pools: frozenset[str] = frozenset()  # in which the ledger has disks; the definition may have lost one
     shared_pools: frozenset[str] = frozenset()  # the same storage on both nodes, so their disks are not copied
     progress: Progress = no_progress
     cancelled: Cancelled = never
@@ -388,6 +389,7 @@ class Hypervisor(Protocol):
     def add_disk(self, uuid: str, disk: Disk) -> bool:
         """Give the domain a data disk, blank unless its file exists. False: the guest gets it at its next start.
 
+        REFUSED if the domain has the disk already and its file is missing.
         Like the next three methods, it is REFUSED if it would change a saved guest, whose memory has the old devices.
         """
 

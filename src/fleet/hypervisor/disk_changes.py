@@ -21,11 +21,12 @@ from fleet.hypervisor import marks
 from fleet.hypervisor.contract import file_errors, refused
 from fleet.hypervisor.disk_files import allows_direct_io, is_blank, write_blank
 from fleet.hypervisor.disk_ports import has_free_port
-from fleet.hypervisor.disk_rules import asleep, disk_in_use, lacks_disk
+from fleet.hypervisor.disk_rules import asleep, disk_in_use, lacks_disk, lacks_file
 from fleet.hypervisor.disk_sizes import whole_gb
 from fleet.hypervisor.disk_xml import DiskFile, disk_files_in, drop_disk, element_of, list_disks, listed_disks, put_disk
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
+from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.hardware_xml import SharedCpus, carrier_xml
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.xml_parts import marks_of, remove
@@ -38,12 +39,13 @@ def define(lib: Any, domain: Any, disk: Disk, path: Path, label: Callable[[str],
     present = _file_named(stored, disk.name)
     if present is None:
         require_awake(domain)
+        with file_errors(f"disk {disk.name} cannot be written"):
+            write_blank(path, disk.size_gb)
+        put_disk(stored, disk, path, direct_io=allows_direct_io(path))
     elif present.pool != disk.pool:
         raise refused(f"the guest has a disk {disk.name} already, in pool {present.pool}")
-    with file_errors(f"disk {disk.name} cannot be written"):
-        write_blank(path, disk.size_gb)
-    if present is None:
-        put_disk(stored, disk, path, direct_io=allows_direct_io(path))
+    else:
+        _require_file(present)
     domain.connect().defineXML(label(ET.tostring(stored, encoding="unicode")))
 
 
@@ -125,6 +127,13 @@ def is_saved(domain: Any) -> bool:
 def require_awake(domain: Any) -> None:
     if is_saved(domain):
         raise asleep()
+
+
+def _require_file(file: DiskFile) -> None:
+    """A defined disk has had a file, which may have held data. A blank one must not hide that loss."""
+    with file_errors(f"disk {file.name} cannot be read"):
+        if not is_present(file.path):
+            raise lacks_file(file.name)
 
 
 def _grow_in_qemu(lib: Any, domain: Any, file: DiskFile, size_gb: int, shared: SharedCpus) -> int:

@@ -19,3 +19,7 @@ def require_data_disk(name: str) -> None:
 
 def lacks_disk(name: str) -> HypervisorError:
     return unfit_request(f"disk {name} may hold data, but the running guest lacks it; stop the guest first")
+
+
+def lacks_file(name: str) -> HypervisorError:
+    return refused(f"the file of disk {name} is missing; put it back, or remove the disk")

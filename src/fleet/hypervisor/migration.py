@@ -22,9 +22,9 @@ from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection, in_thread
 from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec, file_errors, refused
 from fleet.hypervisor.cpu import with_plain_cpu
-from fleet.hypervisor.disk_files import is_blank
+from fleet.hypervisor.disk_files import files_of, is_blank
 from fleet.hypervisor.disk_rules import lacks_disk
-from fleet.hypervisor.domain_xml import read_definition
+from fleet.hypervisor.domain_xml import ParsedDomain, read_definition
 from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.hardware_xml import NO_GPUS, SharedCpus, carrier_xml, with_hardware
@@ -144,7 +144,9 @@ class OutgoingMigration:
         is_saved = disk_changes.is_saved(domain)
         hardware = hardware_on_arrival(self.link.definition(domain).domain, self.spec, is_saved=is_saved)
         self.prepare(domain)
-        for pool in read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE)).domain.pools:
+        stored = read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+        self._require_files_defined(stored)
+        for pool in stored.domain.pools:
             marks = self.folders.marks(self.spec.uuid, pool)
             marks.sending(self.spec.landing.uri, shared=pool in self.spec.shared_pools)
         state = domain.state()[0]
@@ -224,6 +226,19 @@ class OutgoingMigration:
                 if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
                     raise
         domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
+
+    def _require_files_defined(self, stored: ParsedDomain) -> None:
+        """Only the disks of the definition are copied, but the clean-up deletes whole folders."""
+        unshared = {*self.spec.pools, *stored.domain.pools} - self.spec.shared_pools
+        for pool, folder in self.folders.online(self.spec.uuid, unshared).items():
+            defined = {disk.path.name for disk in stored.disks if disk.pool == pool}
+            with file_errors("the guest's folder cannot be used"):
+                present = {path.name for path in files_of(folder, "*")}
+            if undefined := sorted(present - defined):
+                raise refused(
+                    f"{undefined[0]} in pool {pool} would not be copied, because the guest's definition lacks it; "
+                    "see `fleet ctl audit-domains`, or move the file out of the guest's folder"
+                )
 
     def _require_all_data(self, domain: Any, live_xml: str) -> None:
         """QEMU copies only the disks that it has. For any other, the destination has a blank file."""

@@ -32,7 +32,7 @@ from fleet.hypervisor.contract import (
     refused,
     unfit_request,
 )
-from fleet.hypervisor.disk_rules import disk_in_use, require_data_disk
+from fleet.hypervisor.disk_rules import disk_in_use, lacks_file, require_data_disk
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
@@ -266,6 +266,8 @@ class SimulatedHypervisor(Hypervisor):
                 state.require_awake(uuid)
                 state.define_disk(uuid, disk)
                 self._count_occupied(state, uuid)
+            elif state.disk_sizes(uuid).get(disk.name) == 0:
+                raise lacks_file(disk.name)
         return disk.name not in self.attach_disks(uuid)
 
     def grow_disk(self, uuid: str, name: str, size_gb: int) -> None:
@@ -273,7 +275,10 @@ class SimulatedHypervisor(Hypervisor):
             disk = state.get(uuid).disk_named(name)
             if disk is None:
                 raise refused(f"the guest has no disk {name}")
-            if size_gb > state.disk_sizes(uuid).get(name, 0):
+            present_gb = state.disk_sizes(uuid).get(name)
+            if present_gb == 0:
+                raise lacks_file(name)
+            if present_gb is None or size_gb > present_gb:
                 state.require_awake(uuid)
                 state.define_disk(uuid, replace(disk, size_gb=size_gb))
                 self._count_occupied(state, uuid)

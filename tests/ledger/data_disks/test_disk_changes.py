@@ -1,6 +1,7 @@
 """Data disks from their routes to a simulated node. `tests/overlap` has the changes that other work interrupts."""
 
 from dataclasses import asdict, replace
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -8,13 +9,17 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
+from fleet.hypervisor.contract import refused
 from fleet.hypervisor.simulated import simulated_hypervisor
 from fleet.hypervisor.simulated_state import read_state
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import disk_charges
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.disks import Disk
+from fleet.model.operation import CHANGING_STEP
 from fleet.model.resources import Amounts
 from fleet.model.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
@@ -253,3 +258,42 @@ def test_guest_that_keeps_ejecting_a_disk_gets_three_repairs(site):
         site.ends_with(DATA, ARCHIVE)
 
     assert [operation.kind for operation in operations.listing(site.db, 9)].count("repair_disks") == 3
+
+
+def test_resize_of_a_disk_without_a_file_is_undone(site):
+    site.drivers["small"].set_aside(site.uuid, "gone", "bulk")
+    resize = site.call("PATCH", "/disks/archive", size_gb=21)
+
+    assert carry_out(site.worker, resize["operation_id"]) == "failed"
+
+    instance = instances.get(site.db, site.uuid)
+    assert (instance.data_disks, instance.unconfirmed_disks) == ((DATA, ARCHIVE), ())
+
+
+@pytest.mark.parametrize(("step", "unconfirmed"), [("", ()), (CHANGING_STEP, ("logs",))])
+def test_change_that_keeps_killing_its_worker_ends(site, step, unconfirmed):
+    added = site.call("POST", "/disks", **asdict(LOGS))
+    fleet_setup.execute(site.db, f"UPDATE operations SET attempts = attempts_max, step = '{step}'")
+
+    assert carry_out(site.worker, added["operation_id"]) == "failed"
+    assert instances.get(site.db, site.uuid).unconfirmed_disks == unconfirmed
+
+
+def test_failed_remove_does_not_confirm_a_disk(site):
+    apply(site.db, [disk_charges.plan_for(site.db, instances.get(site.db, site.uuid), (DATA, ARCHIVE), ["data"])])
+    removed = site.call("DELETE", "/disks/data")
+
+    with patch.object(site.drivers["small"], "delete_disk", side_effect=refused("no")):
+        assert carry_out(site.worker, removed["operation_id"]) == "failed"
+
+    assert instances.get(site.db, site.uuid).unconfirmed_disks == ("data",)
+
+
+def test_source_of_a_migration_learns_the_pools_of_the_ledger(site):
+    driver = site.drivers["small"]
+    site.call("POST", "/migrate")
+
+    with patch.object(driver, "migrate", wraps=driver.migrate) as migrate:
+        site.ends_with(DATA, ARCHIVE)
+
+    assert "bulk" in migrate.call_args.args[0].pools

@@ -11,8 +11,9 @@ disk is also *unconfirmed*.
 | on the node     | file, definition, guest        | definition, file                | it goes on                     |
 | `disk.done`     | confirmed                      | no longer listed or charged     |                                |
 
-- The worker dies: the next attempt repeats the node's steps.
+- The worker dies: the next attempt repeats the node's steps. After the last one, the change fails.
 - A step fails for good: the change is undone if the node shows the disk as it was. Otherwise it stays unconfirmed.
+  A failed remove leaves that mark to the repair in any case, because the disk may have had it before.
 - A forced stop or a hard reboot acts as a cancel. A delete ends the operation, and removes all listed disks.
 - A fence ends the operation and leaves the list as it is. `repair_disks.py` follows when the node returns.
 - No migration joins the queue behind a change, because the charge of a moving instance cannot change.
@@ -81,6 +82,10 @@ def begin(operation: HeldOperation) -> DiskJob | WorkResult:
     may_end = operation.leased.step != CHANGING_STEP or bool(disk_waits.current_wait(operation))
     if may_end and (obstacle := _obstacle(operation, instance)):
         return _give_up(operation, obstacle)
+    leased = operation.leased
+    if leased.attempts > leased.attempts_max:
+        why = f"{leased.attempts_max} attempts ended without an answer"
+        return _give_up(operation, Interruption(OperationState.FAILED, why))
     if is_blocked:
         return operation.wait_while(operation.is_blocked)
     return job_for(operation, instance)
@@ -147,8 +152,8 @@ def _give_up(operation: HeldOperation, ending: Interruption, *, is_unchanged: bo
     def end(instance: InstanceView) -> WorkResult:
         if has_begun and not is_unchanged and name in instance.unconfirmed_disks:
             return operation.end(ending.state, f"{ending.reason}; {_IN_DOUBT[leased.kind]}")
-        has_written = has_begun or leased.kind is not OperationKind.REMOVE_DISK
-        plan = undo.disk_as_before(operation.db, instance, leased) if has_written else Plan()
+        is_remove = leased.kind is OperationKind.REMOVE_DISK
+        plan = Plan() if is_remove else undo.disk_as_before(operation.db, instance, leased)
         return operation.end(ending.state, ending.reason, plan, step="")
 
     return end_as_read(operation, end)
