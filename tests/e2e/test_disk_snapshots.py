@@ -71,6 +71,7 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
     assert "has a snapshot named first" in refused("snapshot create web --name first")
     assert "first" in fleet("snapshot", "list", "--instance", "web").out
 
+    assert "holds one disk" in fleet("snapshot", "export", "first", "out.qcow2", "--disk=data", "--disk=root").err
     done("snapshot export first out.qcow2")
     exported = tmp_path / "out.qcow2"
     assert hashlib.sha256(exported.read_bytes()).hexdigest() == taken["sha256"]

@@ -72,11 +72,12 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
         flags = FLAGS | {name: f"--{name.replace('_', '-')}" for name in parse_qs(query)}
         for error in document.get("errors") or []:
             field = error["field"]
-            problem = error["message"]
+            original = error["message"].removeprefix(f"{field}: ")  # a placement stage names the field itself
+            problem = original
             if field in flags and field.endswith("_seconds"):
                 problem = re.sub(r"(?<!\S)-?\d+(?![^\s,])", lambda number: format_duration(int(number[0])), problem)
             flag = flags.get(field) or flags.get(field.partition("[")[0], field)  # an item has the flag of its list
-            message = message.replace(f"{field}: {error['message']}", f"{flag}: {problem}")
+            message = message.replace(f"{field}: {original}", f"{flag}: {problem}")
     elif code == "ambiguous_name":
         hints = ["{uuid} is {state} on {node}".format_map(instance) for instance in document["instances"]]
     elif code == "conflict" and "instances" in document:

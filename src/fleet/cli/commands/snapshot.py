@@ -81,17 +81,20 @@ def export(
     file: Annotated[Path, Argument(help="The qcow2 file to write")],
     *,
     namespace: Namespace = None,
-    disk: Annotated[str, Option(metavar="NAME", help="The disk to download; default: root")] = "",
+    disk: Annotated[list[str] | None, Option(metavar="NAME", help="The disk to download; default: root")] = None,
     force: Annotated[bool, Option("--force", help="Replace the file if it exists")] = False,
 ) -> None:
     """Download one disk of a snapshot as a qcow2 file. The file appears only if its SHA-256 is right."""
+    disk_name, *further_names = disk or [ROOT]  # a list, because typer would silently keep only the last name
+    if further_names:
+        raise Misused("--disk is given more than once, but a file holds one disk", "export each disk to its own file")
     target = file.expanduser()
     if target.exists() and not target.is_file():
         raise Misused(f"{target} is not a regular file", "give the name of the file to write, such as disk.qcow2")
     if target.exists() and not force:
         raise Misused(f"{target} exists", "--force replaces it")
     found = cli.api.snapshots.get(snapshot, namespace=namespace)
-    chosen = disk_of(found, disk or ROOT)
+    chosen = disk_of(found, disk_name)
     if not disk and len(found.disks) > 1:
         others = ", ".join(other.name for other in found.disks[1:])
         note(f"this is only the root disk; --disk NAME exports the others: {others}")
