@@ -45,12 +45,14 @@ def run(
     hosts: Hosts = True,
     reset: Annotated[bool, typer.Option("--reset", help="Delete the state of earlier starts")] = False,
     shared_storage: Annotated[bool, typer.Option("--shared-storage", help="Let the real nodes share disks")] = False,
+    core_per_host: Annotated[
+        bool, typer.Option("--core-per-host", help="Confine the guests of each real node to one core")
+    ] = False,
 ) -> None:
     """Start everything and stay up until Ctrl-C or SIGTERM."""
     urls = {"database_url": database_url, "redis_url": redis_url}
-    with running(
-        0, state=state, port=port, real_hosts=hosts, reset=reset, shared_storage=shared_storage, **urls
-    ) as plane:
+    host_options = {"real_hosts": hosts, "shared_storage": shared_storage, "core_per_host": core_per_host}
+    with running(0, state=state, port=port, reset=reset, **host_options, **urls) as plane:
         (state / "env.sh").write_text(
             f'export PATH={quote(str(Path(sys.executable).parent))}:"$PATH"\n'
             f"export FLEET_URL={plane.url}\n"
