@@ -120,7 +120,8 @@ def test_hanging_pool_stalls_only_its_own_guests(rig: Rig, host: LibvirtHost) ->
         delete = delete_instance(rig.context, guest.uuid, None).operation_id
         plain = rig.create("web", memory_mb=64)
         eventually(lambda: rig.instance(plain.uuid).state == "running", "a plain guest runs")
-        eventually(lambda: pool().offline in (rig.operation(delete).error or ""), "the delete waits")
+        why = "waits for its node's storage: pool bulk is offline"
+        eventually(lambda: rig.operation(delete).error == why, "the delete waits")
         assert domain_audit.audit(rig.context).differences == []
         assert nodes.get(rig.db, "n1").state == "active"
         assert disk.exists()
