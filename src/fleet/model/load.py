@@ -4,9 +4,23 @@ Rates are means over about a minute. CPU figures count threads: 1.5 is one and a
 """
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 from fleet.model.figures import real_or_none
+
+CPU_DIGITS: Final = 3
+
+
+class GuestCounters(NamedTuple):
+    """Totals by vCPU, disk or interface. A device for which the host has no counter is absent."""
+
+    run: int  # changes when the guest gets a new process, whose counters begin anew
+    cpu_ns: Mapping[str, int]
+    wait_ns: Mapping[str, int]
+    read_bytes: Mapping[str, int]
+    written_bytes: Mapping[str, int]
+    received_bytes: Mapping[str, int]
+    sent_bytes: Mapping[str, int]
 
 
 class GuestLoad(NamedTuple):

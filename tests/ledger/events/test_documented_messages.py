@@ -35,6 +35,7 @@ from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import cluster_config, events, instances, leases, operations, usage
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records.events import EventFilter
+from fleet.measure.oom_kills import OomKills
 from fleet.model.admission import Admitted
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
@@ -398,6 +399,13 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
         for domain in (replace(running, state=DomainState.SHUT_OFF, stopped_by=cause), running):
             hypervisor.put(domain)
             GuestWatcher(NodeScope(ctx.database, ctx), made.node, hypervisor).poll()
+    watcher = GuestWatcher(NodeScope(db, ctx), made.node, hypervisor)
+    watcher.oom_kills = OomKills(folder)
+    killed = replace(running, state=DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
+    for kills, domain in ((0, running), (1, killed), (1, running)):
+        (folder / "memory.events").write_text(f"oom_kill {kills}\n")
+        hypervisor.put(domain)
+        watcher.poll()
     fleet_setup.execute(db, "UPDATE nodes SET worker_since = 0")
     own = [one.node_id for one in observed_domains.nodes(db) if one.name == made.node]
     comparison = Comparison(NodeScope(db, ctx), lambda _node: hypervisor, list)
