@@ -40,6 +40,7 @@ from tests.benchmarks import (
     migrations,
     rebalances,
     reconcile_passes,
+    reliefs,
     snapshots,
     starts,
     survival,
@@ -61,6 +62,7 @@ NAMES = (
     "keep-room",
     "rebalance",
     "rebalance-quality",
+    "relief",
     "survive",
     "survive-creates",
     "starts",
@@ -167,6 +169,9 @@ class Bench:
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
             self._measure(rebalances.mixed_spreads)
+        if "relief" in self._only:
+            self._measure(reliefs.quiet_week)
+            self._measure(reliefs.week_with_bursts)
         if "survive" in self._only:
             self._measure(survival.filled_fleets)
 

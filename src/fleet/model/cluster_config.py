@@ -87,6 +87,7 @@ class ClusterConfig(ReservationKeys):
     pressure_cpu_busy_percent: int = key("85", whole(1, 100), "use of the guests' CPUs from which that wait counts")
     pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: share of time in which a task stalls")
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
+    relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
     usage_retention_days: int | str = key(

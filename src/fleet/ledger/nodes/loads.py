@@ -5,7 +5,7 @@ The guests' figures of a node are one blob. It is written every minute and seldo
 
 import json
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -23,10 +23,15 @@ from fleet.model.sample import SampleIn
 
 GUEST_LOADS_BYTES_MAX: Final = 512 * 1024  # enough for 4,000 guests
 NODES_PER_READ: Final = 200
+PRESSURE_BEGAN: Final = "node under pressure"
 
 _TABLES = "nodes n JOIN node_metrics m ON m.node_id = n.id"
 _FRESH = "m.guest_loads IS NOT NULL AND m.guest_loads_at > {now} - :age_us"
-NODES = Sql(f"SELECT n.name, m.metrics, m.sample_at FROM {_TABLES} WHERE m.sample_at > {{now}} - :age_us")
+NODES = Sql(f"""
+    SELECT n.name, m.metrics, m.sample_at FROM {_TABLES} WHERE m.sample_at > {{now}} - :age_us [AND n.name IN :names]
+""")
+_FLAGGED = " OR ".join(f"JSON_EXTRACT(metrics, '$.{flag}') IS NOT NULL" for flag in pressure.FLAGS.values())
+ANY_PRESSED = Sql(f"SELECT 1 FROM node_metrics WHERE sample_at > {{now}} - :age_us AND ({_FLAGGED}) LIMIT 1")
 ALL_IDS = Sql("SELECT node_id FROM node_metrics")
 NAMED_ID = Sql("SELECT id FROM nodes WHERE name = :node")
 NAMESPACE_IDS = Sql("SELECT DISTINCT node_id FROM instances WHERE namespace = :namespace AND state = 'running'")
@@ -63,7 +68,7 @@ def with_pressure(
     for cause in sorted({*before} ^ {*now}):
         payload = {"cause": cause, **load.as_metrics()}
         if cause in now:
-            events.record(conn, "node", sample.node_name, "node under pressure", payload, "warning")
+            events.record(conn, "node", sample.node_name, PRESSURE_BEGAN, payload, "warning")
         else:
             events.record(conn, "node", sample.node_name, "node pressure ended", payload, "info")
     measured = {name: value for name, value in sample.metrics.items() if name not in pressure.STATE_METRICS}
@@ -86,9 +91,13 @@ def guest_load_of(reported: object) -> GuestLoad:
     return GuestLoad(*threads, *map(whole_or_none, reported[2 : len(GuestLoad._fields)]))
 
 
-def of_nodes(db: Database, max_age_seconds: int) -> dict[str, LoadedNode]:
+def any_under_pressure(db: Database, max_age_seconds: int) -> bool:
+    return ANY_PRESSED.first(db, age_us=max_age_seconds * 1_000_000) is not None
+
+
+def of_nodes(db: Database, max_age_seconds: int, names: Collection[str] | None = None) -> dict[str, LoadedNode]:
     nodes = {}
-    for row in NODES.all(db, age_us=max_age_seconds * 1_000_000):
+    for row in NODES.all(db, names=names, age_us=max_age_seconds * 1_000_000):
         metrics = json.loads(row["metrics"])
         nodes[row["name"]] = LoadedNode(NodeLoad.of(metrics), pressure.causes_of(metrics), row["sample_at"])
     return nodes

@@ -6,6 +6,7 @@ A kind of task has one step function. It gets the stored task, does what is poss
 
 import threading
 from collections.abc import Callable, Collection, Mapping
+from itertools import cycle
 from typing import Final
 
 from fleet.ledger.records import leases, tasks
@@ -14,7 +15,7 @@ from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.snapshots import THOROUGH_SECONDS
-from fleet.services.tasks import drain, evacuate, make_room, rebalance, steps
+from fleet.services.tasks import drain, evacuate, make_room, rebalance, relief, steps
 from fleet.telemetry import get_logger, logged_errors
 
 STEPS: Final[Mapping[TaskKind, Callable[[Context, Task], object]]] = {
@@ -55,7 +56,7 @@ def _run(
     stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
     pause = 0.0
-    timer = rebalance.Timer(ctx)
+    timers = cycle((relief.Timer(ctx), rebalance.Timer(ctx)))  # they take turns, because only one run is allowed
     while not stop.wait(pause):
         pause = OUTAGE_SECONDS
         lease = current_lease()
@@ -72,7 +73,7 @@ def _run(
                 advance(ctx, lease, activity.id)
                 stepped_at[activity] = ctx.elapsed()
             if lease and not running and TaskKind.REBALANCE in kinds:
-                timer.run_if_due()
+                next(timers).run_if_due()
             pause = BUSY_SECONDS if due or any(activity.moving for activity in own) else IDLE_SECONDS
 
 
