@@ -356,6 +356,18 @@ tests:
           - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 42m, exp_samples: []}
 
+  - name: an evacuation leaves an instance lost
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x10'}
+      - {series: 'scheduler_instances{state="lost"}', values: '0 5 1 1 1 0x5'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="FleetInstancesLost"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 6m, exp_samples: []}
+
   - name: a fencing fails, and the node is evacuated by hand
     interval: 1m
     input_series:

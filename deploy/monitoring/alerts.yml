@@ -206,6 +206,13 @@ groups:
         annotations:
           summary: "The fencing of {{ $labels.node }} failed: it may still be on, and no guest was restarted."
           runbook: docs/operator/monitoring.md#fleetfencingfailed
+      - alert: FleetInstancesLost
+        expr: max(scheduler_instances{state="lost"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} instances are down with their node, and have not restarted elsewhere."
+          runbook: docs/operator/monitoring.md#fleetinstanceslost
       - alert: FleetSampleOld
         expr: max by (node) (node_sample_age_seconds) > 900
         for: 1m

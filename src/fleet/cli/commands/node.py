@@ -43,7 +43,7 @@ GPU_TABLES: Final = {
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
 NAMES_SHOWN_MAX: Final = 4
-FENCING_SECONDS_MAX: Final = 420  # longer than the wait for the reconciler and both runs of the agent
+FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
 
@@ -424,7 +424,9 @@ def fence(
     elif check:
         cli.output.text(f"the agent works: {name} is {fencing['power']}")
     else:
-        cli.output.text(f"{name} is off; once it is missing: fleet node evacuate {name} --fenced")
+        cli.output.text(
+            f"{name} is off; unless AUTO_EVACUATE acts, once it is missing: fleet node evacuate {name} --fenced"
+        )
     if fencing["state"] != "done":
         raise Exit(REFUSED)
 

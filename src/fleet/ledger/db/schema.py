@@ -76,6 +76,7 @@ table(
     column("ranks_last_until", Moment, null=True, index=True, since=10),
     column("consecutive_failures", Integer, "0", since=11),  # failed attempts, for NODE_FAILURES_CORDON
     column("stopped_at", Moment, null=True, since=14),  # a daemon announced a clean stop; a later sample voids it
+    column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
 )
 
@@ -586,6 +587,7 @@ table(
     column("requested_by", String(255)),  # empty for an automatic one
     column("reason", Text),
     column("power", String(8), null=True),
+    column("outage_at", Moment, null=True, since=22),  # the last sample before an automatic one
     column("task_id", Uuid, null=True),
     column("created_at", Moment),
     column("finished_at", Moment, null=True),

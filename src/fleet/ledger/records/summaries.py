@@ -22,6 +22,7 @@ class Subject(StrEnum):
     NAMESPACE_USE = "namespace_use"
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"
+    RECOVERY_OBSTACLES = "recovery_obstacles"
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

@@ -51,6 +51,7 @@ GAUGES = (
     GaugeSpec("node_storage_offline", "1 while the node's storage hangs or is not mounted.", YES, _NODE),
     GaugeSpec("node_storage_pool_offline", "1 while this further storage pool is offline.", YES, ("node", "pool")),
     GaugeSpec("node_fencing_failed", "1 after a failed fencing, until the node is dealt with.", YES, _NODE),
+    GaugeSpec("node_not_recoverable", "1 if AUTO_EVACUATE would not recover the node.", YES, ("node", "reason")),
     GaugeSpec(
         "node_certificate_expiry_timestamp_seconds",
         "First expiry among the node's certificates.",

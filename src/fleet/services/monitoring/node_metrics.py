@@ -7,7 +7,7 @@ from typing import NamedTuple
 from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import fencings, node_figures
+from fleet.ledger.nodes import fencings, node_figures, recovery_obstacles
 from fleet.ledger.nodes.node_figures import GaugedNode
 from fleet.model import capacity
 from fleet.model.figures import whole_or_none
@@ -36,6 +36,7 @@ def exposition(db: Database) -> list[bytes]:
     `prometheus_client` builds two objects for each series. For 10,000 nodes that takes seconds and 90 MB.
     """
     not_fenced = set(fencings.failed_nodes(db))
+    obstacles = recovery_obstacles.read(db)
     parts = {
         spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
     }
@@ -44,6 +45,11 @@ def exposition(db: Database) -> list[bytes]:
         names = [node.name for node in nodes]
         for column in _columns(nodes, not_fenced):
             parts[column.name].append(_lines(column, names))
+        reasons = {name: obstacle.reason for name in names if (obstacle := obstacles.of(name))}
+        for reason in sorted(set(reasons.values())):
+            affected = [name for name in reasons if reasons[name] == reason]
+            column = Column("node_not_recoverable", {"reason": reason}, [1] * len(affected))
+            parts[column.name].append(_lines(column, affected))
         for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
             totals, used = zip(*by_node.values(), strict=True)
             for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
