@@ -86,3 +86,9 @@ def test_every_move_of_every_wave_is_allowed(seed: int) -> None:
         for uuid, node in wave.destinations.items():
             assert node in set(world.destinations(uuid)) - set(wave.nodes)
             world = world.after(uuid, node).rested(world)
+
+
+def test_finished_node_under_pressure_comes_after_a_waiting_one() -> None:
+    world = fleet_of(2, 1)
+    world.add_node(4, 65536, metrics={"under_cpu_pressure": True})
+    assert planner(world).next(["n0", "n1"], 1).destinations == {"i0": "n1"}

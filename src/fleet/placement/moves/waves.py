@@ -77,7 +77,8 @@ class Waves:
         names = self._nodes.names
         used_mb = frame.used[1].tolist()
         order = sorted((self._nodes.index[node] for node in waiting), key=lambda at: (used_mb[at], names[at]))
-        finished = ~frame.mask(order)
+        pressed = frame.mask([]) if self._nodes.pressed is None else self._nodes.pressed
+        finished = ~frame.mask(order) & ~pressed
         later = ~frame.mask(order[:size])
         closed = frame.mask([])
         receiving = frame.mask([])
@@ -89,8 +90,9 @@ class Waves:
                 continue
             closed[at] = True
             guests = self._guests(at)
-            # A node that receives a guest cannot join, so the wave's other candidates are the last resort.
-            tiers = [finished, (later | receiving) & ~closed, ~closed]
+            calm = ~closed & ~pressed
+            # A node that receives a guest cannot join, so the wave's other candidates come late.
+            tiers = [finished, (later | receiving) & calm, calm, ~closed]
             why = self._why_not_now(at) or self._empty(at, tiers) or self._reserve_problem(closed)
             moved = [guest for guest in guests if self._layout.home[guest] != at]
             if why:
