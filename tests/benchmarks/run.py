@@ -122,6 +122,7 @@ class Bench:
             self._measure(lambda: views.measure(peer_release(), self._pace[0]))
         if "growth" in self._only:
             self._measure(growth.measure)
+            self._measure(lambda: growth.of_idle_fleet(self._releases()))
         self._on_shared_server()
 
     def _on_shared_server(self) -> None:

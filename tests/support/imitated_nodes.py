@@ -86,6 +86,16 @@ class Libvirt(SimulatedHypervisor):
             for domain in super().domains()
         ]
 
+    def counters(self):
+        """Each grows unevenly, so that every sample has other rates. Earlier releases do not call this."""
+        from fleet.model.load import GuestCounters  # noqa: PLC0415 - they lack it
+
+        def counted(per_second: float) -> dict[str, int]:
+            return {"device": int(per_second * (time.monotonic() + random.uniform(0, 9)))}
+
+        rates = (2e8, 4e6, 3e4, 2e5, 5e4, 5e4)
+        return {domain.uuid: GuestCounters(1, *map(counted, rates)) for domain in super().domains()}
+
     def guest(self, _uuid: str) -> GuestInfo:
         return GuestInfo(machine="pc-q35-7.2", addresses=("192.0.2.1",))
 
