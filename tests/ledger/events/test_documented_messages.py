@@ -74,7 +74,7 @@ from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant
 from fleet.services.scheduling.place import place
-from fleet.services.tasks import drain, evacuate, fence
+from fleet.services.tasks import drain, evacuate, fence, relief
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import finish_operations, settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
@@ -307,6 +307,15 @@ def sampled(db: Database, ctx: Context) -> None:
     with time_travel.ago(db, 1000):
         samples.publish(db, [SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
     assert samples.mark_missing(db, 120)
+
+
+def unrelieved(db: Database, ctx: Context) -> None:
+    node(db, ctx, "swapping")
+    sample = SampleIn("swapping", {"pressure_memory": 0.9})
+    for seconds in (360, 240, 120, 0):
+        with time_travel.ago(db, seconds):
+            samples.publish(db, [sample], ctx.configuration())
+    relief.Timer(context(db, relieve_pressure="true")).run_if_due()
 
 
 def waited(db: Database) -> None:
@@ -587,6 +596,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: attached(db),
         lambda: equipped(db, tmp_path),
         lambda: pool_went_offline(db),
+        lambda: unrelieved(db, ctx),
     ]
     for part in parts:
         part()

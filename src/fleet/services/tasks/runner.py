@@ -56,7 +56,7 @@ def _run(
     stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
     pause = 0.0
-    timers = cycle((relief.Timer(ctx), rebalance.Timer(ctx)))  # they take turns, because only one run is allowed
+    timers = cycle((relief.Timer(ctx).run_if_due, rebalance.Timer(ctx).run_if_due))  # in turns: one run at a time
     while not stop.wait(pause):
         pause = OUTAGE_SECONDS
         lease = current_lease()
@@ -73,7 +73,8 @@ def _run(
                 advance(ctx, lease, activity.id)
                 stepped_at[activity] = ctx.elapsed()
             if lease and not running and TaskKind.REBALANCE in kinds:
-                next(timers).run_if_due()
+                run_if_due = next(timers)
+                run_if_due()
             pause = BUSY_SECONDS if due or any(activity.moving for activity in own) else IDLE_SECONDS
 
 
