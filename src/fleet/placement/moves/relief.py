@@ -133,7 +133,7 @@ class ReliefPlanner:
 
         relief = np.minimum(freed, excess)
         copied_gb = np.array(
-            [layout.residents[guest].request.memory_mb / 1024 + layout.local_gb(guest) for guest in guests]
+            [layout.residents[guest].request.memory_mb / 1024 + layout.local_gb(guest) for guest in guests.tolist()]
         )
         guests = guests[np.lexsort((-relief / copied_gb, relief < WORTHWHILE * excess))]
         obstacles = [Obstacle.MUST_STAY]

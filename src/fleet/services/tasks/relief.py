@@ -79,7 +79,7 @@ def _resting(ctx: Context) -> set[str]:
 
 def _in_words(survey: planned_moves.Survey, node: str, obstacle: Obstacle) -> str:
     if obstacle is not Obstacle.MUST_STAY:
-        return obstacle.value
+        return str(obstacle.value)
     uuids = [resident.record.uuid for resident in survey.layout.residents if resident.record.node == node]
     reasons = Counter(survey.staying[uuid] for uuid in uuids if uuid in survey.staying)
     counts = ", ".join(f"{count} {reason}" for reason, count in reasons.most_common())
