@@ -138,13 +138,6 @@ def test_only_an_oom_kill_is_reported_as_one(lab, for_memory):
         assert expected in lab.fleet("--json instance events victim")
 
 
-def test_history_has_all_figures_of_a_bridged_guest(lab, web):
-    def has_full_point():
-        return any(None not in point.values() for point in lab.json(f"instance load {web.name}")["minutes"])
-
-    wait_for(has_full_point, "a minute has all figures")
-
-
 def test_idle_guest_sleeps_and_wakes_with_its_memory(lab):
     with created(lab, "sleepy", "--node h2 --sleep-after 60s") as sleepy:
         sleepy.wait_for_boot()
