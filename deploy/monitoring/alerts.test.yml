@@ -24,6 +24,7 @@ tests:
         values: '0+60x120'
       - {series: 'scheduler_authentication_limit_hits_total', values: '4x120'}
       - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0 1 1 1 0x116'}
+      - {series: 'fleet_backup_age_seconds', values: '86400+60x120'}
       - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '250 100 100 250x117'}
       - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
       - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
@@ -486,6 +487,18 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
+
+  - name: the last backup becomes two days old
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'fleet_backup_age_seconds', values: '171000+60x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{alertname="FleetBackupOverdue"}', value: 1}
 
   - name: a claim is used beyond its limit, another ends tomorrow
     interval: 1m

@@ -321,6 +321,13 @@ groups:
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the snapshot store is free."
           runbook: docs/operator/monitoring.md#fleetsnapshotstorefilling
+      - alert: FleetBackupOverdue
+        expr: min(fleet_backup_age_seconds) > 2 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of the ledger has succeeded for {{ $value | humanizeDuration }}."
+          runbook: docs/operator/monitoring.md#fleetbackupoverdue
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)

@@ -97,6 +97,7 @@ GAUGES = (
         ("namespace",),
     ),
     GaugeSpec("scheduler_snapshot_bytes", "Size of the complete snapshots.", "bytes", ("namespace",)),
+    GaugeSpec("fleet_backup_age_seconds", "Age of the last backup, or of a ledger that has none.", "seconds"),
     GaugeSpec("scheduler_snapshot_store_free_bytes", "Space for more snapshots, by control host.", "bytes", ("host",)),
     GaugeSpec("scheduler_snapshot_store_size_bytes", "That space plus the complete snapshots.", "bytes", ("host",)),
     GaugeSpec("scheduler_task_moves", "Moves of running tasks, such as drains.", "moves", ("kind", "state")),
