@@ -44,6 +44,7 @@ tests:
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
+      - {series: 'scheduler_instances{state="lost"}', values: '0x120'}
       - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
