@@ -39,6 +39,7 @@ COMMANDS: Final = {
     "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),
     "task": ("cli.commands.task:app", "Follow and cancel drains, evacuations and rebalancing runs."),
     "rebalance": ("cli.commands.rebalance:rebalance", "Move instances from fuller nodes to emptier ones."),
+    "maintenance": ("cli.commands.maintenance:app", "Empty nodes in waves, to patch and reboot them."),
     "rules": ("cli.commands.rules:app", "Check whether the constraints of instances hold."),
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),

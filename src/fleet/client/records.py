@@ -301,6 +301,33 @@ class Task(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class MaintenanceNode(Record):
+    node: str
+    state: str
+    wave: int | None
+    why: str | None
+    drain_id: str | None
+    unmovable: list[dict[str, Any]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Maintenance(Record):
+    """A dry run has `expected_moves`, and no `id`."""
+
+    id: str | None
+    state: str
+    reason: str | None
+    by: str | None
+    created_at: datetime | None
+    finished_at: datetime | None
+    nodes_at_once: int
+    ignore_pins: bool
+    stop_unmovable: bool
+    expected_moves: int | None
+    nodes: list[MaintenanceNode]
+
+
+@dataclass(frozen=True, kw_only=True)
 class Namespace(Record):
     name: str
     created_at: datetime

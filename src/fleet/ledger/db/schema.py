@@ -560,6 +560,28 @@ table(
 )
 
 table(
+    "maintenance_nodes",  # of the latest maintenance
+    column("node", Name, primary_key=True),
+    column("task_id", Uuid),
+    column("state", String(16), index=True),
+    column("state_at", Moment),
+    column("why", Text),
+    column("wave", Integer, null=True),
+    column("drain_id", Uuid, null=True),
+    column("reopens", Boolean, "0"),  # only the maintenance has cordoned it
+    column("unmovable", JSON),
+    since=22,
+)
+
+table(
+    "maintenance_guests",  # those that a maintenance must start again
+    column("instance_uuid", Uuid, primary_key=True),
+    column("node", Name),
+    column("released", Boolean, "0"),
+    since=22,
+)
+
+table(
     "task_moves",
     column("task_id", Uuid, primary_key=True),
     column("position", Integer, primary_key=True, autoincrement=False),

@@ -93,14 +93,14 @@ def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Lin
 
 
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
-    was_enabled = _lock(conn, task.node)[1] == Scheduling.ENABLED
+    was_enabled = lock_node(conn, task.node)[1] == Scheduling.ENABLED
     samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by)
     return tasks.insert(conn, replace(task, params={"was_enabled": was_enabled}), deadline_seconds)
 
 
 def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
     """End the task and cordon the node. A cancelled drain restores the scheduling that it found."""
-    node_id, scheduling = _lock(conn, task.node)
+    node_id, scheduling = lock_node(conn, task.node)
     if (state is TaskState.DONE and leaving(conn, node_id, task)) or not tasks.finish(conn, task, state, reason, by):
         return False
     if scheduling == Scheduling.DRAINING:
@@ -109,7 +109,7 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
     return True
 
 
-def _lock(conn: Connection, name: str) -> tuple[int, str | None]:
+def lock_node(conn: Connection, name: str) -> tuple[int, str | None]:
     """Return the node's id, and its scheduling unless it is removed."""
     node_rows.lock(conn, samples.FIND_NODE.one(conn, name=name)["id"])
     node = samples.LOCK_NODE.one(conn, name=name)

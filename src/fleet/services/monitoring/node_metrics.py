@@ -7,7 +7,7 @@ from typing import NamedTuple
 from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import fencings, node_figures, recovery_obstacles
+from fleet.ledger.nodes import fencings, maintenance_nodes, node_figures, recovery_obstacles
 from fleet.ledger.nodes.node_figures import GaugedNode
 from fleet.model import capacity
 from fleet.model.figures import whole_or_none
@@ -37,9 +37,13 @@ def exposition(db: Database) -> list[bytes]:
     """
     not_fenced = set(fencings.failed_nodes(db))
     obstacles = recovery_obstacles.read(db)
+    in_maintenance = maintenance_nodes.in_maintenance(db)
     parts = {
         spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
     }
+    parts["node_in_maintenance"].append(
+        _lines(Column("node_in_maintenance", {}, [1] * len(in_maintenance)), sorted(in_maintenance))
+    )
     after = ""
     while nodes := node_figures.gauged(db, NODES_PER_READ, after):
         names = [node.name for node in nodes]
