@@ -47,6 +47,7 @@ tests:
       - {series: 'scheduler_instances{state="lost"}', values: '0x120'}
       - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
+      - {series: 'node_in_maintenance{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
@@ -317,6 +318,10 @@ tests:
       - {series: 'node_state{node="n2", state="missing"}', values: '0x10 1x50'}
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
+      # A node in maintenance may be down.
+      - {series: 'node_in_maintenance{node="patched"}', values: '1x60'}
+      - {series: 'node_state{node="patched", state="missing"}', values: '1x60'}
+      - {series: 'node_sample_age_seconds{node="patched"}', values: '0+60x60'}
       - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
       # An offline pool has the limit 0, which must not raise a second alert.
       - {series: 'node_storage_pool_offline{node="n7", pool="bulk"}', values: '0x8 1x52'}

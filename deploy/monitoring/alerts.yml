@@ -194,7 +194,7 @@ groups:
           summary: "{{ $labels.node }} has no KVM: its guests are emulated, and many times slower."
           runbook: docs/operator/monitoring.md#fleetnodeemulated
       - alert: FleetNodeMissing
-        expr: max by (node) (node_state{state="missing"}) == 1
+        expr: max by (node) (node_state{state="missing"}) == 1 unless on (node) node_in_maintenance == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -214,7 +214,7 @@ groups:
           summary: "{{ $value }} instances are down with their node, and have not restarted elsewhere."
           runbook: docs/operator/monitoring.md#fleetinstanceslost
       - alert: FleetSampleOld
-        expr: max by (node) (node_sample_age_seconds) > 900
+        expr: max by (node) (node_sample_age_seconds) > 900 unless on (node) node_in_maintenance == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -36,6 +36,7 @@ DRY_RUNS = [
     ("POST", "/nodes/n1/drain", {}),
     ("POST", "/nodes/dead/evacuate", {"fenced": True, "rebuild": True}),
     ("POST", "/rebalance", {}),
+    ("POST", "/maintenance", {}),
 ]
 
 

@@ -74,7 +74,7 @@ from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant
 from fleet.services.scheduling.place import place
-from fleet.services.tasks import drain, evacuate, fence, relief
+from fleet.services.tasks import drain, evacuate, fence, maintenance, relief
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import finish_operations, settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
@@ -265,8 +265,10 @@ def unanswered(db: Database, ctx: Context) -> None:
 
 
 def drained(db: Database, ctx: Context) -> None:
-    node(db, ctx, "drained")
+    node(db, ctx, "drained", {"patch": "due"})
     drain.step(ctx, drain.start(ctx, drain.preview(ctx, "drained")))
+    maintenance.start(ctx, labels={"patch": "due"})
+    maintenance.cancel(ctx)
 
 
 def evacuated(db: Database, ctx: Context, folder: Path) -> None:

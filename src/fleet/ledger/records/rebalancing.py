@@ -6,6 +6,7 @@ from typing import Any
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql
+from fleet.ledger.nodes import maintenance_nodes
 
 BUSY = Sql("""
     SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running') AND kind <> 'clean'
@@ -83,8 +84,8 @@ def charged_on(db: Database, nodes: Sequence[str]) -> set[str]:
 
 
 def is_paused(db: Database) -> bool:
-    """Whether a maintenance runs. No automatic move starts then."""
-    return MAINTENANCE.first(db) is not None
+    """Whether a maintenance runs, or one of its nodes has yet to return. No automatic move starts then."""
+    return MAINTENANCE.first(db) is not None or bool(maintenance_nodes.in_maintenance(db))
 
 
 def fingerprint(db: Database) -> dict[str, Any]:

@@ -49,7 +49,7 @@ GAUGES = (
     GaugeSpec("node_failing", "1 while the node ranks last because creates fail on it.", YES, _NODE),
     GaugeSpec("node_emulated", "1 if the node has no KVM, and so emulates its guests.", YES, _NODE),
     GaugeSpec("node_storage_offline", "1 while the node's storage hangs or is not mounted.", YES, _NODE),
-    GaugeSpec("node_in_maintenance", "1 while a node is ready or returning; otherwise absent.", YES, _NODE),
+    GaugeSpec("node_in_maintenance", "1 while the node is ready or returning in a maintenance.", YES, _NODE),
     GaugeSpec("node_storage_pool_offline", "1 while this further storage pool is offline.", YES, ("node", "pool")),
     GaugeSpec("node_fencing_failed", "1 after a failed fencing, until the node is dealt with.", YES, _NODE),
     GaugeSpec("node_not_recoverable", "1 if AUTO_EVACUATE would not recover the node.", YES, ("node", "reason")),

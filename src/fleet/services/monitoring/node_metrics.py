@@ -41,9 +41,6 @@ def exposition(db: Database) -> list[bytes]:
     parts = {
         spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
     }
-    parts["node_in_maintenance"].append(
-        _lines(Column("node_in_maintenance", {}, [1] * len(in_maintenance)), sorted(in_maintenance))
-    )
     after = ""
     while nodes := node_figures.gauged(db, NODES_PER_READ, after):
         names = [node.name for node in nodes]
@@ -64,6 +61,8 @@ def exposition(db: Database) -> list[bytes]:
                 offline = {node for node, pools in node_figures.offline_pools(db, suspects).items() if pool in pools}
                 column = Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
                 parts[column.name].append(_lines(column, list(by_node)))
+        column = Column("node_in_maintenance", {}, [name in in_maintenance for name in names])
+        parts[column.name].append(_lines(column, names))
         after = names[-1]
     return [part for of_gauge in parts.values() for part in of_gauge]
 
