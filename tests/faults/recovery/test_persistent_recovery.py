@@ -133,6 +133,17 @@ def test_alert_outlasts_a_fencing_by_hand_until_the_evacuation(site):
     assert (site.run(evacuation(site)).state, site.alerts()) == ("done", [])
 
 
+def test_node_in_maintenance_is_not_among_too_many_missing(site):
+    site.silence("n4")
+    execute(
+        site.db,
+        """INSERT INTO maintenance_nodes (node, task_id, state, why, unmovable, state_at)
+        VALUES ('n4', 'task', 'ready', '', JSON_ARRAY(), {now})""",
+    )
+    site.turn()
+    assert (switched(site), site.refusals()) == (["n1"], [])
+
+
 def answers_once(site):
     site.turn(ask=Mock(return_value={}))
 

@@ -7,7 +7,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, from_row, to_json
-from fleet.ledger.nodes import fencings
+from fleet.ledger.nodes import fencings, maintenance_nodes
 from fleet.ledger.records import events, tasks
 from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, Outage
 from fleet.model.fencing import Fencing
@@ -55,7 +55,9 @@ def read(db: Database, own_fencing_id: str = "") -> ClusterFacts:
         missing = MISSING.all(conn)
         cluster = CLUSTER.one(conn, own=own_fencing_id)
         results = fencings.in_outages(conn) if missing else {}
-    outages = [_outage(row, results.get(row["name"], [])) for row in missing if not row["is_evacuated"]]
+        in_maintenance = maintenance_nodes.in_maintenance(conn) if missing else set()
+    unexpected = [row for row in missing if not row["is_evacuated"] and row["name"] not in in_maintenance]
+    outages = [_outage(row, results.get(row["name"], [])) for row in unexpected]
     nodes = cluster["nodes"] - (len(missing) - len(outages))
     being_evacuated = _being_evacuated(db) if outages else None
     return from_row(ClusterFacts, cluster, outages=outages, nodes=nodes, being_evacuated=being_evacuated)
