@@ -3,6 +3,18 @@ rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: a node under pressure
+    interval: 1m
+    input_series:
+      - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '1x10'}
+      - {series: 'node_under_pressure{node="n1", cause="memory"}', values: '0x10'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing", node="n1"}', eval_time: 1m, exp_samples: []}
+      - expr: 'count by (alertname, cause) (ALERTS{alertstate="firing", node="n1"})'
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="FleetNodeUnderPressure", cause="cpu"}', value: 1}
+
   - name: a healthy fleet is silent
     interval: 1m
     input_series:
@@ -49,6 +61,7 @@ tests:
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
       - {series: 'node_in_maintenance{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
+      - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}

@@ -172,6 +172,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
           runbook: docs/operator/monitoring.md#fleetnodeinerror
+      - alert: FleetNodeUnderPressure
+        expr: max by (node, cause) (node_under_pressure) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} is short of {{ $labels.cause }}, so its guests are slow."
+          runbook: docs/operator/monitoring.md#fleetnodeunderpressure
       - alert: FleetStorageOffline
         expr: max by (node) (node_storage_offline) == 1
         for: 2m

@@ -45,6 +45,7 @@ COMMANDS: Final = {
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
     "resources": ("cli.commands.resources:resources", "Show the free capacity of each node and of the cluster."),
+    "top": ("cli.commands.top:top", "Show the busiest and the most starved guests."),
     "ansible": ("cli.commands.ansible:app", "Install the Ansible collection."),
     "config": ("cli.commands.config:app", "Show and check this machine's configuration."),
     "ctl": ("cli.commands.ctl:app", "Manage cluster settings and the ledger from a control host."),

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
         Image,
         Instance,
         Key,
+        LoadHistory,
         Maintenance,
         MaintenanceNode,
         Move,
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
         Snapshot,
         SnapshotDisk,
         Task,
+        Top,
         UpdatedInstance,
     )
 else:
@@ -94,6 +96,7 @@ __all__ = [
     "InvalidArgument",
     "InvalidRequest",
     "Key",
+    "LoadHistory",
     "Maintenance",
     "MaintenanceNode",
     "MissingKey",
@@ -112,6 +115,7 @@ __all__ = [
     "Snapshot",
     "SnapshotDisk",
     "Task",
+    "Top",
     "Unauthenticated",
     "Unavailable",
     "UnexpectedResponse",

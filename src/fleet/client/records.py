@@ -152,6 +152,19 @@ class ConsoleText(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class LoadHistory(Record):
+    minutes: list[dict[str, Any]]
+    ten_minutes: list[dict[str, Any]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Top(Record):
+    busiest: list[dict[str, Any]]
+    most_starved: list[dict[str, Any]]
+    total: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Event(Record):
     id: int
     at: datetime
@@ -261,6 +274,7 @@ class Node(Record):
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None
     ranks_last_until: datetime | None
+    pressed_for: list[str]
     registered_at: datetime
     sample_at: datetime | None
     sample_age_seconds: float | None

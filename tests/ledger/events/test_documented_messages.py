@@ -10,6 +10,7 @@ import io
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from decimal import Decimal
 from itertools import count
 from pathlib import Path
 from typing import Any, NoReturn
@@ -37,6 +38,7 @@ from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records.events import EventFilter
 from fleet.measure.oom_kills import OomKills
 from fleet.model.admission import Admitted
+from fleet.model.cluster_config import ClusterConfig
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import DatabaseUnavailable
@@ -543,6 +545,14 @@ def reconciled(db: Database, ctx: Context) -> None:
     assert Reconciler(db, WakeUps(fakeredis.FakeStrictRedis()), ctx.configuration, leadership).run_pass("test")
 
 
+def pressed(db: Database) -> None:
+    fleet_setup.register(db, "pressed")
+    for age_seconds, stalled in ((20, 0.5), (10, 0.5), (0, 0.0)):
+        sample = SampleIn("pressed", {"pressure_memory": stalled}, Decimal(age_seconds))
+        samples.publish(db, [sample], ClusterConfig(pressure_seconds=5))
+    samples.set_scheduling(db, "pressed", "cordoned")
+
+
 def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
     """What the run left on timelines, in decisions and in the log."""
     seen = Seen()
@@ -592,6 +602,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: same_address(db, ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
+        lambda: pressed(db),
         lambda: drained(db, ctx),
         lambda: evacuated(db, ctx, tmp_path),
         lambda: fenced(db, ctx, tmp_path),

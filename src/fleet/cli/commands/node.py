@@ -35,7 +35,7 @@ RESOURCE_FIELDS: Final = (
 )
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
-    *("gpus", "mig_instances", "worker", "ranks_last_until"),
+    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for"),
     *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {
@@ -127,6 +127,8 @@ def list_nodes(cli: CliContext) -> None:
             node["state"] += ", emulated"
         if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
             node["state"] += ", pool offline"
+        if cli.output.is_human and node.get("pressed_for"):
+            node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
         if cli.output.is_human and node.get("ranks_last_until"):
             node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
     amounts = list(DIMENSIONS)

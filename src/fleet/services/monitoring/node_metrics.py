@@ -8,9 +8,10 @@ from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fencings, maintenance_nodes, node_figures, recovery_obstacles
-from fleet.ledger.nodes.node_figures import GaugedNode
-from fleet.model import capacity
+from fleet.ledger.nodes.node_figures import GaugedNode, SampledNode
+from fleet.model import capacity, pressure
 from fleet.model.figures import whole_or_none
+from fleet.model.load import NodeLoad
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
 from fleet.model.storage_pools import pool_of
@@ -18,6 +19,7 @@ from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODES_PER_READ = 500
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
+LOAD_FIGURES = [name for name in NodeLoad._fields if name != "oom_kills"]
 
 _number: Callable[[float], str] = floatToGoString  # which has no annotations
 
@@ -51,6 +53,10 @@ def exposition(db: Database) -> list[bytes]:
             affected = [name for name in reasons if reasons[name] == reason]
             column = Column("node_not_recoverable", {"reason": reason}, [1] * len(affected))
             parts[column.name].append(_lines(column, affected))
+        page = node_figures.sampled(db, NODES_PER_READ, after, with_counters=False)
+        sampled = [node for node in page if node.name <= names[-1] and node.state != NodeState.MISSING]
+        for column in _load_columns(sampled):
+            parts[column.name].append(_lines(column, [node.name for node in sampled]))
         for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
             totals, used = zip(*by_node.values(), strict=True)
             for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
@@ -105,6 +111,14 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
     for dimension in DIMENSIONS:
         yield Column(CAPACITY + "node_limit", {"dimension": dimension}, _counter(nodes, f"limit_{dimension}"))
         yield Column(CAPACITY + "node_used", {"dimension": dimension}, _counter(nodes, f"used_{dimension}"))
+
+
+def _load_columns(nodes: Sequence[SampledNode]) -> Iterator[Column]:
+    for cause, flag in pressure.FLAGS.items():
+        yield Column("node_under_pressure", {"cause": cause}, [node.metrics.get(flag) is True for node in nodes])
+    for name in LOAD_FIGURES:
+        figures = [node.metrics.get(name) for node in nodes]
+        yield Column(f"node_{name}", {}, [None if whole_or_none(figure) is None else figure for figure in figures])
 
 
 def _counter(nodes: Sequence[GaugedNode], name: str) -> list[float | None]:
