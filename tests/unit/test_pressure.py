@@ -19,7 +19,7 @@ from fleet.placement.walk import NO_NODES, Try, Walk
 from tests.documents import a_document, a_node, a_request
 
 STARVED = NodeLoad(cpu_capacity=4, cpu_busy=4, guests_cpu_use=4, guests_cpu_wait=4)
-TIGHT = STARVED._replace(guests_cpu_wait=0.7)
+TIGHT = STARVED._replace(guests_cpu_wait=0.3)
 CALM = STARVED._replace(guests_cpu_wait=0)
 LONE = NodeLoad(cpu_capacity=1, cpu_busy=1, guests_cpu_use=0.6, guests_cpu_wait=0.4)
 

@@ -138,6 +138,9 @@ class Walk:
         if self._is_last and self.busy and not self._late() and not self._ended:
             (draw,) = self._draw(1, "wait")
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
+        yield from self._try_pressed()
+
+    def _try_pressed(self) -> Iterator[Try]:
         others_may_fit = self.busy or self._demand_only
         if len(self._pressed) and not (self._ended or others_may_fit or self._limit_reached()):
             pressed = self._pressed
