@@ -15,9 +15,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="FleetNodeUnderPressure", cause="cpu"}', value: 1}
 
+  - name: an OOM kill, and later a reboot
+    interval: 1m
+    input_series:
+      - {series: 'node_oom_kills{node="n1"}', values: '2x5 3x40 0x10'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", node="n1"})'
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="FleetOomKill"}', value: 1}
+      - expr: 'ALERTS{node="n1"}'
+        eval_time: 50m
+        exp_samples: []
+
   - name: a healthy fleet is silent
     interval: 1m
     input_series:
+      - {series: 'node_oom_kills{node="n1"}', values: '2x120'}
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
       - {series: 'up{job="fleet", instance="b"}', values: '1x120'}
       - {series: 'fleet_ledger_up{instance="a"}', values: '1x120'}

@@ -179,6 +179,12 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is short of {{ $labels.cause }}, so its guests are slow."
           runbook: docs/operator/monitoring.md#fleetnodeunderpressure
+      - alert: FleetOomKill
+        expr: max by (node) (increase(node_oom_kills[30m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The kernel of {{ $labels.node }} has killed a guest or another process for memory."
+          runbook: docs/operator/monitoring.md#fleetoomkill
       - alert: FleetStorageOffline
         expr: max by (node) (node_storage_offline) == 1
         for: 2m

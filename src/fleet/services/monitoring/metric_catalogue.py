@@ -56,6 +56,7 @@ GAUGES = (
     GaugeSpec("node_pressure_memory", "Time in which some task stalled for memory.", "fraction", _NODE),
     GaugeSpec("node_pressure_io", "Time in which some task stalled for I/O.", "fraction", _NODE),
     GaugeSpec("node_swap_in_bytes_per_second", "Rate at which the host swaps in.", "bytes per second", _NODE),
+    GaugeSpec("node_oom_kills", "Processes killed for memory since the host booted.", "processes", _NODE),
     GaugeSpec("node_emulated", "1 if the node has no KVM, and so emulates its guests.", YES, _NODE),
     GaugeSpec("node_storage_offline", "1 while the node's storage hangs or is not mounted.", YES, _NODE),
     GaugeSpec("node_in_maintenance", "1 while the node is ready or returning in a maintenance.", YES, _NODE),

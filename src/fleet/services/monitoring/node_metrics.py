@@ -19,7 +19,6 @@ from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
 NODES_PER_READ = 500
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
-LOAD_FIGURES = [name for name in NodeLoad._fields if name != "oom_kills"]
 
 _number: Callable[[float], str] = floatToGoString  # which has no annotations
 
@@ -116,7 +115,7 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
 def _load_columns(nodes: Sequence[SampledNode]) -> Iterator[Column]:
     for cause, flag in pressure.FLAGS.items():
         yield Column("node_under_pressure", {"cause": cause}, [node.metrics.get(flag) is True for node in nodes])
-    for name in LOAD_FIGURES:
+    for name in NodeLoad._fields:
         figures = [node.metrics.get(name) for node in nodes]
         yield Column(f"node_{name}", {}, [None if whole_or_none(figure) is None else figure for figure in figures])
 
