@@ -14,6 +14,7 @@ from tests.deploy import images
 from tests.faults.fencing_site import Site
 from tests.servers import HOST
 from tests.support.bmc import BMC, FENCE
+from tests.user_shell import download_environment
 
 SWITCH = 'echo "$3" > /root/bmc/power'
 TROUBLES = {
@@ -32,9 +33,11 @@ def site(tmp_path, mariadb_ledger_url, redis_url):
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
     root = tmp_path_factory.mktemp("ipmi")
-    for package in images.further_packages(12, "fence-agents ipmitool openipmi").glob("*.deb"):
-        if "ipmi" in package.name or "popt" in package.name:
-            subprocess.run(["dpkg", "-x", package, root], check=True)
+    # The hosts' image has this library, so it is not among the further packages.
+    subprocess.run(["apt-get", "download", "libpopt0"], cwd=root, env=download_environment(), check=True)
+    packages = images.further_packages(12, "fence-agents ipmitool openipmi")
+    for package in [*root.glob("*.deb"), *packages.glob("*ipmi*.deb")]:
+        subprocess.run(["dpkg", "-x", package, root], check=True)
     return root / "usr"
 
 
