@@ -11,6 +11,7 @@ def test_maintenance_is_previewed_started_once_and_cancelled(fleet: Fleet, serve
     start = ("maintenance", "start", "--label", f"patch={node}")
 
     invalid = fleet(*start, "--nodes-at-once", "0%")
+    excluded = fleet(*start, "--exclude", node)
     preview = fleet(*start, "--nodes-at-once", "10%", "--dry-run")
     started = fleet(*start, "--stop-unmovable", "--json")
     second = fleet(*start)
@@ -19,6 +20,7 @@ def test_maintenance_is_previewed_started_once_and_cancelled(fleet: Fleet, serve
     cancelled = fleet("maintenance", "cancel")
 
     assert "percentage" in invalid.err
+    assert "no hypervisor" in excluded.err
     assert ("is pinned" in preview.out, "left_out" in preview.out) == (True, True)
     assert [(member["node"], member["state"]) for member in started.json["nodes"]] == [(node, "waiting")]
     assert "already running" in second.err

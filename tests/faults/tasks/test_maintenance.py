@@ -223,7 +223,7 @@ def test_the_task_says_why_no_node_can_go_and_continues_later(site: Outage) -> N
     task = site.step(start_n1(site))
     assert task.reason.startswith("no node can go: n1")
     site.schedule("enabled", "n2")
-    execute(site.db, "UPDATE tasks SET params = '{}'")
+    execute(site.db, "UPDATE tasks SET params = JSON_OBJECT()")
     advance(site)
     assert n1(site).state == "ready"
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from typer import Argument, Option
 
-from fleet.cli.completion import node_option
+from fleet.cli import completion
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
@@ -20,7 +20,9 @@ def start(
     cli: CliContext,
     *,
     label: Annotated[list[str] | None, Option(metavar="K=V", help="Only nodes with this label; repeatable")] = None,
-    exclude: Annotated[list[str] | None, node_option("Not this node; repeatable")] = None,
+    exclude: Annotated[
+        list[str] | None, Option(metavar="NODE", help="Not this node; repeatable", autocompletion=completion.nodes)
+    ] = None,
     nodes_at_once: Annotated[str, Option(metavar="N|N%", help="The size of the largest wave")] = "1",
     ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances, and their pins")] = False,
     stop_unmovable: Annotated[
