@@ -227,7 +227,9 @@ groups:
           summary: "{{ $value }} instances are down with their node, and have not restarted elsewhere."
           runbook: docs/operator/monitoring.md#fleetinstanceslost
       - alert: FleetSampleOld
-        expr: max by (node) (node_sample_age_seconds) > 900 unless on (node) node_in_maintenance == 1
+        expr: >-
+          max by (node) (node_sample_age_seconds) > 900
+          unless on (node) node_in_maintenance == 1
         for: 1m
         labels: {severity: critical}
         annotations:

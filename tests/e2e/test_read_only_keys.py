@@ -115,6 +115,8 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     execute(db, "UPDATE operations SET state = 'done'")
     add_node("n2")
     moved = made(f"/instances/{fork['uuid']}/migrate", {"node": "n2"})
+    made("/maintenance", {})
+    made("/maintenance/cancel", {})
     limits = {"limit_cpus": 8, "limit_memory_mb": 1024, "limit_disk_gb": 10}
     return {
         "instances": [web["uuid"], fork["uuid"], waiting["uuid"], through_sf["uuid"]],
