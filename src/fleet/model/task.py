@@ -17,7 +17,6 @@ class TaskKind(StrEnum):
     EVACUATE = "evacuate"
     REBALANCE = "rebalance"
     MAKE_ROOM = "make_room"
-    MAINTENANCE = "maintenance"
 
 
 class TaskState(StrEnum):

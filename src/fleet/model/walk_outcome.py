@@ -15,5 +15,4 @@ class WalkOutcome(StrEnum):
     SIMULATED = "simulated"
     FAILING = "failing"
     OVER_TARGET = "skipped"
-    PRESSED = "pressed"
     TAKEN = "taken"  # by earlier creates of its batch
