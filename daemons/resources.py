@@ -25,6 +25,7 @@ from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.measure.certificates import HOST_CERTIFICATE
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
+from fleet.measure.load_meter import LoadMeter
 from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
 from fleet.pool_folders import PoolFolders
@@ -73,13 +74,15 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         settings.require("DATABASE_URL")  # a token is valid for one node
         nodes = read_nodes(given.simulated)
         drivers = simulated_drivers(settings, nodes)
-        return SimulatedNodes(SimulatedFleet(nodes, lambda node: drivers(node.name)), drivers, given.simulated)
+        fleet = SimulatedFleet(nodes, lambda node: drivers(node.name))
+        return SimulatedNodes(fleet, drivers, given.simulated, settings.blobs_path)
     check_access(settings)
     pools = PoolMeter(PoolFolders.of(settings), ThisMachine(), settings.node_share)
+    driver = drivers_of(settings)(settings.node_name)
     return RealNode(
         settings.node_name,
         ThisMachine(),
-        drivers_of(settings)(settings.node_name),
+        driver,
         paths=Paths(instances=settings.instances_path, blobs=settings.blobs_path, storage=settings.node_storage),
         reservations=reservations_of(settings),
         is_hypervisor=settings.node_is_hypervisor,
@@ -87,6 +90,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         uses_huge_pages=settings.node_backend != LIBVIRT,
         gpus=_gpus(settings),
         hardware=_hardware(settings),
+        load=LoadMeter(driver.counters),
         certificates=_certificates(settings),
         read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
         read_pools=pools.read if settings.node_is_hypervisor else dict,

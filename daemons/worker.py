@@ -131,7 +131,9 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             Comparison(control, drivers, loop.node_ids, writes_records=not node).compare(set(loop.node_ids()))
             return DONE
         consoles = Consoles(drivers(node), partial(ConsoleChannel.of_worker, settings.redis_url)) if node else None
-        answer = partial(answer_question, drivers, settings.node_name, consoles=consoles)
+        answer = partial(
+            answer_question, drivers, settings.node_name, consoles=consoles, blobs_path=settings.blobs_path
+        )
         threads["questions"] = partial(answer_questions, client, loop.node_ids, answer, lost=loop.inbox.doubt_server)
         if node and settings.node_backend == LIBVIRT and settings.node_token_file:
             threads["image copies"] = CopySender(control, image_cache_of(settings)).run

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import shutil
 import signal
@@ -102,6 +103,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if collection_path.is_relative_to(LAB) != config.option.lab:
         return True
     return True if collection_path == Path(__file__).with_name("soak") and not SOAK else None
+
+
+@pytest.fixture
+def paused_collector() -> Iterator[None]:
+    """For input that reaches the recursion limit: a collection there makes the finalizers of earlier tests fail."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @pytest.fixture(scope="session")

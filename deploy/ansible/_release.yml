@@ -45,6 +45,12 @@
       vars:
         sf_units: "{{ sf_control_daemons }}"
 
+    - name: Set up backups
+      ansible.builtin.import_role:
+        name: sf
+        tasks_from: backup
+      when: sf_manage_services | bool
+
 - name: Register the nodes
   hosts: hypervisors:network_nodes:database_nodes
   gather_facts: false

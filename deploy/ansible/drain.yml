@@ -52,7 +52,9 @@
 
     - name: Drain the node
       ansible.builtin.command:
-        argv: "{{ sf_fleet + ['node', 'drain', sf_node_name, '--deadline', sf_drain_deadline | string, sf_mode] }}"
+        argv: >-
+          {{ sf_fleet + ['node', 'drain', sf_node_name, '--deadline', sf_drain_deadline | string, sf_mode]
+          + (['--ignore-pins'] if sf_ignore_pins | bool else []) }}
       vars:
         sf_mode: "{{ '--dry-run' if ansible_check_mode else '--wait' }}"
       delegate_to: "{{ sf_control_host }}"

@@ -3,9 +3,35 @@ rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: a node under pressure
+    interval: 1m
+    input_series:
+      - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '1x10'}
+      - {series: 'node_under_pressure{node="n1", cause="memory"}', values: '0x10'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing", node="n1"}', eval_time: 1m, exp_samples: []}
+      - expr: 'count by (alertname, cause) (ALERTS{alertstate="firing", node="n1"})'
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="FleetNodeUnderPressure", cause="cpu"}', value: 1}
+
+  - name: an OOM kill, and later a reboot
+    interval: 1m
+    input_series:
+      - {series: 'node_oom_kills{node="n1"}', values: '2x5 3x40 0x10'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", node="n1"})'
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="FleetOomKill"}', value: 1}
+      - expr: 'ALERTS{node="n1"}'
+        eval_time: 50m
+        exp_samples: []
+
   - name: a healthy fleet is silent
     interval: 1m
     input_series:
+      - {series: 'node_oom_kills{node="n1"}', values: '2x120'}
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
       - {series: 'up{job="fleet", instance="b"}', values: '1x120'}
       - {series: 'fleet_ledger_up{instance="a"}', values: '1x120'}
@@ -24,6 +50,7 @@ tests:
         values: '0+60x120'
       - {series: 'scheduler_authentication_limit_hits_total', values: '4x120'}
       - {series: 'scheduler_snapshots_overdue{namespace="a"}', values: '0 1 1 1 0x116'}
+      - {series: 'fleet_backup_age_seconds', values: '86400+60x120'}
       - {series: 'scheduler_snapshot_store_free_bytes{host="a"}', values: '250 100 100 250x117'}
       - {series: 'scheduler_snapshot_store_size_bytes{host="a"}', values: '1000x120'}
       - {series: 'scheduler_broken_constraints{instance="a"}', values: '0 1 1 1 0x116'}
@@ -43,9 +70,12 @@ tests:
       - {series: 'node_state{node="n1", state="active"}', values: '1x120'}
       - {series: 'node_domain_differences{node="n1"}', values: '0x120'}
       - {series: 'node_fencing_failed{node="n1"}', values: '0x120'}
+      - {series: 'scheduler_instances{state="lost"}', values: '0x120'}
       - {series: 'node_storage_offline{node="n1"}', values: '0x120'}
       - {series: 'node_storage_pool_offline{node="n1", pool="bulk"}', values: '0x120'}
+      - {series: 'node_in_maintenance{node="n1"}', values: '0x120'}
       - {series: 'node_emulated{node="n1"}', values: '0x120'}
+      - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
@@ -315,6 +345,10 @@ tests:
       - {series: 'node_state{node="n2", state="missing"}', values: '0x10 1x50'}
       - {series: 'node_sample_age_seconds{node="n3"}', values: '0+60x60'}
       - {series: 'node_sample_age_seconds{node="n4"}', values: '30x60'}
+      # A node in maintenance may be down.
+      - {series: 'node_in_maintenance{node="patched"}', values: '1x60'}
+      - {series: 'node_state{node="patched", state="missing"}', values: '1x60'}
+      - {series: 'node_sample_age_seconds{node="patched"}', values: '0+60x60'}
       - {series: 'node_storage_offline{node="n6"}', values: '0x10 1x50'}
       # An offline pool has the limit 0, which must not raise a second alert.
       - {series: 'node_storage_pool_offline{node="n7", pool="bulk"}', values: '0x8 1x52'}
@@ -355,6 +389,18 @@ tests:
           - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
           - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 42m, exp_samples: []}
+
+  - name: an evacuation leaves an instance lost
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x10'}
+      - {series: 'scheduler_instances{state="lost"}', values: '0 5 1 1 1 0x5'}
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="FleetInstancesLost"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 6m, exp_samples: []}
 
   - name: a fencing fails, and the node is evacuated by hand
     interval: 1m
@@ -474,6 +520,18 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="FleetSnapshotStoreFilling"}', value: 1}
+
+  - name: the last backup becomes two days old
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
+      - {series: 'fleet_backup_age_seconds', values: '171000+60x120'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 40m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 50m
+        exp_samples:
+          - {labels: '{alertname="FleetBackupOverdue"}', value: 1}
 
   - name: a claim is used beyond its limit, another ends tomorrow
     interval: 1m

@@ -172,6 +172,19 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
           runbook: docs/operator/monitoring.md#fleetnodeinerror
+      - alert: FleetNodeUnderPressure
+        expr: max by (node, cause) (node_under_pressure) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} is short of {{ $labels.cause }}, so its guests are slow."
+          runbook: docs/operator/monitoring.md#fleetnodeunderpressure
+      - alert: FleetOomKill
+        expr: max by (node) (increase(node_oom_kills[30m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The kernel of {{ $labels.node }} has killed a guest or another process for memory."
+          runbook: docs/operator/monitoring.md#fleetoomkill
       - alert: FleetStorageOffline
         expr: max by (node) (node_storage_offline) == 1
         for: 2m
@@ -194,7 +207,7 @@ groups:
           summary: "{{ $labels.node }} has no KVM: its guests are emulated, and many times slower."
           runbook: docs/operator/monitoring.md#fleetnodeemulated
       - alert: FleetNodeMissing
-        expr: max by (node) (node_state{state="missing"}) == 1
+        expr: max by (node) (node_state{state="missing"}) == 1 unless on (node) node_in_maintenance == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -206,8 +219,17 @@ groups:
         annotations:
           summary: "The fencing of {{ $labels.node }} failed: it may still be on, and no guest was restarted."
           runbook: docs/operator/monitoring.md#fleetfencingfailed
+      - alert: FleetInstancesLost
+        expr: max(scheduler_instances{state="lost"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} instances are down with their node, and have not restarted elsewhere."
+          runbook: docs/operator/monitoring.md#fleetinstanceslost
       - alert: FleetSampleOld
-        expr: max by (node) (node_sample_age_seconds) > 900
+        expr: >-
+          max by (node) (node_sample_age_seconds) > 900
+          unless on (node) node_in_maintenance == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -314,6 +336,13 @@ groups:
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the snapshot store is free."
           runbook: docs/operator/monitoring.md#fleetsnapshotstorefilling
+      - alert: FleetBackupOverdue
+        expr: min(fleet_backup_age_seconds) > 2 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of the ledger has succeeded for {{ $value | humanizeDuration }}."
+          runbook: docs/operator/monitoring.md#fleetbackupoverdue
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)

@@ -2,6 +2,7 @@
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import closing
 
 from fleet.ledger.checks import retention
@@ -10,15 +11,18 @@ from fleet.ledger.records import leases
 from fleet.model.cluster_config import ClusterConfig
 from fleet.services.runtime.reconciler import RETENTION_BACKLOG_SECONDS
 from tests.benchmarks.figures import Figure
+from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
 from tests.support import large_fleet, time_travel
 from tests.support.fleet_setup import execute, rows
 from tests.support.production_site import Site, production_site
+from tests.support.releases import Release
 
 NODES = 1000
 GUESTS = 20
 USAGE_GUESTS = 10_000
 USAGE_PER_SECOND = 56  # of 200,000 guests
 SWEEPS = 3
+RATIO_MAX = 1.10
 LOAD_BUCKETS = load_history.KEPT_SECONDS // load_history.BUCKET_SECONDS
 SIZES = """
     SELECT table_name AS name, data_length + index_length AS bytes FROM information_schema.tables
@@ -33,6 +37,12 @@ HOUR_OF_USAGE = f"""
     SELECT 'instance', instance_uuid, {{now}}, 'info', 'usage', :payload FROM charges ORDER BY id LIMIT {USAGE_GUESTS}
 """
 USAGE_PAYLOAD = '{"rss kb":3145728,"actual kb":4194304}'
+# The fleet is copied from a node whose guests are too young to have rates.
+GUEST_LOADS = """
+    UPDATE node_metrics m SET guest_loads = (
+        SELECT JSON_OBJECTAGG(instance_uuid, JSON_ARRAY(0.213, 0.004, 3481, 31042, 204811, 50233, 49120))
+        FROM charges c WHERE c.node_id = m.node_id)
+"""
 BASES = "SELECT LENGTH(body) AS bytes FROM decision_bases ORDER BY created_at DESC LIMIT 1"
 
 
@@ -63,6 +73,22 @@ def measure() -> list[Figure]:
         Figure(name="retention of usage events", value=usage_rate, unit="/s", at_least=USAGE_PER_SECOND),
         Figure(name="retention of operations, with their events and decisions", value=operations_rate, unit="/s"),
     ]
+
+
+def of_idle_fleet(releases: Sequence[Release]) -> list[Figure]:
+    """Usage events are left out: both releases write the same, which would only bring the ratio closer to 1."""
+    sizes = {}
+    with sites_with_fleets(releases, NODES, backend="libvirt") as fleets:
+        for site, _ in fleets:
+            name = site.release.name
+            execute(site.database, LOAD)
+            if name == FLEET:
+                execute(site.database, GUEST_LOADS)
+            sizes[name] = _figure(f"an idle node with {GUESTS} guests: {name}", _sizes(site), NODES)
+    figures = list(sizes.values())
+    if PEER in sizes:
+        figures.append(against_peer("database of an idle fleet", sizes[FLEET], sizes[PEER], RATIO_MAX))
+    return figures
 
 
 def _sizes(site: Site) -> Counter[str]:

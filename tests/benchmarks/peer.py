@@ -53,5 +53,5 @@ def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Seque
 
 
 def against_peer(name: str, own: Figure, peers: Figure, at_most: float = PROCESSOR_TIME_RATIO_MAX) -> Figure:
-    """The ratio of two processor times, with its bar."""
+    """The ratio of two costs, with its bar."""
     return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=at_most)

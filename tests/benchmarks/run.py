@@ -40,6 +40,7 @@ from tests.benchmarks import (
     migrations,
     rebalances,
     reconcile_passes,
+    reliefs,
     snapshots,
     starts,
     survival,
@@ -61,6 +62,7 @@ NAMES = (
     "keep-room",
     "rebalance",
     "rebalance-quality",
+    "relief",
     "survive",
     "survive-creates",
     "starts",
@@ -120,6 +122,7 @@ class Bench:
             self._measure(lambda: views.measure(peer_release(), self._pace[0]))
         if "growth" in self._only:
             self._measure(growth.measure)
+            self._measure(lambda: growth.of_idle_fleet(self._releases()))
         self._on_shared_server()
 
     def _on_shared_server(self) -> None:
@@ -167,6 +170,9 @@ class Bench:
         if "rebalance-quality" in self._only:
             self._measure(rebalances.against_descent)
             self._measure(rebalances.mixed_spreads)
+        if "relief" in self._only:
+            self._measure(reliefs.quiet_week)
+            self._measure(reliefs.week_with_bursts)
         if "survive" in self._only:
             self._measure(survival.filled_fleets)
 

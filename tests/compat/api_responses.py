@@ -23,6 +23,7 @@ NOT_STORED = {
     "/readyz",
     "/images/files/{sha256}",
     "/instances/{uuid}/console",
+    "/instances/{uuid}/load",
     "/snapshots/{snapshot}/disk",
 }
 LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}

@@ -57,8 +57,10 @@ def read_everything(client):
         if not found.ispkg and '"method": "get"' in inspect.getsource(module):
             parameters = inspect.signature(module.sync_detailed).parameters.values()
             if [parameter.name for parameter in parameters if parameter.default is parameter.empty] == ["client"]:
-                assert module.sync_detailed(client=client).status_code == 200, found.name
-                print(found.name.rpartition(".")[2])
+                operation = found.name.rpartition(".")[2]
+                status = 404 if operation == "maintenance_show" else 200  # none has been started
+                assert module.sync_detailed(client=client).status_code == status, operation
+                print(operation)
 
 
 def main(url, key, node):

@@ -12,6 +12,7 @@ from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import leases, operations
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.load import NodeLoad
 from fleet.services.monitoring.metric_catalogue import REPLICATION_GAUGES
 from fleet.services.monitoring.rule_check import store_count
 from tests.e2e.served import As, Served, served_on
@@ -32,7 +33,7 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def populated(served: Served) -> Served:
-    served.node("n1", certificate_expiry=2_000_000_000)
+    served.node("n1", certificate_expiry=2_000_000_000, **dict.fromkeys(NodeLoad._fields, 0))
     with served.admin() as admin, served.namespace("tenant") as tenant:
         for body, status in (({**SMALL, "snapshot_every_seconds": 86_400}, 201), ({**SMALL, "cpus": 5000}, 507)):
             assert tenant.post("/instances", body).status_code == status

@@ -36,6 +36,7 @@ DRY_RUNS = [
     ("POST", "/nodes/n1/drain", {}),
     ("POST", "/nodes/dead/evacuate", {"fenced": True, "rebuild": True}),
     ("POST", "/rebalance", {}),
+    ("POST", "/maintenance", {}),
 ]
 
 
@@ -114,6 +115,8 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
     execute(db, "UPDATE operations SET state = 'done'")
     add_node("n2")
     moved = made(f"/instances/{fork['uuid']}/migrate", {"node": "n2"})
+    made("/maintenance", {})
+    made("/maintenance/cancel", {})
     limits = {"limit_cpus": 8, "limit_memory_mb": 1024, "limit_disk_gb": 10}
     return {
         "instances": [web["uuid"], fork["uuid"], waiting["uuid"], through_sf["uuid"]],
@@ -141,6 +144,9 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: Site, names
             is_read = method in {"GET", "HEAD"} and not WITHHELD.search(route.path)
             assert SECRET not in answer.text, name
             assert ENCODED not in answer.text, name
+            if route.path == "/instances/{uuid}/load":  # it asks a worker, and this site has none
+                assert answer.status_code in {404, 409, 503}, name
+                continue
             assert answer.status_code < 500, name
             if "/calls/" in path:
                 assert answer.status_code == 401, name

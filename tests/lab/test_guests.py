@@ -121,6 +121,23 @@ def test_crashed_guest_starts_again(lab, web, crash):
     assert web.shown()["state"] == "running"
 
 
+@pytest.mark.parametrize("for_memory", [True, False])
+def test_only_an_oom_kill_is_reported_as_one(lab, for_memory):
+    with created(lab, "victim", "--node h1") as victim:
+        victim.wait_for_boot()
+        pid = victim.qemu_pid(lab.h1)
+
+        if for_memory:
+            scope = f"/sys/fs/cgroup/$(cut -d/ -f2,3 /proc/{pid}/cgroup)"
+            lab.h1.run(f'cd "{scope}" && echo 0 >memory.swap.max && echo 8M >memory.max')
+        else:
+            lab.h1.run(f"kill -KILL {pid}")
+        victim.wait_for_state("stopped")
+
+        expected = "ran out of memory" if for_memory else "guest crashed"
+        assert expected in lab.fleet("--json instance events victim")
+
+
 def test_idle_guest_sleeps_and_wakes_with_its_memory(lab):
     with created(lab, "sleepy", "--node h2 --sleep-after 60s") as sleepy:
         sleepy.wait_for_boot()

@@ -8,7 +8,7 @@ from fleet.ledger.records.leases import LeaseLost
 from fleet.model.domain import DomainState
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.fencing import Power
-from fleet.services.recovery import fence_agent
+from fleet.services.recovery import fence_agent, fence_levels
 from fleet.services.tasks.fence import Fencer
 from tests.overlap.violation import Violation
 
@@ -37,7 +37,11 @@ def fencing_turn(world, trouble):
     lease = world.reconciler.leadership.acquire()
     devices = {name: FenceDevice(name, {}) for name in world.nodes}
     fencer = Fencer(ctx=world.ctx, devices=devices, steady_seconds=lambda _lease: DUE_SECONDS)
-    with patch.multiple(fence_agent, power_off=power_off, read_power=read_power), suppress(LeaseLost):
+    with (
+        patch.multiple(fence_agent, power_off=power_off, read_power=read_power),
+        patch.object(fence_levels, "REREAD_PAUSE_SECONDS", 0),
+        suppress(LeaseLost),
+    ):
         fencer.serve_requests(lease)
         fencer.fence_missing(lease)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.hypervisor.conftest import host_packages, hosts_folder
-from tests.support.trial import shared_storage_trial
+from tests.support.trial import running_trial
 
 __all__ = ["host_packages", "hosts_folder"]
 
@@ -11,5 +11,5 @@ __all__ = ["host_packages", "hosts_folder"]
 @pytest.fixture
 def trial(request):
     request.getfixturevalue("host_packages")
-    with shared_storage_trial(request.getfixturevalue("hosts_folder")) as running:
+    with running_trial(request.getfixturevalue("hosts_folder"), "--shared-storage") as running:
         yield running

@@ -1,10 +1,12 @@
 """`fleet run --shared-storage` with AUTO_EVACUATE: the daemons of a host freeze while its real guest keeps running."""
 
+import subprocess
 from contextlib import suppress
 
 import psutil
 import pytest
 
+from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import power_switch
 from tests.servers import wait_until
 from tests.support.trial import SECONDS_MAX
@@ -34,10 +36,8 @@ def test_guest_of_frozen_host_restarts_elsewhere_with_its_data(trial):
     host_a = psutil.Process(int((state / "pid/host-a.pid").read_text()))
     (first,) = processes(host_b, f"guest={web.uuid}")
 
-    daemons = [*processes(host_b, "bin/sf-worker"), *processes(host_b, "bin/sf-resources")]
-    assert len(daemons) == 2
-    for daemon in daemons:
-        daemon.suspend()
+    command = [command_path("fleet"), "power", "host-b", "freeze", "--state", state]
+    subprocess.run(command, check=True)
     assert web.run("cat /data/note") == "kept"
 
     def starts_on_host_a():
@@ -46,6 +46,8 @@ def test_guest_of_frozen_host_restarts_elsewhere_with_its_data(trial):
         return second
 
     wait_until(starts_on_host_a, seconds=SECONDS_MAX, what="the guest starts on host-a")
+    losses = {loss["loss"]: loss for loss in trial.fleet("capacity --survive node")["items"]}
+    assert losses["sim-01"]["not_recovered"]["reason"] == "not_in_file"
     assert not power_switch.is_on(state, "host-b")
     web.connect()
     assert web.run("cat /data/note") == "kept"

@@ -71,7 +71,8 @@ def test_guide_leads_from_empty_machines_to_migrated_guest(site):
 
     follow(site, FIRST_GUEST)
 
-    login = r"ssh -J root@192.0.2.12 root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
+    node_address = site.addresses[json.loads(shell(site, "fleet --json instance show web"))["node"]]
+    login = rf"ssh -J root@{node_address} root@$(fleet instance show web | grep -om1 '192\.168\.[0-9.]*') hostname"
     wait_until(lambda: shell(site, f"{login} || true") == "web", "the guest accepts the SSH key", 900)
     again = site.play("site.yml")
     assert again.returncode == 0, again.output[-6000:]

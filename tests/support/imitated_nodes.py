@@ -22,13 +22,11 @@ from pathlib import Path
 from unittest import mock
 
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
+from fleet.hypervisor import simulated
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.hypervisor.simulated_state import read_state
 from fleet.measure.facts import GIB_BYTES, CpuCounts, FilesystemFacts, MemoryFacts
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import Domain
-from fleet.pool_folders import PoolFolders
 
 
 class Machine:
@@ -64,8 +62,8 @@ class Machine:
 class Libvirt(SimulatedHypervisor):
     """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
 
-    def __init__(self, node: str, *, pools: PoolFolders, **_options: object) -> None:
-        folder = pools.path_of(DEFAULT_POOL)
+    def __init__(self, node: str, **options) -> None:
+        folder = options.get("folder") or options["pools"].path_of("default")  # release 0.2.0 has no pools
         (folder / "simulated-domains").mkdir(exist_ok=True)
         super().__init__(folder / "simulated-domains" / f"{node}.json")
 
@@ -86,6 +84,16 @@ class Libvirt(SimulatedHypervisor):
             for domain in super().domains()
         ]
 
+    def counters(self):
+        """Each grows unevenly, so that every sample has other rates. Earlier releases do not call this."""
+        from fleet.model.load import GuestCounters
+
+        def counted(per_second: float) -> dict[str, int]:
+            return {"device": int(per_second * (time.monotonic() + random.uniform(0, 9)))}
+
+        rates = (2e8, 4e6, 3e4, 2e5, 5e4, 5e4)
+        return {domain.uuid: GuestCounters(1, *map(counted, rates)) for domain in super().domains()}
+
     def guest(self, _uuid: str) -> GuestInfo:
         return GuestInfo(machine="pc-q35-7.2", addresses=("192.0.2.1",))
 
@@ -93,20 +101,24 @@ class Libvirt(SimulatedHypervisor):
 def parse_domains_once() -> None:
     """The simulated driver parses its whole file in each call, which would be most of an idle node's work."""
     parsed = {}
+    # In release 0.2.0 it is a method of the driver.
+    owner, name = (simulated, "read_state") if hasattr(simulated, "read_state") else (SimulatedHypervisor, "_read")
+    read = getattr(owner, name)
 
-    def read_if_changed(path: Path):
+    def read_if_changed(source: Path | SimulatedHypervisor):
+        path = source if isinstance(source, Path) else source.path
         with suppress(FileNotFoundError):
             content = path.read_bytes()
             known_content, state = parsed.get(path, (None, None))
             if content != known_content:
-                state = read_state(path)
+                state = read(source)
                 if path.read_bytes() != content:
                     return state
                 parsed[path] = (content, state)
             return type(state)(*(copy(getattr(state, field.name)) for field in dataclasses.fields(state)))
-        return read_state(path)
+        return read(source)
 
-    mock.patch("fleet.hypervisor.simulated.read_state", read_if_changed).start()
+    mock.patch.object(owner, name, read_if_changed).start()
 
 
 def do_nothing(*_arguments: object) -> None:

@@ -1,4 +1,4 @@
-"""`fleet run --shared-storage` with its two real hosts, driven by the command line and by SSH."""
+"""`fleet run` with its two real hosts, driven by the command line and by SSH."""
 
 import json
 import subprocess
@@ -35,10 +35,10 @@ class Trial:
 
 
 @contextmanager
-def shared_storage_trial(folder: Path) -> Iterator[Trial]:
+def running_trial(folder: Path, *options: str) -> Iterator[Trial]:
     trial = Trial(folder)
     log = folder / "run.log"
-    command = [command_path("fleet"), "run", "--shared-storage", "--port", "0", "--state", str(trial.state)]
+    command = [command_path("fleet"), "run", *options, "--port", "0", "--state", str(trial.state)]
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as cluster:
         try:
             ready = trial.state / "env.sh"

@@ -50,6 +50,7 @@ def test_ordinary_values_parse_unchanged(value: Any) -> None:
         (b'{"a": ' * NESTING_MAX + b"[]" + b"}" * NESTING_MAX, "a"),
     ],
 )
+@pytest.mark.usefixtures("paused_collector")
 def test_invalid_json_value_is_refused_with_field(body: bytes, field: str) -> None:
     with pytest.raises(BodyProblem) as refused:
         parse(body)

@@ -278,6 +278,7 @@ UNREADABLE: Mapping[str, tuple[bytes, str]] = {
 
 @pytest.mark.parametrize("name", UNREADABLE)
 @pytest.mark.parametrize("path", ["/instances", "/nodes", "/auth", "/auth/namespaces"])
+@pytest.mark.usefixtures("paused_collector")
 def test_invalid_json_is_refused(admin: As, path: str, name: str) -> None:
     content, field = UNREADABLE[name]
 

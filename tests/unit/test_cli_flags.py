@@ -17,6 +17,7 @@ from fleet.cli.request_file import read_json_option
         ("{", "is not valid JSON: Expecting"),
     ],
 )
+@pytest.mark.usefixtures("paused_collector")
 def test_invalid_rules_are_usage_error(text: str, reason: str) -> None:
     with pytest.raises(Misused, match=f"--rules: it {reason}"):
         read_json_option(text, "--rules")

@@ -40,6 +40,7 @@ BREAKING = (
 
 
 @pytest.mark.parametrize("text", BREAKING)
+@pytest.mark.usefixtures("paused_collector")
 def test_non_plain_value_gives_one_line_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z") as refused:
         read_plain(text)
@@ -48,6 +49,7 @@ def test_non_plain_value_gives_one_line_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ['{"a": 1, "a": 2}', '{"a": NaN}', "[" * 100_000, '{"a": "\\ud800"}', "1" * 5000, ""])
+@pytest.mark.usefixtures("paused_collector")
 def test_non_plain_json_gives_one_line_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"\A.+\Z"):
         read_plain(text, json_form=True)

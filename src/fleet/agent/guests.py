@@ -11,6 +11,7 @@ from fleet.agent import panics, repair_disks, resize, update
 from fleet.agent.attempt import guest_info
 from fleet.agent.node_report import NodeReport
 from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.measure.oom_kills import OomKills
 from fleet.model.disks import with_root
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.guest import Guest, user_data_digest
@@ -48,6 +49,7 @@ class GuestWatcher:
         self.node = node
         self.driver = driver
         self.report = NodeReport(control, node)
+        self.oom_kills = OomKills(monotonic=monotonic)
         self._monotonic = monotonic
         self._domains: dict[str, Domain] = {}  # fleet's own; like the next four, by uuid
         self._sights: dict[str, _Sight | None] = {}  # None: the domain is foreign
@@ -143,6 +145,7 @@ class GuestWatcher:
         self._facts = {uuid: facts for uuid, facts in self._facts.items() if uuid in self._domains}
         self._followed = {uuid: followed for uuid, followed in self._followed.items() if uuid in self._domains}
         self._time_shutdowns(listed)
+        self.oom_kills.observe(listed)
         return {domain.uuid: self._sight_of(domain) if domain.owned else None for domain in listed}
 
     def _sight_of(self, domain: Domain) -> _Sight:
@@ -208,7 +211,8 @@ class GuestWatcher:
         if domain.state is DomainState.CRASHED and not panics.is_preserved(domain):
             panics.handle(self.control, self.driver, guest, domain)
         elif _state_differs(guest, domain):
-            self.control.call(guests.report_state, *ids, running=running, cause=domain.stopped_by)
+            is_victim = guest.uuid in self.oom_kills.victims
+            self.control.call(guests.report_state, *ids, running=running, cause=domain.stopped_by, oom_kill=is_victim)
         elif (running or reason) and reason != guest.pause_reason:
             self.control.call(guests.report_pause, *ids, reason)
         elif running and guest.panicked and self.driver.has_rebooted(guest.uuid):

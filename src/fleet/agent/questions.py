@@ -1,14 +1,17 @@
-"""Answers the control plane's questions: a guest's console and UEFI variables, and the node's domains."""
+"""Answers the control plane's questions: a guest's console, load and UEFI variables, and the node's domains."""
 
 import json
 from base64 import b64encode
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from typing import Any, Final
+from uuid import UUID
 
 from fleet.agent.attach import Consoles
 from fleet.agent.domain_reports import measured_domains
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
+from fleet.measure.load_history import LoadHistory
+from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX
 
@@ -16,13 +19,19 @@ PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
 
 
 def answer_question(
-    drivers: Callable[[str], Hypervisor], own_node: str, question: Message, consoles: Consoles | None = None
+    drivers: Callable[[str], Hypervisor],
+    own_node: str,
+    question: Message,
+    consoles: Consoles | None = None,
+    blobs_path: str | None = None,
 ) -> Message:
     """`services/operations/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
         return {}
     if "attach" in question and consoles is not None:
         return consoles.attach(question)
+    if "load" in question and blobs_path is not None:
+        return _load(blobs_path, question)
     try:
         if "console" in question:
             return _console(drivers(own_node), question)
@@ -31,6 +40,16 @@ def answer_question(
         return _domains(drivers(question["node"]), question)
     except HypervisorError as error:
         return {"error": error.detail, "transient": error.transient}
+
+
+def _load(blobs_path: str, question: Message) -> Message:
+    # Both become parts of a path.
+    node = MACHINE_KEYS["NODE_NAME"].parse(question["node"])
+    uuid = str(UUID(question["load"]))
+    try:
+        return LoadHistory(blobs_path, node).of_guest(uuid)
+    except OSError as error:
+        return {"error": f"the node cannot read the history of the load: {error.strerror}", "transient": True}
 
 
 def _console(driver: Hypervisor, question: Message) -> Message:

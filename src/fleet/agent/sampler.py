@@ -16,6 +16,8 @@ from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.hardware.meter import HardwareMeter
+from fleet.measure.load_history import LoadHistory
+from fleet.measure.load_meter import LoadMeter
 from fleet.measure.probes import write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
@@ -43,6 +45,7 @@ PAUSE_SECONDS_FIRST = 2.0
 PAUSE_SECONDS_MAX = 8.0
 MEMORY_SECONDS = 600.0  # between two samples with the guests' memory, of which the ledger keeps one an hour
 BATCH = 50
+SIMULATED_HISTORIES_MAX = 50  # nodes; the histories of a large simulated fleet would take gigabytes
 
 _log = get_logger(__name__)
 
@@ -59,6 +62,7 @@ class RealNode:
     uses_huge_pages: bool = True  # its ordinary guests can
     gpus: MachineGpus | None = None
     hardware: HardwareMeter | None = None
+    load: LoadMeter | None = None
     certificates: Sequence[Path] = ()
     read_counts: Callable[[], Mapping[str, int]] = dict  # its custom resources
     read_pools: Callable[[], Mapping[str, PoolSample]] = dict  # must not block
@@ -69,6 +73,8 @@ class RealNode:
         self._storage = StorageFolder(self.paths.instances, shared_as=self.paths.storage, notes=self.paths.blobs)
         self._storage_problem: str | None = None  # why it is offline
         self._scan_limit = TimeLimit(SCAN_SECONDS)
+        self._history = LoadHistory(self.paths.blobs, self.name)
+        self._history_limit = TimeLimit(PROBE_TIMEOUT_SECONDS)
         self._probes = {
             self.paths.blobs: partial(
                 TimeLimit(PROBE_TIMEOUT_SECONDS).run, partial(write_and_read_back, self.paths.blobs)
@@ -105,6 +111,11 @@ class RealNode:
             hardware=self.hardware,
         )
         self._previous = sample
+        if self.load:
+            with sample.collector("node_load"):
+                self.load.add_to(sample, self.hardware.withdrawn if self.hardware else ())
+            with sample.collector("load_history"):
+                self._history_limit.run(partial(self._history.record, sample))
         sample.unwritable = self._unwritable
         if self._storage_problem:
             sample.metrics[STORAGE_OFFLINE] = self._storage_problem
@@ -172,10 +183,17 @@ class RealNode:
 class SimulatedNodes:
     """Nodes that are added to `file` join while the daemon runs. Other changes of the file need a restart."""
 
-    def __init__(self, fleet: SimulatedFleet, drivers: Callable[[str], Hypervisor], file: Path | None = None) -> None:
+    def __init__(
+        self,
+        fleet: SimulatedFleet,
+        drivers: Callable[[str], Hypervisor],
+        file: Path | None = None,
+        blobs_path: str | None = None,
+    ) -> None:
         for name in fleet.nodes:
             MACHINE_KEYS["NODE_NAME"].parse(name, "simulated nodes")
-        self.measure = fleet.sample
+        self._blobs_path = blobs_path
+        self._histories: dict[str, LoadHistory] = {}
         self._fleet = fleet
         self._drivers = drivers
         self._file = file
@@ -191,6 +209,15 @@ class SimulatedNodes:
         except (OSError, ConfigError) as error:
             _log.warning("simulated_nodes.unreadable", reason=str(error))
         return self._fleet.nodes
+
+    def measure(self, name: str) -> NodeSample:
+        sample = self._fleet.sample(name)
+        if self._blobs_path and sample.guest_loads and len(self._histories) < SIMULATED_HISTORIES_MAX:
+            self._histories.setdefault(name, LoadHistory(self._blobs_path, name))
+        if name in self._histories:
+            with sample.collector("load_history"):
+                self._histories[name].record(sample)
+        return sample
 
     def fingerprint(self, name: str) -> object:
         return _domain_set(self._drivers(name))
@@ -302,7 +329,11 @@ class Resources:
                 memory_sent[name] = (self.monotonic(), frozenset(memory))
             pools = {pool: asdict(figures) for pool, figures in sample.pools.items()}
             reports[ids[name]] = sample_calls.SampleReport(
-                sample=row, guest_memory=memory, hardware_problems=tuple(sample.hardware_problems), pools=pools or None
+                sample=row,
+                guest_memory=memory,
+                hardware_problems=tuple(sample.hardware_problems),
+                pools=pools or None,
+                guest_loads={uuid: list(load) for uuid, load in sample.guest_loads.items()},
             )
         try:
             self.control.call(sample_calls.publish, reports)

@@ -25,6 +25,8 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
         output.listing(rows, ("instance", "name", "namespace", "loss", "from", "to", "local_disk", "why"))
     else:
         _print_summary(output, report, report["items"][0]["loss"] if node else f"any one {kind}")
+        if kind == "node" and "recovery_age_seconds" in report:  # compat(0.2.0): its API has no forecast
+            _print_recovery(output, report, everything=everything)
         rows.sort(key=lambda row: row["to"] is not None)
         shown = rows if everything or node else rows[:ROWS_MAX]
         # compat(0.2.0): its API names no disks.
@@ -34,6 +36,22 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
         output.listing(shown, columns, title="instances")
         if len(rows) > len(shown):
             output.text(f"… and {len(rows) - len(shown)} more instances; --all shows them")
+
+
+def _print_recovery(output: Output, report: Mapping[str, Any], *, everything: bool) -> None:
+    rows = [{"node": loss["loss"], **loss["not_recovered"]} for loss in report["items"] if loss["not_recovered"]]
+    age_seconds = report["recovery_age_seconds"]
+    if age_seconds is not None:
+        count = f"{len(rows)} of {len(report['items'])}"
+        output.text(f"Nodes that would not be recovered automatically: {count}, as of {age_seconds:.0f} s ago.")
+        shown = rows if everything else rows[:ROWS_MAX]
+        for row in shown:
+            output.text(f"  {row['node']}: {row['detail']}")
+        if len(rows) > len(shown):
+            output.text(f"… and {len(rows) - len(shown)} more nodes; --all shows them")
+    elif rows:
+        output.text(f"Automatic recovery: {rows[0]['detail']}.")
+    output.text()
 
 
 def _print_summary(output: Output, report: Mapping[str, Any], subject: str) -> None:

@@ -4,6 +4,7 @@ from typing import Any
 
 from fleet.client.images import Images
 from fleet.client.instances import Instances, Operations
+from fleet.client.maintenance import Maintenances
 from fleet.client.namespaces import Claims, Keys, Namespaces
 from fleet.client.nodes import Nodes, Tasks
 from fleet.client.session import Session
@@ -42,6 +43,10 @@ class Client(Session):
     @property
     def tasks(self) -> Tasks:
         return Tasks(self)
+
+    @property
+    def maintenance(self) -> Maintenances:
+        return Maintenances(self)
 
     @property
     def namespaces(self) -> Namespaces:

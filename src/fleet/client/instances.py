@@ -7,7 +7,7 @@ from typing import Any, Required, TypedDict, Unpack
 from fleet.client import waiting
 from fleet.client.errors import AmbiguousName, ApiError, UnexpectedResponse
 from fleet.client.events import EventSearch, events_of
-from fleet.client.records import ConsoleText, Event, Explanation, Instance, Operation, UpdatedInstance
+from fleet.client.records import ConsoleText, Event, Explanation, Instance, LoadHistory, Operation, Top, UpdatedInstance
 from fleet.client.routes import segment, without_none
 from fleet.client.session import Session
 from fleet.client.waiting import DISK_WAIT_SECONDS, WAIT_SECONDS, OnPoll
@@ -272,6 +272,14 @@ class Instances:
 
     def events(self, instance: InstanceReference, **search: Unpack[EventSearch]) -> Iterator[Event]:
         return events_of(self._session, instance_path(instance), search)
+
+    def load(self, instance: InstanceReference) -> LoadHistory:
+        """Fetch the guest's load over the last hour and day from its node."""
+        return LoadHistory.of(self._session.get(f"{instance_path(instance)}/load"))
+
+    def top(self, *, node: str | None = None, limit: int | None = None) -> Top:
+        """Return the busiest and the most starved guests."""
+        return Top.of(self._session.get("/top", node=node, limit=limit))
 
     def console(self, instance: InstanceReference, *, offset: int = 0, limit: int | None = None) -> ConsoleText:
         """Read `limit` bytes of the console log. A negative `offset` counts from its end."""

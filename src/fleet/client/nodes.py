@@ -50,6 +50,7 @@ class EvacuateOptions(TypedDict, total=False):
 class RebalanceOptions(TypedDict, total=False):
     max_moves: int
     min_gain: float | None
+    relieve: bool
     deadline_seconds: int
     dry_run: bool
 
@@ -104,7 +105,7 @@ class Tasks:
         self._session = session
 
     def rebalance(self, **options: Unpack[RebalanceOptions]) -> Task:
-        """Begin to move instances from fuller nodes to emptier ones."""
+        """Begin to move instances from fuller nodes to emptier ones, or with `relieve` off nodes under pressure."""
         return Task.of(self._session.request("POST", "/rebalance", options, timeout=PLAN_SECONDS))
 
     def get(self, task: str | Task) -> Task:

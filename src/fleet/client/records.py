@@ -152,6 +152,19 @@ class ConsoleText(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class LoadHistory(Record):
+    minutes: list[dict[str, Any]]
+    ten_minutes: list[dict[str, Any]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Top(Record):
+    busiest: list[dict[str, Any]]
+    most_starved: list[dict[str, Any]]
+    total: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Event(Record):
     id: int
     at: datetime
@@ -261,6 +274,7 @@ class Node(Record):
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None
     ranks_last_until: datetime | None
+    pressed_for: list[str]
     registered_at: datetime
     sample_at: datetime | None
     sample_age_seconds: float | None
@@ -298,6 +312,33 @@ class Task(Record):
     expected_seconds: int | None
     progress: dict[str, int]
     moves: list[Move]
+
+
+@dataclass(frozen=True, kw_only=True)
+class MaintenanceNode(Record):
+    node: str
+    state: str
+    wave: int | None
+    why: str | None
+    drain_id: str | None
+    unmovable: list[dict[str, Any]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Maintenance(Record):
+    """A dry run has `expected_moves`, and no `id`."""
+
+    id: str | None
+    state: str
+    reason: str | None
+    by: str | None
+    created_at: datetime | None
+    finished_at: datetime | None
+    nodes_at_once: int
+    ignore_pins: bool
+    stop_unmovable: bool
+    expected_moves: int | None
+    nodes: list[MaintenanceNode]
 
 
 @dataclass(frozen=True, kw_only=True)

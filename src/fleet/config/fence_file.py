@@ -28,12 +28,17 @@ def read_fence_file(path: Path) -> dict[str, FenceDevice]:
     folders = os.pathsep.join([*os.get_exec_path(), AGENTS_FOLDER])
     devices = {}
     problems = []
-    for node, device in parse_devices(document, str(path)).items():
-        if program := shutil.which(device.agent, path=folders):
-            devices[node] = replace(device, agent=program)
-        else:
-            reason = "its agent is not installed or not executable (Debian: apt-get install fence-agents)"
-            problems.append(ConfigProblem(f"nodes.{node}", reason, str(path)))
+    for node, entry in parse_devices(document, str(path)).items():
+        programs = {device.agent: shutil.which(device.agent, path=folders) or "" for device in entry.all_devices}
+        for device in entry.all_devices:
+            if not programs[device.agent]:
+                agent = f"the agent of {device.position}" if device.position else "its agent"
+                reason = f"{agent} is not installed or not executable (Debian: apt-get install fence-agents)"
+                problems.append(ConfigProblem(f"nodes.{node}", reason, str(path)))
+        fallbacks = tuple(
+            tuple(replace(device, agent=programs[device.agent]) for device in level) for level in entry.fallbacks
+        )
+        devices[node] = replace(entry, agent=programs[entry.agent], fallbacks=fallbacks)
     if problems:
         raise ConfigError(problems)
     return devices

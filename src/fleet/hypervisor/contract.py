@@ -23,6 +23,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
+from fleet.model.load import GuestCounters
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size
 
@@ -335,6 +336,10 @@ class Hypervisor(Protocol):
         and fits its size; otherwise REFUSED with `by_request`. A disk that the domain lacks is added to it.
         After UNFINISHED, or a kill at that point, the next call that uses the disks completes the installation first.
         """
+
+    def counters(self) -> Mapping[str, GuestCounters]:
+        """Return what the running domains have used and waited for, by uuid, as far as the driver can tell."""
+        return {}
 
     def activity(self) -> Mapping[str, Activity]:
         """Return the counters of the running domains, by uuid."""

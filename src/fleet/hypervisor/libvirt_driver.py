@@ -49,6 +49,7 @@ from fleet.hypervisor.domain_list import read_domains
 from fleet.hypervisor.domain_xml import domain_xml, moved_definition, read_definition
 from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.guest_addresses import read_guest
+from fleet.hypervisor.guest_counters import read_counters
 from fleet.hypervisor.guest_disks import GuestDisks
 from fleet.hypervisor.guest_files import (
     SEED_FILE,
@@ -72,6 +73,7 @@ from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
+from fleet.model.load import GuestCounters
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import GuestSizes, Size
 from fleet.pool_folders import PoolFolders
@@ -272,6 +274,9 @@ class LibvirtHypervisor(GuestDisks):
         except self._libvirt.libvirtError:
             domain.destroy()
             raise
+
+    def counters(self) -> Mapping[str, GuestCounters]:
+        return read_counters(self._link)
 
     def activity(self) -> Mapping[str, Activity]:
         return managed_save.read_activity(self._link)

@@ -27,6 +27,7 @@ from fleet.measure.this_machine import guests_occupied_mb
 from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_gb
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 from fleet.model.hardware import HardwareOffer
+from fleet.model.load import GuestLoad
 from fleet.model.sample import HUGE_PAGES_MB
 from fleet.model.storage_pools import PoolSample
 from fleet.sysfs.topology import reserved_mb
@@ -48,6 +49,7 @@ class NodeSample:
     hardware: HardwareOffer | None = None
     hardware_problems: Sequence[str] = ()
     pools: Mapping[str, PoolSample] = field(default_factory=dict)  # without `default`
+    guest_loads: Mapping[str, GuestLoad] = field(default_factory=dict)  # of fleet's running guests
 
     def age_seconds(self, monotonic: float) -> float:
         return max(0.0, monotonic - self.measured_monotonic)

@@ -10,11 +10,15 @@ from fleet.measure.facts import GIB_BYTES, MIB_BYTES, DomainSource
 from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.hardware.simulated import SimulatedHardware
 from fleet.measure.sample import NodeSample, measure
+from fleet.measure.simulated_load import share_cpus
 from fleet.measure.simulated_node import SimulatedNode
 from fleet.model.disks import gb_by_pool
-from fleet.model.domain import Domain, sum_domains
+from fleet.model.domain import Domain, DomainState, sum_domains
+from fleet.model.load import GuestLoad
 from fleet.model.storage_pools import PoolSample
 from fleet.sysfs.topology import reserved_mb
+
+BUSY_PREFIX = "busy-"  # a simulated guest with such a name wants all its vCPUs
 
 
 class SimulatedMachine:
@@ -104,8 +108,25 @@ class SimulatedFleet:
         )
         sample.gpus = node.gpu_inventory.reading
         sample.pools = _pools_of(node, sample.domains)
+        if "domains" not in sample.failed:
+            _add_load(sample, node)
         self._previous[name] = sample
         return sample
+
+
+def _add_load(sample: NodeSample, node: SimulatedNode) -> None:
+    def demand(domain: Domain) -> float:
+        per_vcpu = 1.0 if domain.name.startswith(BUSY_PREFIX) else min(1.0, float(node.load_per_vcpu))
+        return domain.vcpus * per_vcpu
+
+    running = [domain for domain in sample.domains if domain.state is DomainState.RUNNING]
+    guests = [domain for domain in running if domain.owned]
+    base = float(node.base_load) + sum(demand(domain) for domain in running if not domain.owned)
+    demands = {guest.uuid: demand(guest) for guest in guests if not guest.hardware.cores}
+    load, loads = share_cpus(node.cpu_threads - len(node.dedicated_set), demands, base)
+    loads |= {guest.uuid: GuestLoad(demand(guest), 0.0) for guest in guests if guest.hardware.cores}
+    sample.metrics |= load.as_metrics()
+    sample.guest_loads = {guest.uuid: loads[guest.uuid]._replace(memory_mb=guest.memory_mb) for guest in guests}
 
 
 def _pools_of(node: SimulatedNode, domains: Sequence[Domain]) -> dict[str, PoolSample]:

@@ -82,6 +82,12 @@ class ClusterConfig(ReservationKeys):
     rebalance_interval_seconds: int = key("0", whole(0, 30 * 86_400), "seconds between automatic rebalances; 0: none")
     rebalance_min_gain: Decimal = key("20", decimal(0, 100), "smallest gain, in percent, of a rebalancing move")
     rebalance_rest_seconds: int = key("3600", whole(0, 86_400), "seconds until a rebalance may move an instance again")
+    pressure_seconds: int = key("300", whole(1, 86_400), "seconds of shortage after which a node is under pressure")
+    pressure_cpu_wait_percent: int = key("10", whole(1, 100), "CPU shortage: the guests' wait, of their use plus wait")
+    pressure_cpu_busy_percent: int = key("85", whole(1, 100), "use of the guests' CPUs from which that wait counts")
+    pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: share of time in which a task stalls")
+    pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
+    relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
     usage_retention_days: int | str = key(

@@ -3,11 +3,16 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.fence_devices import FenceDevice
+from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.model.node import Scheduling
+
+ATTEMPTS_MAX: Final = 3
+ATTEMPTS_WHILE_OFF_MAX: Final = 6  # in all, if the node reads as off by then
+RETRY_SECONDS: Final = 30
 
 
 class FenceReason(StrEnum):
@@ -27,6 +32,8 @@ class FenceReason(StrEnum):
     NO_GUEST = "no_guest"
     WORKER_ANSWERS = "worker_answers"
     QUEUE_ERROR = "queue_error"
+    DISABLED = "disabled"  # this and the next occur only in the forecast
+    UNKNOWN = "unknown"
 
 
 class FenceRefusal(NamedTuple):
@@ -36,7 +43,7 @@ class FenceRefusal(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outage:
-    """A missing node that has not been evacuated. Its outage began with its last sample."""
+    """A missing node that is neither evacuated nor in maintenance. Its outage began with its last sample."""
 
     node_id: int
     name: str
@@ -45,7 +52,9 @@ class Outage:
     read_at: int
     has_announced_stop: bool
     has_old_worker: bool  # compat(0.1.0): its daemons cannot announce a stop
-    has_failed_fencing: bool
+    heard_at: int  # the last sign of its worker while it was missing, or 0
+    holds_lease: bool  # on an operation
+    fencings: Sequence[Fencing]  # those that ended as done or failed in this outage, oldest first
     own_attempts: int  # the part of `ClusterFacts.attempts` that was made in this outage
     reported: Sequence[str] = ()  # the reasons that have an event already
 
@@ -53,12 +62,46 @@ class Outage:
         seconds = config.node_metrics_max_age_seconds + config.fence_after_seconds
         return config.auto_evacuate and self.read_at - self.sample_at >= seconds * 1_000_000
 
+    @property
+    def is_proven_off(self) -> bool:
+        """Whether a fencing has cut the power, with no sign of life since."""
+        for fencing in reversed(self.fencings):
+            if _has_cut_power(fencing):
+                return self.heard_at < (fencing.finished_at or 0) and not self.holds_lease
+            if fencing.power is Power.ON or _is_contradicted(fencing):
+                return False
+        return False
+
+    @property
+    def failures(self) -> list[Fencing]:
+        """The failed automatic attempts, and any contradicted result. A successful fencing begins the count anew."""
+        failed: list[Fencing] = []
+        for fencing in self.fencings:
+            if _has_cut_power(fencing):
+                failed.clear()
+            elif _is_contradicted(fencing) or (fencing.automatic and fencing.state is FencingState.FAILED):
+                failed.append(fencing)
+        return failed
+
+    @property
+    def awaits_retry(self) -> bool:
+        return any(self.read_at - (failed.finished_at or 0) < RETRY_SECONDS * 1_000_000 for failed in self.failures)
+
+
+def _has_cut_power(fencing: Fencing) -> bool:
+    return fencing.action is FenceAction.OFF and fencing.state is FencingState.DONE
+
+
+def _is_contradicted(fencing: Fencing) -> bool:
+    """The node lived although it read as off, so its device may be that of another machine."""
+    return fencing.state is FencingState.FAILED and fencing.power is Power.OFF
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
-    nodes: int  # without the evacuated ones
+    nodes: int  # without those that are evacuated, or missing in a maintenance
     outages: Sequence[Outage]
-    attempts: int  # automatic fencings of the last hour
+    attempts: int  # automatic fencings of the last hour; those of one outage count once
     being_fenced: str | None  # the node of another fencing
     being_evacuated: str | None
 
@@ -69,8 +112,30 @@ class NodeFindings:
 
     stuck_guests: str | None = None  # those that may be running and could not restart, each with its reason
     runs_guest: bool = True
+    has_instances: bool = True
     worker_answers: bool = False
     queue_failed: bool = False
+
+
+def standing_refusal(
+    device: FenceDevice | None, scheduling: Scheduling, *, has_old_worker: bool, is_proven_off: bool = False
+) -> FenceRefusal | None:
+    """Return the first objection that is known before an outage, apart from the guests."""
+    if device is None:
+        return FenceRefusal(FenceReason.NOT_IN_FILE, "FENCE_FILE does not name the node")
+    if device.manual and not is_proven_off:
+        return FenceRefusal(FenceReason.MANUAL, "FENCE_FILE marks the node as manual")
+    if scheduling is Scheduling.CORDONED:
+        return FenceRefusal(FenceReason.CORDONED, "the node is cordoned")
+    if scheduling is Scheduling.DRAINING:
+        return FenceRefusal(FenceReason.DRAINING, "the node is draining")
+    if has_old_worker:
+        return FenceRefusal(FenceReason.OLD_WORKER, "the node's release cannot announce a clean stop")
+    return None
+
+
+def cannot_restart(guests: str) -> FenceRefusal:
+    return FenceRefusal(FenceReason.GUEST_CANNOT_RESTART, f"these guests could not restart elsewhere: {guests}")
 
 
 def refusal(
@@ -81,19 +146,33 @@ def refusal(
     device: FenceDevice | None,
     steady_seconds: float,
     config: ClusterConfig,
+    is_off: bool = False,
 ) -> FenceRefusal | None:
-    """Return the first objection. Database, Redis and an API have answered without a gap for `steady_seconds`."""
+    """Return the first objection. Database, Redis and an API have answered without a gap for `steady_seconds`.
+
+    If the node `is_off` already, a fencing harms no guest.
+    """
+    standing = standing_refusal(
+        device, outage.scheduling, has_old_worker=outage.has_old_worker, is_proven_off=outage.is_proven_off
+    )
+    if standing:
+        return standing
+    failures = outage.failures
     missing = len(cluster.outages)
     wait_seconds = config.fence_after_seconds
     limit = config.fence_max_per_hour
     objections = (
-        (device is None, FenceReason.NOT_IN_FILE, "FENCE_FILE does not name the node"),
-        (device is not None and device.manual, FenceReason.MANUAL, "FENCE_FILE marks the node as manual"),
-        (outage.scheduling is Scheduling.CORDONED, FenceReason.CORDONED, "the node is cordoned"),
-        (outage.scheduling is Scheduling.DRAINING, FenceReason.DRAINING, "the node is draining"),
         (outage.has_announced_stop, FenceReason.CLEAN_STOP, "the node has announced a clean stop"),
-        (outage.has_old_worker, FenceReason.OLD_WORKER, "the node's release cannot announce a clean stop"),
-        (outage.has_failed_fencing, FenceReason.FAILED_BEFORE, "an automatic fencing has failed in this outage"),
+        (
+            any(_is_contradicted(failed) for failed in failures),
+            FenceReason.FAILED_BEFORE,
+            "a fencing or a check has failed although the node read as off",
+        ),
+        (
+            len(failures) >= (ATTEMPTS_WHILE_OFF_MAX if is_off else ATTEMPTS_MAX),
+            FenceReason.FAILED_BEFORE,
+            f"{len(failures)} automatic attempts have failed in this outage",
+        ),
         (
             missing > 1 and missing * 10 > cluster.nodes,
             FenceReason.TOO_MANY_MISSING,
@@ -111,18 +190,18 @@ def refusal(
             f"node {cluster.being_evacuated} is being evacuated",
         ),
         (
-            cluster.attempts - outage.own_attempts >= limit,
+            cluster.attempts - outage.own_attempts >= limit and not outage.is_proven_off,
             FenceReason.HOURLY_LIMIT,
             f"the last hour had {cluster.attempts} automatic fencings, and FENCE_MAX_PER_HOUR is {limit}",
         ),
+        (findings.stuck_guests is not None and not is_off, *cannot_restart(findings.stuck_guests or "")),
         (
-            findings.stuck_guests is not None,
-            FenceReason.GUEST_CANNOT_RESTART,
-            f"these guests could not restart elsewhere: {findings.stuck_guests}",
+            not (findings.has_instances if is_off else findings.runs_guest),
+            FenceReason.NO_GUEST,
+            "the node runs no guest",
         ),
-        (not findings.runs_guest, FenceReason.NO_GUEST, "the node runs no guest"),
         (
-            findings.worker_answers,
+            findings.worker_answers or outage.read_at - outage.heard_at < wait_seconds * 1_000_000,
             FenceReason.WORKER_ANSWERS,
             f"the node's worker has answered within {wait_seconds} s",
         ),

@@ -3,7 +3,7 @@
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from fleet.model.config_value import ConfigError, ConfigProblem
@@ -52,6 +52,19 @@ class FenceDevice:
     agent: str
     options: Mapping[str, str] = field(repr=False)
     manual: bool = False
+    fallbacks: tuple["Level", ...] = ()
+    position: str = ""  # of a fallback, for messages
+
+    @property
+    def levels(self) -> tuple["Level", ...]:
+        return ((self,), *self.fallbacks)
+
+    @property
+    def all_devices(self) -> list["FenceDevice"]:
+        return [device for level in self.levels for device in level]
+
+
+Level = tuple[FenceDevice, ...]
 
 
 def parse_devices(document: Any, where: str) -> dict[str, FenceDevice]:
@@ -66,28 +79,57 @@ def parse_devices(document: Any, where: str) -> dict[str, FenceDevice]:
         elif reasons := list(_entry_problems(entry)):
             problems += [ConfigProblem(f"nodes.{node}", reason, where) for reason in reasons]
         else:
-            options = {
-                name: _text(value)
-                for name, value in entry.get("options", {}).items()
-                if not _is_left_out(entry["agent"], _canonical(name), value)
-            }
-            devices[node] = FenceDevice(entry["agent"], options, entry.get("manual", False))
+            fallbacks = tuple(
+                tuple(_device(fallback, position) for position, fallback in level.items())
+                for level in _by_position(entry.get("fallbacks", []))
+            )
+            devices[node] = replace(_device(entry), manual=entry.get("manual", False), fallbacks=fallbacks)
     for node, other in _twins(devices):
-        problems.append(ConfigProblem(f"nodes.{node}", f"has the same address and plug as {other}", where))
+        reason = "has one device twice in a level" if node == other else f"has the same address and plug as {other}"
+        problems.append(ConfigProblem(f"nodes.{node}", reason, where))
     if problems:
         raise ConfigError(problems)
     return devices
 
 
+def _device(entry: Mapping[str, Any], position: str = "") -> FenceDevice:
+    options = {
+        name: _text(value)
+        for name, value in entry.get("options", {}).items()
+        if not _is_left_out(entry["agent"], _canonical(name), value)
+    }
+    return FenceDevice(entry["agent"], options, position=position)
+
+
+def _by_position(fallbacks: list[list[Any]]) -> Iterator[dict[str, Any]]:
+    for level_number, level in enumerate(fallbacks, start=1):
+        yield {f"fallback {level_number}, device {number}": entry for number, entry in enumerate(level, start=1)}
+
+
 def _entry_problems(entry: Any) -> Iterator[str]:
-    if not isinstance(entry, Mapping) or not set(entry) <= {"agent", "options", "manual"}:
-        yield "must have `agent`, and may have only `options` and `manual` besides"
+    if not isinstance(entry, Mapping) or not set(entry) <= {"agent", "options", "manual", "fallbacks"}:
+        yield "must have `agent`, and may have only `options`, `manual` and `fallbacks` besides"
         return
+    yield from _device_problems(entry)
+    if not isinstance(entry.get("manual", False), bool):
+        yield "`manual` must be true or false"
+    fallbacks = entry.get("fallbacks", [])
+    # A flat list is refused: two PDUs that were taken for two levels would each count as proof.
+    if not isinstance(fallbacks, list) or not all(isinstance(level, list) and level for level in fallbacks):
+        yield "`fallbacks` must be a list of levels, and each level a list of the devices that must all be off"
+        return
+    for level in _by_position(fallbacks):
+        for position, fallback in level.items():
+            if isinstance(fallback, Mapping) and set(fallback) <= {"agent", "options"}:
+                yield from (f"{position}: {problem}" for problem in _device_problems(fallback))
+            else:
+                yield f"{position}: must have `agent`, and may have only `options` besides"
+
+
+def _device_problems(entry: Mapping[str, Any]) -> Iterator[str]:
     agent = entry.get("agent")
     if not isinstance(agent, str) or not _AGENT.fullmatch(agent):
         yield "`agent` must be a program's name, such as fence_ipmilan, or its absolute path"
-    if not isinstance(entry.get("manual", False), bool):
-        yield "`manual` must be true or false"
     options = entry.get("options", {})
     if not isinstance(options, Mapping):
         yield "`options` must map names to values"
@@ -133,9 +175,13 @@ def _canonical(option: str) -> str:
 
 
 def _twins(devices: Mapping[str, FenceDevice]) -> Iterator[tuple[str, str]]:
-    """Yield each node whose device may also switch an earlier node, with that node."""
-    by_address: dict[object, dict[str, dict[str, str]]] = defaultdict(dict)
-    for node, device in devices.items():
+    """Yield each node whose device may also switch an earlier node, with that node.
+
+    A node may reach one device in two levels, as by IPMI and Redfish. Within a level, it is its own twin.
+    """
+    by_address: dict[object, list[tuple[str, Level, dict[str, str]]]] = defaultdict(list)
+    listed = ((node, level, device) for node, entry in devices.items() for level in entry.levels for device in level)
+    for node, level, device in listed:
         options = {_canonical(name): value for name, value in device.options.items()}
         address: object
         if "ip" in options:
@@ -146,10 +192,11 @@ def _twins(devices: Mapping[str, FenceDevice]) -> Iterator[tuple[str, str]]:
             address = device.agent
         else:
             address = (device.agent, *sorted(options.items()))
-        other = next((other for other, earlier in by_address[address].items() if _overlap(options, earlier)), None)
-        if other is not None:
-            yield node, other
-        by_address[address][node] = options
+        for other, other_level, earlier in by_address[address]:
+            if (other != node or other_level is level) and _overlap(options, earlier):
+                yield node, other
+                break
+        by_address[address].append((node, level, options))
 
 
 def _overlap(first: Mapping[str, str], second: Mapping[str, str]) -> bool:

@@ -1,4 +1,4 @@
-"""A fencing is one run of a node's fence agent. The leading reconciler carries it out.
+"""A fencing switches a node off, or reads its power. The leading reconciler carries it out.
 
 | state       | meaning                                                              | next                            |
 |-------------|----------------------------------------------------------------------|---------------------------------|
@@ -9,7 +9,8 @@
 | interrupted | The reconciler stopped or lost its lease. The node may be on or off. |                                 |
 | cancelled   | The agent did not start.                                             |                                 |
 
-No result is used later: only the transaction that ends a fencing starts its evacuation.
+Someone may switch a node on at any time. So only the transaction that ends a fencing starts an evacuation, and an
+operator's earlier fencing is confirmed by an automatic check first.
 """
 
 from dataclasses import dataclass

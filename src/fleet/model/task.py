@@ -17,6 +17,7 @@ class TaskKind(StrEnum):
     EVACUATE = "evacuate"
     REBALANCE = "rebalance"
     MAKE_ROOM = "make_room"
+    MAINTENANCE = "maintenance"
 
 
 class TaskState(StrEnum):

@@ -15,4 +15,5 @@ class WalkOutcome(StrEnum):
     SIMULATED = "simulated"
     FAILING = "failing"
     OVER_TARGET = "skipped"
+    PRESSED = "pressed"
     TAKEN = "taken"  # by earlier creates of its batch

@@ -19,11 +19,12 @@ TAKEN_WEIGHT_MAX: Final = 1 / 8  # of the best band
 class Choice:
     nodes: Indexes  # within their load target, the best first
     over_demand: Indexes  # tried only if all of `nodes` refuse
+    pressed: Indexes  # under pressure: tried only if all others refuse
     passed_over: dict[WalkOutcome, Indexes]  # why nodes were left out, or left for last
 
     @property
     def best(self) -> int | None:
-        for nodes in (self.nodes, self.over_demand):
+        for nodes in (self.nodes, self.over_demand, self.pressed):
             if len(nodes):
                 return int(nodes[0])
         return None
@@ -32,7 +33,8 @@ class Choice:
         """Leave out the best nodes, which other creates have taken."""
         if count == 0:
             return self
-        return Choice(self.nodes[count:], self.over_demand, {**self.passed_over, WalkOutcome.TAKEN: self.nodes[:count]})
+        passed_over = {**self.passed_over, WalkOutcome.TAKEN: self.nodes[:count]}
+        return replace(self, nodes=self.nodes[count:], passed_over=passed_over)
 
 
 def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Collection[int] = ()) -> Choice:
@@ -43,7 +45,7 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
     node_index = trace.frame.nodes
     ranked = decision.ranked_indices
     over = decision.over_demand  # a mask over `ranked`
-    passed_over = {}
+    passed_over: dict[WalkOutcome, Indexes] = {}
 
     def among(node_ids: Collection[int]) -> Mask:
         return np.isin(ranked, [node_index.by_id.get(node_id, -1) for node_id in node_ids])
@@ -75,9 +77,19 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
             order = np.argsort(fails, kind="stable")
             ranked = ranked[order]
             over = over[order]
+    pressed = ranked[:0]
+    under_pressure = node_index.pressed
+    if under_pressure is not None:
+        # A node on which creates fail is no better than a pressed one, so it stays behind those.
+        is_last = under_pressure[ranked] | np.isin(ranked, passed_over.get(WalkOutcome.FAILING, ()))
+        if under_pressure[ranked].any() and not is_last.all():
+            passed_over[WalkOutcome.PRESSED] = ranked[under_pressure[ranked]]
+            pressed = ranked[is_last]
+            ranked = ranked[~is_last]
+            over = over[~is_last]
     if over.any():
         passed_over[WalkOutcome.OVER_TARGET] = ranked[over]
-    return Choice(ranked[~over], ranked[over], passed_over)
+    return Choice(nodes=ranked[~over], over_demand=ranked[over], pressed=pressed, passed_over=passed_over)
 
 
 def takeable(decision: Decision, choice: Choice) -> int:
@@ -111,7 +123,7 @@ def as_tried(decision: Decision, failing: Collection[int] = ()) -> Decision:
         return decision
     choice = choose(decision, failing=failing)
     ranked = decision.ranked_indices
-    tried = np.concatenate((choice.nodes, choice.over_demand))
+    tried = np.concatenate((choice.nodes, choice.over_demand, choice.pressed))
     is_untried = ~np.isin(ranked, tried) & ~np.isin(ranked, choice.passed_over.get(WalkOutcome.SIMULATED, ()))
     rank_of = np.zeros(decision.node_count, dtype=np.intp)
     rank_of[ranked] = np.arange(len(ranked))

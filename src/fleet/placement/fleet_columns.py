@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import numpy as np
 
-from fleet.model import capacity, storage_pools
+from fleet.model import capacity, pressure, storage_pools
 from fleet.model.arch import effective_arch
 from fleet.model.capacity import ledger_headroom, measured_headroom, to_milli
 from fleet.model.cluster_config import ClusterConfig
@@ -62,6 +62,7 @@ class NodeAttributes:
     storage: str = ""
     storage_problem: str | None = None  # why its storage is offline, by its last sample
     offline_pools: tuple[tuple[str, str], ...] = ()  # likewise: further pools, each with the cause
+    pressed_for: tuple[str, ...] = ()  # the causes of its pressure
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
@@ -76,6 +77,7 @@ class NodeAttributes:
             storage=node.storage,
             storage_problem=storage_problem(node.metrics),
             offline_pools=tuple(sorted((name, pool.offline) for name, pool in pools.items() if pool.offline)),
+            pressed_for=pressure.causes_of(node.metrics),
         )
 
     def awaits_worker(self) -> bool:
@@ -189,6 +191,12 @@ class NodeIndex:
         """The nodes whose storage is offline; None if there are none."""
         coded = self.coded("storage_problem")
         return coded.has_value() if coded.values else None
+
+    @property
+    def pressed(self) -> Mask | None:
+        """The nodes under pressure; None if there are none."""
+        coded = self.coded("pressed_for")
+        return coded.where(bool) if any(coded.values) else None
 
     @property
     def simulated(self) -> Mask:

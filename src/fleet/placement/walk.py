@@ -2,6 +2,7 @@
 
 There are at most `ROUNDS_MAX` rounds, each on a fresh view. A round tries each node once. Nodes that were only
 over their load target are then tried with the demand guard waived. The last round waits for one locked node.
+Nodes under pressure are tried only when all others have refused, or as the last try of all.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -19,6 +20,7 @@ BACKOFF_SECONDS: Final = 0.02  # longest pause before the second round; doubles 
 LOCK_PROBES_MAX: Final = 16  # tries per round that may find a locked row or a broken rule
 CAPACITY_REFUSALS_MAX: Final = 32  # per round; the last round has no limit
 FINAL_WAIT_SECONDS: Final = 0.15  # for one random locked node at the end of the last round
+NO_NODES: Final[Indexes] = np.empty(0, dtype=np.intp)
 
 
 # Returns `count` random numbers from 0 to 1. The other arguments name the draw, so that a simulation can repeat it.
@@ -59,10 +61,11 @@ class Walk:
         self._ended = False
         self.ended_by: Refused | None = None
 
-    def rank(self, nodes: Indexes, over_demand: Indexes) -> None:
-        """Begin a round with the ranked nodes and those that are over their load target."""
+    def rank(self, nodes: Indexes, over_demand: Indexes, pressed: Indexes = NO_NODES) -> None:
+        """Begin a round with the ranked nodes, those over their load target, and those under pressure."""
         self._nodes = nodes
         self._left_out = over_demand
+        self._pressed = pressed
         self._probes = 0
         self.ineligible = 0
         self._outdated = False
@@ -107,8 +110,8 @@ class Walk:
             if self._is_last or self.fleet_is_full or self._late():
                 break
             yield Refresh(BACKOFF_SECONDS * 2**self._round)
-        # Demand alone never fails a placement, so one such node is tried even after the deadline.
-        over_target = [*self._demand_only, *self._left_out[:1]]
+        # Load alone never fails a placement, so one such node is tried even after the deadline.
+        over_target = [*self._demand_only, *self._left_out[:1], *self._pressed[:1]]
         if over_target:
             yield Try(int(over_target[0]), waived=True, wait=True)
 
@@ -135,6 +138,14 @@ class Walk:
         if self._is_last and self.busy and not self._late() and not self._ended:
             (draw,) = self._draw(1, "wait")
             yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
+        yield from self._try_pressed()
+
+    def _try_pressed(self) -> Iterator[Try]:
+        others_may_fit = self.busy or self._demand_only
+        if len(self._pressed) and not (self._ended or others_may_fit or self._limit_reached()):
+            pressed = self._pressed
+            self._pressed = NO_NODES
+            yield from self._try_nodes(pressed, waived=True)
 
     def _try_nodes(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
         """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried.

@@ -80,6 +80,7 @@ class LocalControlPlane:
     redis_url: str = ""  # empty: a private server
     real_hosts: bool = False  # run `host-a` and `host-b`
     shared_storage: bool = False  # of the real hosts; the state folder remembers it
+    core_per_host: bool = False  # the guests of each real host share one core
     simulated: Sequence[Mapping[str, Any]] = ()  # entries of a simulated-nodes file
     reset: bool = False
     workers: bool = True
@@ -284,11 +285,13 @@ class LocalControlPlane:
             start("sf-worker", "--all-simulated", *described)
         if self.packages:
             programs = [command_path(name) for name in nodes.DAEMONS]
+            confined = nodes.one_core_settings() if self.core_per_host else {}
             for name in nodes.NAMES:
                 token = caller.request("POST", f"/nodes/{name}/token")["token"]
                 folder = self.state / "hosts" / name
                 logs = self.state / "log"
-                self._host_commands[name] = nodes.command(self.packages, folder, logs, shared, token, programs)
+                settings = {**shared, **confined.get(name, {})}
+                self._host_commands[name] = nodes.command(self.packages, folder, logs, settings, token, programs)
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")

@@ -45,12 +45,14 @@ def run(
     hosts: Hosts = True,
     reset: Annotated[bool, typer.Option("--reset", help="Delete the state of earlier starts")] = False,
     shared_storage: Annotated[bool, typer.Option("--shared-storage", help="Let the real nodes share disks")] = False,
+    core_per_host: Annotated[
+        bool, typer.Option("--core-per-host", help="Confine the guests of each real node to one core")
+    ] = False,
 ) -> None:
     """Start everything and stay up until Ctrl-C or SIGTERM."""
     urls = {"database_url": database_url, "redis_url": redis_url}
-    with running(
-        0, state=state, port=port, real_hosts=hosts, reset=reset, shared_storage=shared_storage, **urls
-    ) as plane:
+    host_options = {"real_hosts": hosts, "shared_storage": shared_storage, "core_per_host": core_per_host}
+    with running(0, state=state, port=port, reset=reset, **host_options, **urls) as plane:
         (state / "env.sh").write_text(
             f'export PATH={quote(str(Path(sys.executable).parent))}:"$PATH"\n'
             f"export FLEET_URL={plane.url}\n"
@@ -76,17 +78,26 @@ def run(
 
 def power(
     host: Annotated[str, typer.Argument(help="host-a or host-b")],
-    position: Annotated[str, typer.Argument(help="off or on")],
+    position: Annotated[str, typer.Argument(help="off, on, freeze or thaw")],
     state: Annotated[Path, typer.Option(help="State folder of the running cluster")] = Path("var"),
 ) -> None:
-    """Switch a real host of `fleet run` off or on. Off acts like a power cut: its guests and daemons die at once."""
+    """Switch a real host of `fleet run` off or on. Off acts like a power cut: its guests and daemons die at once.
+
+    Freeze suspends its daemons while its guests keep running, and thaw resumes them.
+    """
     from fleet.trial.embedded_hosts import power_switch
     from fleet.trial.embedded_hosts.nodes import NAMES
 
-    if host not in NAMES or position not in {"off", "on"}:
-        raise typer.BadParameter(f"give {' or '.join(NAMES)}, then off or on")
+    if host not in NAMES or position not in {"off", "on", "freeze", "thaw"}:
+        raise typer.BadParameter(f"give {' or '.join(NAMES)}, then off, on, freeze or thaw")
     if not (state / "hosts" / host).is_dir() or not (state / "pid/sf-api.pid").exists():
         raise typer.BadParameter(f"no cluster with real hosts runs in {state}", param_hint="--state")
+    if position in {"freeze", "thaw"}:
+        if not power_switch.freeze(state, host, frozen=position == "freeze"):
+            echo(console(error=True), f"{host} runs no daemon; switch it on first", "red")
+            raise typer.Exit(1)
+        echo(console(), f"the daemons of {host} {'are frozen' if position == 'freeze' else 'run again'}")
+        return
     if not power_switch.switch(state, host, on=position == "on"):
         echo(console(error=True), f"the cluster in {state} does not react", "red")
         raise typer.Exit(1)

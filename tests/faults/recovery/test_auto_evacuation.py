@@ -9,97 +9,30 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.agent.questions import answer_question
-from fleet.config.fence_file import read_fence_file
 from fleet.ledger.checks import retention
-from fleet.ledger.nodes import fencings, node_registry, outages, samples
+from fleet.ledger.nodes import fencings, node_registry, outages
 from fleet.ledger.nodes.node_registry import NodeIn
-from fleet.ledger.records import cluster_config, events, tasks
+from fleet.ledger.records import cluster_config
 from fleet.ledger.records.leases import LeaseLost
 from fleet.model.errors import ApiUnavailable, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
 from fleet.model.fencing import FenceAction
 from fleet.queue.connection import connect
 from fleet.queue.questions import Questions
 from fleet.services.inventory import nodes, sample_calls
-from fleet.services.monitoring.metrics import Gauges
-from fleet.services.recovery import fence_agent
+from fleet.services.recovery import fence_agent, fence_levels
 from fleet.services.recovery.adopt import adopt
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.tasks import fence, steps
 from tests.faults.domains import ADMIN, compare, foreign, ledger_state, put
-from tests.faults.sites import OTHERS, Outage
+from tests.faults.fencing_site import Site
+from tests.faults.sites import OTHERS
 from tests.servers import HOST, wait_until
-from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute, rows
-from tests.support.views import scraped
-
-WORKER = {"version": "1", "evacuates": True, "announces_stop": True}
-
-
-class Site(Outage):
-    """n1 runs the guest i0 from shared storage, and is dead for just long enough."""
-
-    def prepare(self):
-        self.configure(AUTO_EVACUATE="true", SCHEDULER_CACHE_TIMEOUT="0")
-        self.elect()
-        self.publish(storage="nfs")
-        self.agent = StandInAgent(self.folder, "n1", "n2", "n3", "n4")
-        self.devices = read_fence_file(self.agent.file)
-        self.steady_seconds = 300
-        (self.guest,) = self.fill(1)
-        self.silence("n1")
-
-    def configure(self, **settings):
-        for key, value in settings.items():
-            cluster_config.store(self.db, key, value)
-        self.context.configuration.forget()
-
-    def silence(self, name, seconds=421):
-        self.dead |= {name}
-        node_id = nodes.get(self.db, name).node_id
-        for table in ("node_metrics", "scheduler_node_capacity"):
-            execute(self.db, f"UPDATE {table} SET sample_at = sample_at - {seconds}000000 WHERE node_id = {node_id}")
-        execute(self.db, f"UPDATE charges SET settled_at = settled_at - {seconds}000000 WHERE node_id = {node_id}")
-        samples.mark_missing(self.db, 120)
-
-    def resample(self, **metrics):
-        """Give n1 another last sample."""
-        self.publish("n1", **{"storage": "nfs", **metrics})
-        self.silence("n1")
-
-    def give_workers(self, ask):
-        for name in ("n1", *OTHERS):
-            node_registry.report_worker(self.db, name, WORKER)
-        self.context = replace(self.context, ask=ask)
-
-    def turn(self, **parts):
-        ctx = replace(self.context, **parts)
-        fencer = fence.Fencer(ctx=ctx, devices=self.devices, steady_seconds=lambda _: self.steady_seconds)
-        fencer.serve_requests(self.lease)
-        fencer.fence_missing(self.lease)
-
-    def request(self, name, action):
-        fencing = fence.request(self.context, name, FenceAction(action), ADMIN.by)
-        self.turn()
-        return fencings.get(self.db, fencing.id)
-
-    def refusals(self, name="n1"):
-        found = events.listing(self.db, "node", name, newest_first=False)
-        return [event.payload["reason"] for event in found if event.message == outages.REFUSED]
-
-    def fencing_states(self):
-        return [fencing.state for fencing in reversed(fencings.listing(self.db, 10))]
-
-    def alerts(self):
-        (gauge,) = [metric for metric in scraped(Gauges(self.db)) if metric.name == "node_fencing_failed"]
-        return [sample.labels["node"] for sample in gauge.samples if sample.value]
-
-    def assert_nothing_restarts(self):
-        assert tasks.listing(self.db, 1) == []
-        assert ledger_state(self, self.guest) == ("running", "n1", 1)
 
 
 @pytest.fixture
-def site(tmp_path, mariadb_ledger_url, redis_url):
+def site(tmp_path, mariadb_ledger_url, redis_url, monkeypatch):
+    monkeypatch.setattr(fence_levels, "REREAD_PAUSE_SECONDS", 0)
     with closing(Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
         site.prepare()
         yield site
@@ -199,14 +132,15 @@ OBJECTIONS = {
 
 @pytest.mark.system
 @pytest.mark.parametrize("case", OBJECTIONS)
-def test_refusal_is_one_event_and_runs_no_agent(site, case):
+def test_refusal_is_one_event_and_cuts_no_power(site, case):
     reason, cause = OBJECTIONS[case]
     cause(site)
 
     site.turn()
     site.turn()
 
-    assert (site.refusals(), site.agent.calls) == ([reason], [])
+    assert site.refusals() == [reason]
+    assert set(site.agent.calls) == ({"status n1"} if reason in {"guest_cannot_restart", "no_guest"} else set())
     assert fencings.listing(site.db, 1, node="n1") == []
 
 
@@ -303,7 +237,7 @@ def test_two_missing_nodes_are_tolerated_up_to_a_tenth(site):
 @pytest.mark.parametrize(
     ("action", "script", "reason"),
     [
-        ("off", "exit 1", "action=off exited with code 1"),
+        ("off", "exit 1", "action=off exited with code 1; the node still reads as on after action=off"),
         ("off", "touch n1.off; exit 2", "action=off exited with code 2"),
         ("off", "exit 0", "the node still reads as on after action=off"),
         ("status", "exit 1", "action=status exited with code 1"),
@@ -314,8 +248,12 @@ def test_failed_fencing_restarts_nothing_and_alerts_until_an_evacuation(site, ac
 
     site.turn()
     site.turn()
+    assert site.fencing_states() == ["failed"]
+    for _ in range(7):
+        site.retry()
 
-    (fencing,) = fencings.listing(site.db, 10)
+    fencing, *earlier = fencings.listing(site.db, 10)
+    assert len(earlier) == (5 if "n1.off" in script else 2)
     assert (fencing.state, fencing.reason, site.refusals()) == ("failed", reason, ["failed_before"])
     site.assert_nothing_restarts()
     assert "s3cret" not in str([rows(site.db, f"SELECT * FROM {table}") for table in ("events", "fencings", "nodes")])

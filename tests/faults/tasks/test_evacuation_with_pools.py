@@ -86,10 +86,10 @@ def test_guest_with_reachable_disks_restarts_whatever_the_options(site: Outage) 
     assert (move.state, fates(move)) == ("waiting", ["kept", "kept"])
     assert "Its disk data may come back empty" in move.details["data_lost"]
     assert ["empty" in disk["data_lost"] for disk in move.details["disks"]] == [False, True]
-    assert fence_findings.find(site.context, nodes.get(site.db, "n1")).stuck_guests
+    assert fence_findings.find(site.context, nodes.get(site.db, "n1"), is_off=False).stuck_guests
 
     site.publish("n3", **files.metrics("n3"))
-    assert not fence_findings.find(site.context, nodes.get(site.db, "n1")).stuck_guests
+    assert not fence_findings.find(site.context, nodes.get(site.db, "n1"), is_off=False).stuck_guests
     site.run(site.evacuate(restore=True, rebuild=True))
     files.revive("n1")
     assert (ledger_state(site, uuid), site.instance(uuid).unconfirmed_disks) == (("running", "n3", 1), ())

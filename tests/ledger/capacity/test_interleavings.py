@@ -40,7 +40,7 @@ def sample(name: str, **figures: Any) -> SampleIn:
 
 
 def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:
-    return lambda conn: samples._publish_batch(conn, [sample(name, **figures)], PLAIN, {})
+    return lambda conn: samples._publish_batch(conn, [sample(name, **figures)], PLAIN, ids={}, guest_loads={})
 
 
 def test_no_admission_commits_after_acknowledged_cordon(maria: Database, mariadb_ledger_url: str) -> None:

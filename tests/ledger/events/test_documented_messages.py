@@ -10,6 +10,7 @@ import io
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from decimal import Decimal
 from itertools import count
 from pathlib import Path
 from typing import Any, NoReturn
@@ -35,7 +36,9 @@ from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import cluster_config, events, instances, leases, operations, usage
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records.events import EventFilter
+from fleet.measure.oom_kills import OomKills
 from fleet.model.admission import Admitted
+from fleet.model.cluster_config import ClusterConfig
 from fleet.model.disks import Disk
 from fleet.model.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import DatabaseUnavailable
@@ -73,7 +76,7 @@ from fleet.services.runtime.reconciler import Leadership, Reconciler
 from fleet.services.scheduling.auto_spawn import Spawner
 from fleet.services.scheduling.decided import Applicant
 from fleet.services.scheduling.place import place
-from fleet.services.tasks import drain, evacuate, fence
+from fleet.services.tasks import drain, evacuate, fence, maintenance, relief
 from tests.support import fleet_setup, time_travel
 from tests.support.attempts import finish_operations, settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
@@ -264,8 +267,10 @@ def unanswered(db: Database, ctx: Context) -> None:
 
 
 def drained(db: Database, ctx: Context) -> None:
-    node(db, ctx, "drained")
+    node(db, ctx, "drained", {"patch": "due"})
     drain.step(ctx, drain.start(ctx, drain.preview(ctx, "drained")))
+    maintenance.start(ctx, labels={"patch": "due"})
+    maintenance.cancel(ctx)
 
 
 def evacuated(db: Database, ctx: Context, folder: Path) -> None:
@@ -306,6 +311,15 @@ def sampled(db: Database, ctx: Context) -> None:
     with time_travel.ago(db, 1000):
         samples.publish(db, [SampleIn("bare", {}, failed={"memory": "no /proc/meminfo"})], ctx.configuration())
     assert samples.mark_missing(db, 120)
+
+
+def unrelieved(db: Database, ctx: Context) -> None:
+    node(db, ctx, "swapping")
+    sample = SampleIn("swapping", {"pressure_memory": 0.9})
+    for seconds in (360, 240, 120, 0):
+        with time_travel.ago(db, seconds):
+            samples.publish(db, [sample], ctx.configuration())
+    relief.Timer(context(db, relieve_pressure="true")).run_if_due()
 
 
 def waited(db: Database) -> None:
@@ -398,6 +412,13 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
         for domain in (replace(running, state=DomainState.SHUT_OFF, stopped_by=cause), running):
             hypervisor.put(domain)
             GuestWatcher(NodeScope(ctx.database, ctx), made.node, hypervisor).poll()
+    watcher = GuestWatcher(NodeScope(db, ctx), made.node, hypervisor)
+    watcher.oom_kills = OomKills(folder)
+    killed = replace(running, state=DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
+    for kills, domain in ((0, running), (1, killed), (1, running)):
+        (folder / "memory.events").write_text(f"oom_kill {kills}\n")
+        hypervisor.put(domain)
+        watcher.poll()
     fleet_setup.execute(db, "UPDATE nodes SET worker_since = 0")
     own = [one.node_id for one in observed_domains.nodes(db) if one.name == made.node]
     comparison = Comparison(NodeScope(db, ctx), lambda _node: hypervisor, list)
@@ -524,6 +545,14 @@ def reconciled(db: Database, ctx: Context) -> None:
     assert Reconciler(db, WakeUps(fakeredis.FakeStrictRedis()), ctx.configuration, leadership).run_pass("test")
 
 
+def pressed(db: Database) -> None:
+    fleet_setup.register(db, "pressed")
+    for age_seconds, stalled in ((20, 0.5), (10, 0.5), (0, 0.0)):
+        sample = SampleIn("pressed", {"pressure_memory": stalled}, Decimal(age_seconds))
+        samples.publish(db, [sample], ClusterConfig(pressure_seconds=5))
+    samples.set_scheduling(db, "pressed", "cordoned")
+
+
 def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:
     """What the run left on timelines, in decisions and in the log."""
     seen = Seen()
@@ -573,12 +602,14 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: same_address(db, ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
+        lambda: pressed(db),
         lambda: drained(db, ctx),
         lambda: evacuated(db, ctx, tmp_path),
         lambda: fenced(db, ctx, tmp_path),
         lambda: attached(db),
         lambda: equipped(db, tmp_path),
         lambda: pool_went_offline(db),
+        lambda: unrelieved(db, ctx),
     ]
     for part in parts:
         part()

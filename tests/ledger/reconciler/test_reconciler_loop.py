@@ -236,7 +236,8 @@ def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakered
 def test_first_turn_stores_what_the_views_read(db: Database, client: fakeredis.FakeStrictRedis) -> None:
     candidate(db, client, "one").turn()
 
-    assert [subject for subject in Subject if summaries.get(db, subject) is None] == [Subject.USAGE_RETENTION]
+    stored_elsewhere = {Subject.BACKUP, Subject.RECOVERY_OBSTACLES, Subject.USAGE_RETENTION}
+    assert {subject for subject in Subject if summaries.get(db, subject) is None} == stored_elsewhere
 
 
 def test_event_backlog_is_deleted_within_one_minute(

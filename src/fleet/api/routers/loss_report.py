@@ -38,11 +38,17 @@ class RestartAnswer(ResponseModel):
     why: str | None = Field(description="why it has no destination")
 
 
+class RecoveryObstacle(ResponseModel):
+    reason: str
+    detail: str
+
+
 class LossAnswer(ResponseModel):
     loss: str = Field(description="a node's name, or `rack=` and a label value")
     nodes: list[str]
     stranded: int = Field(description="the number of instances without a destination")
     local_disks: int
+    not_recovered: RecoveryObstacle | None = Field(description="why AUTO_EVACUATE would not act; null for racks")
     instances: list[RestartAnswer]
 
 
@@ -50,6 +56,7 @@ class SurvivalAnswer(Page[LossAnswer]):
     survive: str
     survives: bool = Field(description="whether every instance on this page has a destination")
     enforced: bool = Field(description="whether SURVIVE is `node`")
+    recovery_age_seconds: float | None = Field(description="the age of the forecast in `not_recovered`")
     headroom: dict[str, int] = Field(description="what SURVIVE=node would still admit; unlimited resources are absent")
 
 

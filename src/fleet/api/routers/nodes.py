@@ -17,6 +17,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model import pressure
 from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
 from fleet.model.errors import Conflict
@@ -130,6 +131,7 @@ class NodeAnswer(ResponseModel):
     mig_instances: list[SliceAnswer]
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
     ranks_last_until: Timestamp | None = Field(description="set after a create failed on this node")
+    pressed_for: list[str] = Field(description="`cpu` or `memory` while the node is under pressure")
     registered_at: Timestamp
     sample_at: Timestamp | None
     sample_age_seconds: float | None
@@ -198,6 +200,7 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None) -> NodeAns
         custom_resources_in_file=sorted(in_file),
         hardware_resources={name: amounts for name, amounts in sums.items() if hardware_map.is_summed(name)},
         hardware=hardware,
+        pressed_for=pressure.causes_of(node.metrics),
         storage_pools=pool_figures.of_node(node.supplies, node.metrics),
         gpus=node.gpus.of(Unit.CARD),
         mig_instances=node.gpus.of(Unit.SLICE),

@@ -11,10 +11,11 @@ from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer
 from fleet.api.routing import make_router
 from fleet.ledger.records import tasks
 from fleet.model.body_problems import StrictModel
+from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest
 from fleet.model.task import DEADLINE_SECONDS, TaskKind
 from fleet.services.base.context import Context
-from fleet.services.tasks import make_room, steps
+from fleet.services.tasks import make_room, relief, steps
 from fleet.services.tasks.rebalance import MOVES_MAX, preview
 
 router = make_router("tasks", "/rebalance")
@@ -26,6 +27,7 @@ class RebalanceBody(StrictModel):
     min_gain: float | None = Field(
         None, ge=0, le=100, description="In percent; 0 is no minimum; default: REBALANCE_MIN_GAIN"
     )
+    relieve: bool = Field(False, description="Only move instances away from nodes under pressure")
     deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
 
 
@@ -50,8 +52,16 @@ def rebalance(ctx: ContextDep, caller: AdminDep, response: Response, body: Rebal
     It also adds `min_gain`, the number of `plans`, and `left_out`, which counts the instances that must stay by reason.
     At its end, `reached` has the measured `imbalance`, `cpu_spread` and `memory_spread`. A move that `repairs` a
     constraint names the instance that has it, and a move that was added later names its `plan`.
+
+    With `relieve`, the task has no figures of the balance. It adds `relieve`, and `unrelieved`, which has the `node`,
+    the `reason` and its `detail` for each node that the plan leaves under pressure.
     """
+    if body.relieve and body.min_gain is not None:
+        raise InvalidRequest("min_gain does not apply with relieve; leave it out")
     if not body.dry_run:
         tasks.require_none_running(ctx.database, TaskKind.REBALANCE)
-    task = preview(ctx, max_moves=body.max_moves, min_gain=body.min_gain, by=caller.by)
+    if body.relieve:
+        task = relief.preview(ctx, max_moves=body.max_moves, by=caller.by)
+    else:
+        task = preview(ctx, max_moves=body.max_moves, min_gain=body.min_gain, by=caller.by)
     return start_answer(task if body.dry_run else steps.start(ctx, task, body.deadline_seconds), response)

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import asdict
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -334,6 +335,43 @@ def audit_domains(
     _print_domains(cli.output, rows, columns, "differences", found.unanswered)
     if found.unanswered or any(one.kind != "foreign" for one in found.differences):
         raise Exit(REFUSED)
+
+
+@app.command()
+def backup(
+    cli: CliContext,
+    folder: Annotated[Path, Argument(help="The folder of the archives")],
+    keep: Annotated[int, Option(min=1, help="The number of this host's archives that stay")] = 7,
+    config: Config = None,
+) -> None:
+    """Write an archive with a dump of the ledger, its format and the admin key. Then remove the oldest ones."""
+    from fleet.services.recovery import backups
+
+    key_file = Path(settings_of(config).admin_key_file)
+    now = datetime.now(UTC)
+    with _database(config) as database:
+        path = backups.take(database, folder, admin_key_file=key_file, host=platform.node(), now=now, keep=keep)
+    cli.output.record({"archive": str(path)})
+
+
+@app.command()
+def load_backup(
+    cli: CliContext,
+    archive: Annotated[Path, Argument(help="A file that `fleet ctl backup` wrote")],
+    stopped: Annotated[bool, Option("--daemons-stopped", help="Confirm that no daemon of fleet runs")] = False,
+    config: Config = None,
+) -> None:
+    """Replace the database with a backup, upgrade its schema, and end its open work as `after-restore` does."""
+    from fleet.services.recovery import backups
+    from fleet.services.recovery.restore import discard_open_work
+
+    if not stopped:
+        raise Misused("this replaces the whole database", "stop all daemons, then add --daemons-stopped")
+    with _database(config) as database:
+        manifest = backups.load(database, archive, Path(settings_of(config).admin_key_file))
+        rows = discard_open_work(database, operator())
+    cli.output.text(f"loaded the backup that {manifest.host} took at {manifest.taken_at}")
+    cli.output.listing(rows, ("ended", "node", "uuid", "name"), title="tasks and operations")
 
 
 @app.command()

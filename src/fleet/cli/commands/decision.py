@@ -23,6 +23,7 @@ NAMES_SHOWN_MAX: Final = 8
 ATTEMPTS: Final = {
     WalkOutcome.OVER_TARGET: "left for last, over the load target: {nodes} nodes, {first} among them",
     WalkOutcome.FAILING: "left for last, creates failed there: {nodes} nodes, {first} among them",
+    WalkOutcome.PRESSED: "left for last, under pressure: {nodes} nodes, {first} among them",
     WalkOutcome.NO_WORKER: "left out, their worker has never reported: {nodes} nodes, {first} among them",
     WalkOutcome.SIMULATED: "left out, they boot no image: {nodes} simulated nodes, {first} among them",
     WalkOutcome.TAKEN: "left out, concurrent creates took them: {nodes} nodes, {first} among them",

@@ -97,7 +97,8 @@ def create(
     if body.get("snapshot"):
         waiting = waiting.for_a_disk()
     placement = body.get("placement")
-    if (node := node_scope.load(cli)) and not (isinstance(placement, Mapping) and placement.get("node")):
+    pin = placement.get("node") if isinstance(placement, Mapping) else None
+    if (node := node_scope.load(cli)) and not pin:
         hint = f"pass --host {node} to pin it"
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
     if dry_run:
@@ -125,6 +126,8 @@ def create(
         instance = reached.raw
         created["addresses"] = reached.known_addresses
     cli.output.record(created | {"node": instance["node"], "state": instance["state"]})
+    if pin and not cli.output.is_json:
+        note(f"--node pins the instance to {pin}: a drain or a maintenance moves it only with --ignore-pins")
     if body.get("ssh_keys") or body.get("user_data"):
         print_login(cli, instance)
 

@@ -35,7 +35,7 @@ RESOURCE_FIELDS: Final = (
 )
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
-    *("gpus", "mig_instances", "worker", "ranks_last_until"),
+    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for"),
     *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {
@@ -43,7 +43,7 @@ GPU_TABLES: Final = {
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
 NAMES_SHOWN_MAX: Final = 4
-FENCING_SECONDS_MAX: Final = 420  # longer than the wait for the reconciler and both runs of the agent
+FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
 
 
@@ -127,6 +127,8 @@ def list_nodes(cli: CliContext) -> None:
             node["state"] += ", emulated"
         if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
             node["state"] += ", pool offline"
+        if cli.output.is_human and node.get("pressed_for"):
+            node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
         if cli.output.is_human and node.get("ranks_last_until"):
             node["state"] += f", creates fail, last until {node['ranks_last_until'][11:16]}"
     amounts = list(DIMENSIONS)
@@ -424,7 +426,9 @@ def fence(
     elif check:
         cli.output.text(f"the agent works: {name} is {fencing['power']}")
     else:
-        cli.output.text(f"{name} is off; once it is missing: fleet node evacuate {name} --fenced")
+        cli.output.text(
+            f"{name} is off; unless AUTO_EVACUATE acts, once it is missing: fleet node evacuate {name} --fenced"
+        )
     if fencing["state"] != "done":
         raise Exit(REFUSED)
 

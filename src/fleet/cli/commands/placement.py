@@ -270,7 +270,8 @@ def capacity(
 ) -> None:
     """Show how many more instances of one size fit, per node and in total, and what limits the number.
 
-    With --survive, show where each instance could restart after the loss of any one node or rack.
+    With --survive, show where each instance could restart after the loss of any one node or rack, and which nodes
+    would not be recovered automatically.
     """
     if survive is not None:
         if survive not in {"node", "rack"}:

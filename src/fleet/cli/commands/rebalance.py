@@ -32,6 +32,7 @@ def rebalance(
     *,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan; this is the default")] = False,
     apply: Annotated[bool, Option("--apply", help="Carry out the plan")] = False,
+    relieve: Annotated[bool, Option("--relieve", help="Only move instances away from nodes under pressure")] = False,
     max_moves: Annotated[int | None, Option(min=1, help="The maximum number of moves; default: 10000")] = None,
     min_gain: Annotated[float | None, Option(parser=_percent, metavar="PERCENT", help=GAIN_HELP)] = None,
     deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None,
@@ -42,8 +43,14 @@ def rebalance(
         raise Misused("--dry-run cannot be combined with --apply")
     if wait and not apply:
         raise Misused("--wait requires --apply")
+    if relieve and min_gain is not None:
+        raise Misused("--min-gain cannot be combined with --relieve")
     body = without_none(dry_run=not apply, max_moves=max_moves, min_gain=min_gain, deadline_seconds=deadline)
+    if relieve:  # compat(0.2.0): its API refuses the field
+        body["relieve"] = True
     task = report(cli, cli.api.tasks.rebalance(**body).raw, wait=wait)
+    for entry in task.get("unrelieved", ()):
+        cli.output.text(f"node {entry['node']} is not relieved: {entry['detail']}")
     if task.get("broken_before"):
         counts = f"{task['broken_before']} before, {task['broken_after']} after the planned moves"
         cli.output.text(f"instances with a broken constraint: {counts}")

@@ -30,7 +30,7 @@ HIDDEN_COLUMNS: Final = frozenset(
 def list_tasks(
     cli: CliContext,
     state: Annotated[str | None, Option(help="running, done, failed or cancelled")] = None,
-    kind: Annotated[str | None, Option(help="drain, evacuate, rebalance or make_room")] = None,
+    kind: Annotated[str | None, Option(help="drain, evacuate, rebalance, make_room or maintenance")] = None,
     node: Annotated[str | None, node_option("Only for this node")] = None,
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
@@ -128,6 +128,8 @@ def _summary(task: Mapping[str, Any]) -> str:
     progress = task["progress"]
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"
+    if task["kind"] == "maintenance":  # its drains have the moves
+        return f"{subject}: {task['state']}; `fleet maintenance show` lists its nodes"
     unit = "instances handled" if task["kind"] == "evacuate" else "moves done"  # a lost instance does not move
     others = "".join(f", {progress[name]} {name}" for name in ("moving", "waiting", "skipped") if progress.get(name))
     return f"{subject}: {task['state']}, {progress['done']} of {progress['total']} {unit}{others}"

@@ -56,10 +56,11 @@ OLD_OPERATIONS = Sql(f"""
 # Checks again, because an operator may have retried one meanwhile.
 DELETE_OPERATIONS = Sql(f"DELETE FROM operations WHERE uuid IN :uuids AND {_HAS_EXPIRED}")
 # Without its evacuation, a node that is still dead would count against the automatic fencing of others again.
+# The latest maintenance stays, because its nodes may still have to return.
 OLD_TASKS = Sql(f"""
     SELECT id FROM tasks t WHERE finished_at < {{now}} - :age_us AND NOT EXISTS (
         SELECT 1 FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE {EVACUATES_IN_OUTAGE}
-    ) LIMIT :batch
+    ) AND id NOT IN (SELECT task_id FROM maintenance_nodes) LIMIT :batch
 """)
 EVENT_COUNTS = Sql(f"{COUNT_EVENTS} AND id IN :ids GROUP BY message")
 KEEP_COUNT = Sql("""

@@ -77,6 +77,16 @@ FEATURES: Final = (
         """),
         remedy="export the snapshot's disks, and delete it",
     ),
+    _Feature(
+        since="r0022",
+        name="an unfinished maintenance",
+        users=Sql("""
+            SELECT '' AS namespace, m.node AS name, m.task_id AS uuid
+            FROM maintenance_nodes m JOIN tasks t ON t.id = m.task_id
+            WHERE t.state = 'running' OR m.state IN ('draining', 'ready', 'returning') ORDER BY m.node LIMIT :limit
+        """),
+        remedy="run `fleet maintenance cancel`, and `done` or `skip` for each ready node",
+    ),
 )
 
 

@@ -18,7 +18,7 @@ MIGRATIONS = Path(__file__).parents[1] / "migrations"
 LOCK_TRIES_MAX = 60
 FILE_TRIES_MAX = 600
 FILE_PAUSE_SECONDS = 0.05
-BUSY = "another process is migrating this database; try again when it has ended"
+BUSY = "another process is migrating this database, or backing it up; try again when it has ended"
 
 # A named lock, because an empty database has no row to lock. Each wait is shorter than the read timeout.
 LOCK = Sql("SELECT GET_LOCK(CONCAT('fleet-migrate-', MD5(DATABASE())), 2)")
@@ -30,7 +30,7 @@ CLUSTER_ROW = Sql("INSERT {ignore} INTO cluster_capacity (id, updated_at) VALUES
 
 def migrate(db: Database) -> None:
     """Bring the schema up to date. Safe to repeat, and to run in several processes at once."""
-    with _migration_lock(db):
+    with migration_lock(db):
         if (current(db) or "") < head():  # after a rollback, the schema is newer than the code
             run_alembic(db, "upgrade", "head")
         db.unit(CLUSTER_ROW.run)
@@ -56,7 +56,7 @@ def head() -> str:
 
 
 @contextmanager
-def _migration_lock(db: Database) -> Iterator[None]:
+def migration_lock(db: Database) -> Iterator[None]:
     if not db.is_sqlite:
         with db.read() as conn:
             if not any(LOCK.scalar(conn) for _ in range(LOCK_TRIES_MAX)):

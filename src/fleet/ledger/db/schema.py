@@ -76,6 +76,7 @@ table(
     column("ranks_last_until", Moment, null=True, index=True, since=10),
     column("consecutive_failures", Integer, "0", since=11),  # failed attempts, for NODE_FAILURES_CORDON
     column("stopped_at", Moment, null=True, since=14),  # a daemon announced a clean stop; a later sample voids it
+    column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
 )
 
@@ -102,6 +103,8 @@ table(
     column("disk_free_gb", Amount, null=True),
     column("sample_at", Moment),
     column("updated_at", Moment, index=True),
+    column("guest_loads", Blob, null=True, since=22),  # the latest figures of its guests (`model/load.py`)
+    column("guest_loads_at", Moment, null=True, since=22),  # compat(0.2.0): its samples leave old figures in place
 )
 
 table(
@@ -557,6 +560,28 @@ table(
 )
 
 table(
+    "maintenance_nodes",  # of the latest maintenance
+    column("node", Name, primary_key=True),
+    column("task_id", Uuid),
+    column("state", String(16), index=True),
+    column("state_at", Moment),
+    column("why", Text),
+    column("wave", Integer, null=True),
+    column("drain_id", Uuid, null=True),
+    column("reopens", Boolean, "0"),  # only the maintenance has cordoned it
+    column("unmovable", JSON),
+    since=22,
+)
+
+table(
+    "maintenance_guests",  # those that a maintenance must start again
+    column("instance_uuid", Uuid, primary_key=True),
+    column("node", Name),
+    column("released", Boolean, "0"),
+    since=22,
+)
+
+table(
     "task_moves",
     column("task_id", Uuid, primary_key=True),
     column("position", Integer, primary_key=True, autoincrement=False),
@@ -584,6 +609,7 @@ table(
     column("requested_by", String(255)),  # empty for an automatic one
     column("reason", Text),
     column("power", String(8), null=True),
+    column("outage_at", Moment, null=True, since=22),  # the last sample before an automatic one
     column("task_id", Uuid, null=True),
     column("created_at", Moment),
     column("finished_at", Moment, null=True),

@@ -2,7 +2,7 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -13,7 +13,7 @@ from fleet.model.resources import POOL_PREFIX
 from fleet.model.supply import Declarer
 
 # compat(0.1.0): the reports of builds before it lack `resizes` and `evacuates`.
-NODES = Sql("""
+_NODES = """
     SELECT n.id, n.name, n.backend = 'simulated' AND n.worker IS NULL AS simulated, n.worker IS NOT NULL AS has_worker,
         COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,
         JSON_EXTRACT(n.worker, '$.landing_cpus') AS landing_cpus,
@@ -21,7 +21,9 @@ NODES = Sql("""
         n.worker IS NULL OR JSON_EXTRACT(n.worker, '$.resizes') IS NOT NULL AS resizes,
         JSON_EXTRACT(n.worker, '$.evacuates') IS NOT NULL AS evacuates
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
-""")
+"""
+NODES = Sql(_NODES)
+NAMED_NODES = Sql(f"{_NODES} AND n.name IN :names")
 SHARED_POOLS = Sql(f"""
     SELECT r.node_id, r.name, r.shared FROM nodes n JOIN node_resources r ON r.node_id = n.id
     WHERE r.declared_by = '{Declarer.POOLS}' AND r.shared <> ''
@@ -43,12 +45,13 @@ def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
     return stored
 
 
-def listing(db: Database) -> list[NodeAbilities]:
+def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbilities]:
     shared_pools = defaultdict(set)
     for row in SHARED_POOLS.all(db):
         shared_pools[row["node_id"]].add((row["name"].removeprefix(POOL_PREFIX), row["shared"]))
     nodes = []
-    for row in NODES.all(db):
+    rows = NODES.all(db) if names is None else NAMED_NODES.all(db, names=names)
+    for row in rows:
         landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
         cpus = json.loads(row["landing_cpus"] or "{}")
         cpus["unshared_cells"] = tuple(cpus.get("unshared_cells", ()))

@@ -72,6 +72,12 @@ def residents(source: Source, node_id: int) -> list[NodeResident]:
     return RESIDENTS.load(NodeResident, source, node_id=node_id)
 
 
+def leaving(source: Source, node_id: int, task: Task) -> list[NodeResident]:
+    """Return the residents that a drain must move. That of a maintenance leaves the unmovable ones alone."""
+    staying = set(task.details.get("staying", ()))
+    return [resident for resident in residents(source, node_id) if resident.uuid not in staying]
+
+
 def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Linkable]:
     found = {}
     for row in LINKABLE.all(source, node=node, uuids=uuids):
@@ -87,15 +93,15 @@ def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Lin
 
 
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
-    was_enabled = _lock(conn, task.node)[1] == Scheduling.ENABLED
+    was_enabled = lock_node(conn, task.node)[1] == Scheduling.ENABLED
     samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by)
     return tasks.insert(conn, replace(task, params={"was_enabled": was_enabled}), deadline_seconds)
 
 
 def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
     """End the task and cordon the node. A cancelled drain restores the scheduling that it found."""
-    node_id, scheduling = _lock(conn, task.node)
-    if (state is TaskState.DONE and residents(conn, node_id)) or not tasks.finish(conn, task, state, reason, by):
+    node_id, scheduling = lock_node(conn, task.node)
+    if (state is TaskState.DONE and leaving(conn, node_id, task)) or not tasks.finish(conn, task, state, reason, by):
         return False
     if scheduling == Scheduling.DRAINING:
         reopens = state is TaskState.CANCELLED and task.params["was_enabled"]
@@ -103,7 +109,7 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
     return True
 
 
-def _lock(conn: Connection, name: str) -> tuple[int, str | None]:
+def lock_node(conn: Connection, name: str) -> tuple[int, str | None]:
     """Return the node's id, and its scheduling unless it is removed."""
     node_rows.lock(conn, samples.FIND_NODE.one(conn, name=name)["id"])
     node = samples.LOCK_NODE.one(conn, name=name)

@@ -28,9 +28,14 @@ SAME = Sql(f"""
     {_SELECT} WHERE state IN ('requested', 'running') AND node = :node AND action = :action
         AND requested_by = :by AND NOT ({_IS_LATE})
 """)
+IN_OUTAGES = Sql("""
+    SELECT f.*, f.requested_by AS `by` FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id
+    JOIN fencings f ON f.node = n.name AND f.finished_at > c.sample_at
+    WHERE n.state = 'missing' AND f.state IN ('done', 'failed') ORDER BY f.finished_at
+""")
 INSERT = Sql("""
-    INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
-    VALUES (:id, :node, :action, :state, :by, '', {now})
+    INSERT INTO fencings (id, node, action, state, requested_by, reason, outage_at, created_at)
+    VALUES (:id, :node, :action, :state, :by, '', :outage_at, {now})
 """)
 BEGIN = Sql(f"""
     UPDATE fencings SET state = 'running' WHERE id = :id AND state IN ('requested', 'running') AND NOT ({_IS_LATE})
@@ -40,25 +45,28 @@ FINISH = Sql("""
     WHERE id = :id AND state IN ('requested', 'running')
 """)
 # The failure of a node that is not missing is shown for a while, so that an alert can see it.
+# A later success does not make up for it while guests are down and shown as running.
 FAILED = Sql("""
     SELECT DISTINCT f.node FROM fencings f JOIN nodes n ON n.name = f.node
     LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
-    WHERE f.state IN ('failed', 'interrupted') AND f.action = 'off'
+    WHERE f.state IN ('failed', 'interrupted') AND (f.action = 'off' OR f.requested_by = '')
         AND (f.finished_at > {now} - 900 * 1000000 OR (n.state = 'missing' AND f.finished_at > c.sample_at))
-        AND NOT EXISTS (SELECT 1 FROM fencings later WHERE later.node = f.node AND later.action = 'off'
+        AND (NOT EXISTS (SELECT 1 FROM fencings later WHERE later.node = f.node AND later.action = 'off'
             AND later.state = 'done' AND later.created_at > f.created_at)
+            OR (n.state = 'missing'
+                AND EXISTS (SELECT 1 FROM instances i WHERE i.node_id = n.id AND i.state = 'running')))
         AND NOT EXISTS (SELECT 1 FROM tasks t WHERE t.kind = 'evacuate' AND t.node = f.node
             AND t.created_at > f.created_at)
 """)
 
 
-def insert(conn: Connection, fencing: Fencing) -> Fencing:
+def insert(conn: Connection, fencing: Fencing, outage_at: int | None = None) -> Fencing:
     """Store a fencing. If the same one is still open, as after a lost reply, return that instead."""
     fencing = replace(fencing, by=fencing.by[: events.BY_CHARACTERS])
     stored = GET.load(Fencing, conn, id=fencing.id) or SAME.load(Fencing, conn, **asdict(fencing))
     if stored:
         return stored[0]
-    INSERT.run(conn, asdict(fencing))
+    INSERT.run(conn, asdict(fencing), outage_at=outage_at)
     level = "warning" if fencing.action is FenceAction.OFF else "info"
     events.record(conn, "node", fencing.node, "fencing requested", _payload(fencing), level, by=fencing.by)
     return GET.load(Fencing, conn, id=fencing.id)[0]
@@ -86,6 +94,14 @@ def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task) -
 def unfinished(source: Source) -> list[Fencing]:
     """Return the requested and the running ones, oldest first."""
     return OPEN.load(Fencing, source)
+
+
+def in_outages(source: Source) -> dict[str, list[Fencing]]:
+    """Return the results since the last sample of each missing node, oldest first."""
+    by_node: dict[str, list[Fencing]] = {}
+    for fencing in IN_OUTAGES.load(Fencing, source):
+        by_node.setdefault(fencing.node, []).append(fencing)
+    return by_node
 
 
 def get(source: Source, fencing_id: str) -> Fencing | None:

@@ -16,7 +16,7 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
-from fleet.ledger.nodes import gpu_refresh, node_rows, offered_hardware, offered_pools, returning, supplies
+from fleet.ledger.nodes import gpu_refresh, loads, node_rows, offered_hardware, offered_pools, returning, supplies
 from fleet.ledger.records import events
 from fleet.model import capacity, custom_resources, storage_pools
 from fleet.model.cluster_config import ClusterConfig
@@ -72,11 +72,12 @@ SET_PENDING = Sql(f"""
     UPDATE scheduler_node_capacity AS c SET {each(_PENDING, pending.DIMENSIONS)} WHERE node_id = :node_id
 """)
 _WHOLE_METRICS = ("cpu_schedulable", "memory_max", "memory_available", "disk_total_gb", "disk_free_gb")
-_METRICS = ("metrics", "failed", "is_hypervisor", "cpu_load_1", *_WHOLE_METRICS)
+_METRICS = ("metrics", "failed", "guest_loads", "is_hypervisor", "cpu_load_1", *_WHOLE_METRICS)
 UPSERT_METRICS = Sql(f"""
-    INSERT INTO node_metrics (node_id, {each("#", _METRICS)}, sample_at, updated_at)
-    VALUES (:node_id, {each(":#", _METRICS)}, {{now}} - :age_us, {{now}})
-    {{or_update}} {each("# = :#", _METRICS)}, sample_at = {{now}} - :age_us, updated_at = {{now}}
+    INSERT INTO node_metrics (node_id, {each("#", _METRICS)}, sample_at, guest_loads_at, updated_at)
+    VALUES (:node_id, {each(":#", _METRICS)}, {{now}} - :age_us, {{now}} - :age_us, {{now}})
+    {{or_update}} {each("# = :#", _METRICS)}, sample_at = {{now}} - :age_us, guest_loads_at = {{now}} - :age_us,
+        updated_at = {{now}}
 """)
 STORED = Sql("SELECT node_id, metrics, failed FROM node_metrics WHERE node_id IN :nodes")
 SIZED = Sql("SELECT node_id FROM scheduler_node_capacity ORDER BY node_id")
@@ -93,17 +94,28 @@ DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NO
 
 
 def publish(
-    db: Database, samples: Sequence[SampleIn], config: ClusterConfig, ids: Mapping[str, int] | None = None
+    db: Database,
+    samples: Sequence[SampleIn],
+    config: ClusterConfig,
+    ids: Mapping[str, int] | None = None,
+    guest_loads: Mapping[str, object] | None = None,
 ) -> None:
     """Store samples, `PUBLISH_BATCH_MAX` in each transaction. An error discards the whole transaction.
 
-    `ids`, by name, save a read for each node. A wrong one raises `NodeNotFound`.
+    `ids`, by name, save a read for each node. A wrong one raises `NodeNotFound`. `guest_loads` are by name too.
     """
+    packed = {name: loads.pack(report) for name, report in (guest_loads or {}).items()}
     for batch in chunks(samples, PUBLISH_BATCH_MAX):
-        db.unit(partial(_publish_batch, batch=batch, config=config, ids=ids or {}))
+        db.unit(partial(_publish_batch, batch=batch, config=config, ids=ids or {}, guest_loads=packed))
 
 
-def _publish_batch(conn: Connection, batch: Sequence[SampleIn], config: ClusterConfig, ids: Mapping[str, int]) -> None:
+def _publish_batch(
+    conn: Connection,
+    batch: Sequence[SampleIn],
+    config: ClusterConfig,
+    ids: Mapping[str, int],
+    guest_loads: Mapping[str, bytes | None],
+) -> None:
     unknown = "node {!r} is not registered; register it first (`fleet node register`)"
     found: list[tuple[Record, SampleIn]] = []
     for sample in batch:
@@ -114,12 +126,19 @@ def _publish_batch(conn: Connection, batch: Sequence[SampleIn], config: ClusterC
     for known, sample in sorted(found, key=lambda pair: pair[0]["id"]):
         # Read the node again under the locks, or this sample could undo a cordon.
         node, row = _locked(conn, known)
-        values = _store(conn, node, row, sample, config)
+        values = _store(conn, node, row, sample, config, guest_loads.get(sample.node_name))
         change.replace(row, {**row, **values} if row else node_rows.lock(conn, node["id"]))
     change.apply(conn)
 
 
-def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn, config: ClusterConfig) -> Record:
+def _store(
+    conn: Connection,
+    node: Record,
+    row: Record | None,
+    sample: SampleIn,
+    config: ClusterConfig,
+    guest_loads: bytes | None,
+) -> Record:
     """Write the sample of a locked node, and return the written values."""
     report = gpu_refresh.GpuListing(cards=sample.gpus, slices=sample.mig_instances, strict=sample.strict_gpus)
     if problems := gpu_refresh.refresh(conn, node, report):
@@ -133,7 +152,11 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
         sample = replace(sample, metrics={**sample.metrics, HARDWARE_PROBLEMS: all_problems})
     if node["had_pools"] or sample.metrics.get(storage_pools.METRIC):
         sample = _declare_pools(conn, node, sample, config)
-    _record_new_problems(conn, node, sample)
+    old_metrics = json.loads(node["metrics"] or "{}")
+    _record_new_problems(conn, node, sample, old_metrics)
+    age_us = int(sample.age_seconds * 1_000_000)
+    elapsed_us = 0 if row is None or row["age_us"] is None else row["age_us"] - age_us
+    sample = loads.with_pressure(conn, sample, old_metrics, elapsed_us / 1_000_000, config)
     state, good_probes = _next_state(node, sample, config)
     is_closed = node["state"] in {NodeState.CREATED, NodeState.ERROR}
     if is_closed and state is NodeState.ACTIVE and returning.awaits_comparison(conn, node["id"]):
@@ -141,7 +164,6 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
         if row is None:
             events.record(conn, "node", node["name"], AWAITS_COMPARISON, {}, "warning")
     metrics = sample.metrics
-    age_us = int(sample.age_seconds * 1_000_000)
     storage = metrics.get("storage")
     hypervisor = metrics.get("is_hypervisor")
     if not isinstance(storage, str) or not is_label(storage):
@@ -160,6 +182,7 @@ def _store(conn: Connection, node: Record, row: Record | None, sample: SampleIn,
         "age_us": age_us,
         "metrics": json.dumps(metrics, separators=(",", ":"), default=str),
         "failed": to_json(sample.failed),
+        "guest_loads": guest_loads,
     }
     batch = Batch(conn)
     for statement in (INSERT_ROW if row is None else UPDATE_ROW, SET_PENDING, UPSERT_METRICS):
@@ -236,10 +259,9 @@ def _declare_pools(conn: Connection, node: Record, sample: SampleIn, config: Clu
     return replace(sample, metrics={**sample.metrics, storage_pools.METRIC: stored})
 
 
-def _record_new_problems(conn: Connection, node: Record, sample: SampleIn) -> None:
+def _record_new_problems(conn: Connection, node: Record, sample: SampleIn, old_metrics: Record) -> None:
     """Record the problems that the previous sample did not have."""
     warn = partial(events.record, conn, "node", node["name"], level="warning")
-    old_metrics = json.loads(node["metrics"] or "{}")
     old_failed = json.loads(node["failed"] or "{}")
     if sample.failed.get("gpus") not in {None, old_failed.get("gpus")}:
         warn("gpus not taken in", {"reason": sample.failed["gpus"]})

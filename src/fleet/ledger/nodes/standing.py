@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import returning
+from fleet.model.node import NodeState
 
 _CHARGED = "FROM charges c JOIN instances i ON i.uuid = c.instance_uuid WHERE c.node_id = n.id AND c.role = 'primary'"
 # The driver needs far longer for many rows or columns than for one long text.
 # Of the writes that change what a worker reads of an instance, only the return of its user data keeps `updated_at`.
 READ = Sql(
-    f"""SELECT JSON_ARRAY(n.id, n.registered_at, n.state <> 'active' AND {returning.AWAITS_COMPARISON}) AS node,
+    f"""SELECT JSON_ARRAY(n.id, n.registered_at, n.state,
+            n.state <> 'active' AND {returning.AWAITS_COMPARISON}) AS node,
         n.worker, n.domain_differences,
         (SELECT GROUP_CONCAT(JSON_ARRAY(i.state, c.sleepy, i.uuid, i.updated_at, i.user_data_sha256)) {_CHARGED})
             AS instances
@@ -25,6 +27,7 @@ READ = Sql(
 class Standing:
     node_id: int
     registered_at_us: int
+    is_missing: bool
     abilities_digest: str
     guests_digest: str  # covers only these:
     charged_uuids: frozenset[str]
@@ -37,13 +40,14 @@ def read(db: Database, name: str) -> Standing | None:
     row = READ.first(db, name=name)
     if row is None:
         return None
-    node_id, registered_at_us, awaits_comparison = json.loads(row["node"])
+    node_id, registered_at_us, node_state, awaits_comparison = json.loads(row["node"])
     instances = json.loads(f"[{row['instances'] or ''}]")
     states = {state for state, *_ in instances}
     differences = json.loads(row["domain_differences"] or "{}")
     return Standing(
         node_id=node_id,
         registered_at_us=registered_at_us,
+        is_missing=node_state == NodeState.MISSING,
         abilities_digest=_digest(row["worker"]),
         guests_digest=_digest(f"{node_id} {row['instances']}"),
         charged_uuids=frozenset(uuid for _, _, uuid, *_ in instances),

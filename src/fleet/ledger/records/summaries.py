@@ -20,8 +20,10 @@ class Subject(StrEnum):
     NODES = "nodes"  # the sums of the overview
     CUSTOM_RESOURCES = "custom_resources"  # compat(0.2.0): it cannot read NODES with a further field
     NAMESPACE_USE = "namespace_use"
+    BACKUP = "backup"  # the last one that succeeded; `fleet ctl backup` stores it
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"
+    RECOVERY_OBSTACLES = "recovery_obstacles"
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

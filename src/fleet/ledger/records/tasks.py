@@ -29,6 +29,7 @@ _SELECT = "SELECT t.*, t.started_by AS `by`, {now} AS read_at FROM tasks t"
 GET = Sql(f"{_SELECT} WHERE id = :id")
 LIST = Sql(f"""
     {_SELECT} WHERE 1 = 1 [AND state = :state] [AND kind = :kind] [AND node = :node]
+        [AND (node = '') = :is_maintenance]
         [AND (created_at < :at OR (created_at = :at AND id < :id))]
     ORDER BY created_at DESC, id DESC LIMIT :limit
 """)
@@ -39,7 +40,7 @@ MOVES = Sql("""
     WHERE m.task_id IN :ids ORDER BY m.position
 """)
 ACTIVITY = Sql("""
-    SELECT id, kind, lease_number, updated_at, (
+    SELECT id, kind, node, lease_number, updated_at, (
         SELECT COUNT(*) FROM task_moves m JOIN operations o ON o.uuid = m.operation_id
         WHERE m.task_id = t.id AND m.state = 'moving' AND o.finished_at IS NULL) AS moving
     FROM tasks t WHERE state = 'running' ORDER BY created_at
@@ -64,6 +65,9 @@ TAKE_OVER = Sql("UPDATE tasks SET lease_number = :number WHERE id = :id")
 CHANGE = Sql("""
     UPDATE tasks SET [params = :params,] [details = :details,] updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
+""")
+SET_REASON = Sql("""
+    UPDATE tasks SET reason = :reason WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
 END_WAIT = Sql("""
     UPDATE instances SET wait_deadline_at = {now}, wait_reason = :reason WHERE uuid = :id AND node_id IS NULL
@@ -99,9 +103,9 @@ def insert(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     """Store a preview that has an id. Raise Conflict if a task of its kind is running for its node."""
     if stored := get(conn, task.id):  # the reply to an earlier COMMIT was lost
         return stored
-    documents = {"details": to_json(task.details), "params": to_json(task.params)}
+    columns = {"kind": _stored_kind(task.kind), "details": to_json(task.details), "params": to_json(task.params)}
     try:
-        INSERT.run(conn, vars(task), **documents, by=task.by[: events.BY_CHARACTERS], deadline_seconds=deadline_seconds)
+        INSERT.run(conn, vars(task), **columns, by=task.by[: events.BY_CHARACTERS], deadline_seconds=deadline_seconds)
     except IntegrityError:
         require_none_running(conn, task.kind, task.node)
         raise Conflict(f"another {task.kind} task ran at the same time; try again") from None
@@ -124,6 +128,11 @@ def change(batch: Batch, wanted: TaskChange) -> None:
     details = None if wanted.details is None else to_json(wanted.details)
     CHANGE.into(batch, vars(wanted.task), params=params, details=details)
     _save(batch, wanted.task, wanted.moves)
+
+
+def set_reason(conn: Connection, task: Task, reason: str) -> bool:
+    """Say what a running task waits for. False: it has ended, or another reconciler leads."""
+    return bool(SET_REASON.run(conn, vars(task), reason=reason[:TEXT_MAX]).rowcount)
 
 
 def take_over(conn: Connection, task_id: str, lease_number: int) -> None:
@@ -161,7 +170,7 @@ def running(source: Source, kind: TaskKind, node: str = "") -> Task | None:
 
 
 def activity(db: Database) -> list[TaskActivity]:
-    return ACTIVITY.load(TaskActivity, db)
+    return [from_row(TaskActivity, row, kind=_kind_of(row)) for row in ACTIVITY.all(db)]
 
 
 def ended_before_copy(db: Database) -> list[str]:
@@ -180,7 +189,20 @@ def listing(
 ) -> list[Task]:
     """Return tasks, newest first. `before` is the `(created_at, id)` of the last one seen."""
     at, task_id = before or (None, None)
-    return _load(source, LIST, state=state, kind=kind, node=node, at=at, id=task_id, limit=limit)
+    stored_kind = kind and _stored_kind(kind)
+    is_maintenance = (kind is TaskKind.MAINTENANCE) if stored_kind is TaskKind.DRAIN else None
+    filters = {"state": state, "kind": stored_kind, "node": node, "is_maintenance": is_maintenance}
+    return _load(source, LIST, **filters, at=at, id=task_id, limit=limit)
+
+
+def _stored_kind(kind: TaskKind) -> TaskKind:
+    """compat(0.2.0): it cannot read the kind `maintenance`, so such a task is stored as a drain without a node."""
+    return TaskKind.DRAIN if kind is TaskKind.MAINTENANCE else kind
+
+
+def _kind_of(row: Record) -> TaskKind:
+    kind = TaskKind(row["kind"])
+    return TaskKind.MAINTENANCE if kind is TaskKind.DRAIN and not row["node"] else kind
 
 
 def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
@@ -188,7 +210,7 @@ def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
     moves = defaultdict(list)
     for row in MOVES.all(source, ids=[row["id"] for row in rows]) if rows else ():
         moves[row["task_id"]].append(_move(row))
-    return [from_row(Task, row, moves=tuple(moves[row["id"]])) for row in rows]
+    return [from_row(Task, row, kind=_kind_of(row), moves=tuple(moves[row["id"]])) for row in rows]
 
 
 def _move(row: Record) -> Move:

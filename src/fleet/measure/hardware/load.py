@@ -35,13 +35,13 @@ class CpuLoad:
             return NO_LOAD
         elapsed = self.monotonic() - self._read_at
         if not self._ticks:  # the guests may have been busy for long, so the averages start at their present load
-            self._ticks = self._read_ticks()
+            self._ticks = read_ticks(self.root)
             self.sleep(WINDOW_SECONDS_MIN)
             elapsed = math.inf
         if elapsed < WINDOW_SECONDS_MIN:
             return self._averages
-        ticks = self._read_ticks()
-        load = sum(_busy_part(self._ticks[cpu], ticks[cpu]) for cpu in cpus if cpu in ticks and cpu in self._ticks)
+        ticks = read_ticks(self.root)
+        load = sum(busy_part(self._ticks[cpu], ticks[cpu]) for cpu in cpus if cpu in ticks and cpu in self._ticks)
         self._averages = tuple(
             load + (average - load) * math.exp(-elapsed / (60 * minutes))
             for average, minutes in zip(self._averages, LOAD_MINUTES, strict=True)
@@ -50,17 +50,18 @@ class CpuLoad:
         self._read_at = self.monotonic()
         return self._averages
 
-    def _read_ticks(self) -> dict[int, Ticks]:
-        ticks = {}
-        for line in (self.root / "proc/stat").read_text().splitlines():
-            if line.startswith("cpu") and line[3].isdigit():
-                # The two columns after these are the guests' time, which `user` and `nice` include.
-                cpu, user, nice, system, idle, iowait, irq, softirq, steal = map(int, line[3:].split()[:9])
-                busy = user + nice + system + irq + softirq + steal
-                ticks[cpu] = Ticks(busy, busy + idle + iowait)
-        return ticks
+
+def read_ticks(root: Path) -> dict[int, Ticks]:
+    ticks = {}
+    for line in (root / "proc/stat").read_text().splitlines():
+        if line.startswith("cpu") and line[3].isdigit():
+            # The two columns after these are the guests' time, which `user` and `nice` include.
+            cpu, user, nice, system, idle, iowait, irq, softirq, steal = map(int, line[3:].split()[:9])
+            busy = user + nice + system + irq + softirq + steal
+            ticks[cpu] = Ticks(busy, busy + idle + iowait)
+    return ticks
 
 
-def _busy_part(before: Ticks, after: Ticks) -> float:
+def busy_part(before: Ticks, after: Ticks) -> float:
     busy = max(0, after.busy - before.busy)
     return busy / max(1, busy, after.total - before.total)

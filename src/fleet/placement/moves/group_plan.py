@@ -163,7 +163,9 @@ class _Search:
             decision = self._decide(frame, member, variant, places)
             if not decision.refused:
                 choice = choose(decision, failing=self._failing)
-                ranked |= dict.fromkeys([*choice.nodes.tolist(), *choice.over_demand.tolist()])
+                ranked |= dict.fromkeys(
+                    [*choice.nodes.tolist(), *choice.over_demand.tolist(), *choice.pressed.tolist()]
+                )
         if not ranked:
             self._note(Stuck(member.uuid, decision), len(places))
             return

@@ -304,6 +304,16 @@ class Layout:
         self._records[instance] = self.residents[instance].record
         self.neighbourhood.put(self._with_rules(instance))
 
+    def settle(self) -> None:
+        """Take the moves so far as finished. They cannot be undone any more, and their instances can move again."""
+        self.start = self.frame
+        for instance, holdings in self._holdings.items():
+            self._records[instance] = replace(self._records[instance], holdings=holdings)
+            self.residents[instance] = replace(self.residents[instance], record=self._records[instance])
+            self.origin[instance] = int(self.home[instance])
+            self.movable[instance] = True
+        self._holdings.clear()
+
     def planned(self, instance: int, to: int, why: str) -> PlannedMove:
         names = self.nodes.names
         watchers = self.neighbourhood.watchers(self._records[instance])

@@ -200,7 +200,9 @@ class _Search:
             if shape not in fitting:
                 nodes = np.flatnonzero(layout.fitting(instance, frame))
                 keys = (layout.copied_gb(instance, nodes), frame.headroom_memory[nodes], frame.headroom_cpus[nodes])
-                fitting[shape] = nodes[np.lexsort(keys)]
+                nodes = nodes[np.lexsort(keys)]
+                pressed = frame.nodes.pressed
+                fitting[shape] = nodes if pressed is None else nodes[np.argsort(pressed[nodes], kind="stable")]
             nodes = fitting[shape] if among is None else fitting[shape][among[fitting[shape]]]
             for to in layout.within_rules(instance, nodes).tolist():
                 self.steps -= 1

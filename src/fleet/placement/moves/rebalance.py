@@ -1,7 +1,7 @@
 """Plans the moves that repair broken rules, and then those that even out the load. `loads.py` defines the terms.
 
 A move that evens out the load lowers the unevenness, by an amount that is its *benefit*. Unless the minimum gain is 0,
-it also has that gain and lowers the imbalance.
+it also has that gain and lowers the imbalance. Its destination stays clear of pressure, so that it undoes no relief.
 
 The planner works in rounds, and each round begins with the move that has the largest benefit. A short plan takes only
 that one. A long plan adds the moves between other nodes that are nearly as good, so that the stages run once per round
@@ -12,13 +12,14 @@ withdraws such moves and plans them anew.
 """
 
 from collections import defaultdict
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from fleet.placement.columns import Indexes, Ints
+from fleet.placement.moves.appetites import Appetites, Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.loads import Balance, Loads
 from fleet.placement.moves.repairs import DESTINATIONS_TRIED_MAX, Repair, Repairer
@@ -48,9 +49,11 @@ class RebalancePlan:
         return self.after.imbalance
 
 
-def plan_rebalance(layout: Layout, *, min_gain_percent: float, max_moves: int) -> RebalancePlan:
+def plan_rebalance(
+    layout: Layout, *, min_gain_percent: float, max_moves: int, readings: Mapping[str, Reading] | None = None
+) -> RebalancePlan:
     """Apply moves to `layout` until none repairs a rule or evens out the load."""
-    planner = _Planner(layout, min_gain_percent, max_moves)
+    planner = _Planner(layout, min_gain_percent, max_moves, readings or {})
     planner.extend()
     for _ in range(REVISIONS_MAX):
         if len(planner.moves) >= max_moves:
@@ -102,11 +105,14 @@ class _Planner:
     stay true while nodes only fill up. A short plan corrects them after each move, a long one in its next pass.
     """
 
-    def __init__(self, layout: Layout, min_gain_percent: float, max_moves: int) -> None:
+    def __init__(
+        self, layout: Layout, min_gain_percent: float, max_moves: int, readings: Mapping[str, Reading]
+    ) -> None:
         self._layout = layout
         self._min_gain = min_gain_percent
         self._max_moves = max_moves
         self._loads = Loads(layout)
+        self._appetites = Appetites(layout, readings, is_cautious=False)
         self.moves: list[tuple[int, int]] = []  # instance and destination
         self.repairs: dict[int, Repair] = {}  # by the instance that moves
         self.broken = layout.with_broken_constraints()
@@ -161,7 +167,7 @@ class _Planner:
         self.moves = kept
 
     def _repair(self) -> None:
-        repairer = Repairer(self._layout, self._loads)
+        repairer = Repairer(self._layout, self._loads, self._appetites.pressed)
         for instance in self.broken:
             if len(self.moves) >= self._max_moves:
                 return
@@ -177,6 +183,7 @@ class _Planner:
     def _begin_round(self) -> None:
         layout = self._layout
         self._frame = layout.frame
+        self._appetites.recount()
         self._busy = ~self._loads.counted  # the nodes that take part in no further move of this round
         self._spare_gb = self._frame.headroom("disk_gb")
         self._rankings: dict[Hashable, _Ranking] = {}
@@ -255,7 +262,9 @@ class _Planner:
         relief = self._relief[instance]
         count = ranking.costs.searchsorted(relief - benefit_min, side="right")
         nodes = ranking.nodes[:count]
-        nodes = nodes[(ranking.loads[:count] <= ceiling) & ~self._busy[nodes]]
+        nodes = nodes[
+            (ranking.loads[:count] <= ceiling) & ~self._busy[nodes] & self._appetites.clear_with(instance)[nodes]
+        ]
         size = self._sizes[instance]
         source = int(layout.home[instance])
         for to in layout.within_rules(instance, nodes)[:DESTINATIONS_TRIED_MAX].tolist():

@@ -3,10 +3,17 @@
 Capacity is left to the migration, which knows whether a refusal may pass.
 """
 
+from collections.abc import Mapping
+from typing import Final
+
 import numpy as np
 
+from fleet.placement.moves.appetites import Appetites, Reading
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.loads import Loads
+from fleet.placement.moves.relief import Obstacle
+
+_NOT_CLEAR: Final = "the destination would now come close to pressure"
 
 
 def why_needless(layout: Layout, instance: int, to: int, min_gain_percent: float) -> str | None:
@@ -23,6 +30,22 @@ def why_needless(layout: Layout, instance: int, to: int, min_gain_percent: float
     if added_unevenness >= 0 or not loads.suits_imbalance(source, to, size, min_gain_percent):
         return "the move no longer evens out the load"
     return None
+
+
+def why_pressing(layout: Layout, instance: int, to: int, readings: Mapping[str, Reading]) -> str | None:
+    """The layout needs the instances of the destination."""
+    return None if Appetites(layout, readings, is_cautious=False).clear_with(instance)[to] else _NOT_CLEAR
+
+
+def why_no_relief(obstacle: Obstacle) -> str:
+    """Say what an obstacle means for a single move."""
+    return {
+        Obstacle.NOT_SCHEDULABLE: "the instance's node is not schedulable",
+        Obstacle.NO_ROOM: "the destination can no longer take the instance",
+        Obstacle.NOT_CLEAR: _NOT_CLEAR,
+        Obstacle.RULES: "the move would now break a rule or lower an affinity",
+        Obstacle.RESERVE: "the move is no longer proven to keep the failure reserve",
+    }.get(obstacle, "by the latest figures, the move relieves no pressure")
 
 
 def why_no_repair(layout: Layout, instance: int, owner: int) -> str | None:

@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.placement.columns import Indexes
+from fleet.placement.columns import Indexes, Mask
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.loads import Loads
 
@@ -26,9 +26,10 @@ class Repair:
 
 
 class Repairer:
-    def __init__(self, layout: Layout, loads: Loads) -> None:
+    def __init__(self, layout: Layout, loads: Loads, pressed: Mask) -> None:
         self._layout = layout
         self._loads = loads
+        self._pressed = pressed  # these nodes are the last resort
 
     def repair(self, instance: int, moves_max: int) -> Repair | None:
         """Apply moves that repair at least one constraint of the instance, or change nothing and return None."""
@@ -84,7 +85,9 @@ class Repairer:
         size = layout.sizes[instance, :2]
         nodes = nodes[layout.fitting(instance, layout.frame)[nodes] & (nodes != source)]
         nodes, affinity = layout.scored_within_rules(instance, nodes)
-        order = np.lexsort((layout.copied_gb(instance, nodes), self._loads.cost(nodes, size), -affinity))
+        order = np.lexsort(
+            (layout.copied_gb(instance, nodes), self._loads.cost(nodes, size), -affinity, self._pressed[nodes])
+        )
         for to in nodes[order[:DESTINATIONS_TRIED_MAX]].tolist():
             if not layout.disturbs(instance, to):
                 layout.move(instance, to)

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, create_model, model_validator
 
-from fleet.model import storage_pools
+from fleet.model import pressure, storage_pools
 from fleet.model.body_problems import problems_of
 from fleet.model.capacity import expected_demand, missed_by_sample, pending_amount
 from fleet.model.cluster_config import ClusterConfig
@@ -95,6 +95,8 @@ class _FlagsJson(_Json, extra="ignore"):
     is_hypervisor: bool | None = None
     blobs_share_instances_disk: bool | None = None
     storage_offline: str | None = None
+    under_cpu_pressure: bool | None = None
+    under_memory_pressure: bool | None = None
 
 
 _MetricsJson: Any = create_model("metrics", __base__=_FlagsJson, **{name: _column_field(name) for name in METRICS})
@@ -394,6 +396,7 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
     metrics: dict[str, Any] = {name: shown[name] for name in (*METRICS, "is_hypervisor")}
     metrics["blobs_share_instances_disk"] = True if row["blobs_free_gb"] == UNLIMITED else None
     metrics["storage_offline"] = attributes.storage_problem
+    metrics |= {pressure.FLAGS[cause]: True for cause in attributes.pressed_for}
     form = {
         "name": frame.nodes.names[at],
         "state": "error" if row["state"] == UNKNOWN else columns.STATES[row["state"]],

@@ -157,6 +157,8 @@ def encode_base(snapshot: Snapshot) -> bytes:
     }
     if offline := [[at, node.offline_pools] for at, node in enumerate(node_index.attributes) if node.offline_pools]:
         header["offline_pools"] = offline
+    if pressed := [[at, node.pressed_for] for at, node in enumerate(node_index.attributes) if node.pressed_for]:
+        header["pressed"] = pressed
     return writer.finish(BASE, header) + _encode_supplies(frame.supplies)
 
 
@@ -310,6 +312,8 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = replace(attributes[at], storage_problem=problem)
     for at, causes in header.get("offline_pools", []):
         attributes[at] = replace(attributes[at], offline_pools=tuple(map(tuple, causes)))
+    for at, causes in header.get("pressed", []):
+        attributes[at] = replace(attributes[at], pressed_for=tuple(causes))
     node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
     frame = FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus))

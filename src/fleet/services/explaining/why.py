@@ -150,6 +150,7 @@ def _tries(row: DecisionRow) -> Iterator[_Sentence]:
         WalkOutcome.BUSY: "Skipped because another placement held the lock: {}.",
         WalkOutcome.RULE_BROKEN: "Skipped because another placement broke a rule: {}.",
         WalkOutcome.FAILING: "Nodes on which creates failed were left for last, such as {}.",
+        WalkOutcome.PRESSED: "Nodes under pressure were left for last, such as {}.",
         WalkOutcome.NO_WORKER: "Nodes whose worker has never reported were left out, such as {}.",
         WalkOutcome.SIMULATED: "Simulated nodes, which boot no image, were left out, such as {}.",
         WalkOutcome.OVER_TARGET: "Nodes over their load target were left for last, such as {}.",

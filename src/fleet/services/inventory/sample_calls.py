@@ -63,6 +63,7 @@ class SampleReport:
     guest_memory: dict[str, tuple[Kibibytes, Kibibytes]]  # resident and allocated, by instance
     hardware_problems: tuple[str, ...] = ()  # no metric yet: an earlier API refuses a sample with an unknown list
     pools: Any = None  # likewise; `_with_checked_pools` validates them
+    guest_loads: Any = None  # a `GuestLoad` for each uuid; `ledger/nodes/loads.py` checks them
 
 
 def _with_checked_hardware(report: SampleReport) -> SampleIn:
@@ -109,7 +110,9 @@ def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
         batch = [replace(sample, failed={**sample.failed, "queue": error.detail}) for sample in taken.values()]
     # No cache: an old ratio would undo the limits that `set-config` has just published.
     config = cluster_config.load(scope.db)
-    samples.publish(scope.db, batch, config, {sample.node_name: node_id for node_id, sample in taken.items()})
+    ids = {sample.node_name: node_id for node_id, sample in taken.items()}
+    guest_loads = {report.sample.node_name: report.guest_loads for report in reports.values()}
+    samples.publish(scope.db, batch, config, ids, guest_loads)
     memory = {uuid: sizes for report in reports.values() for uuid, sizes in report.guest_memory.items()}
     usage.record(scope.db, memory, node_id=scope.node_id)
 

@@ -9,6 +9,7 @@ from typing import SupportsFloat
 from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from fleet.ledger.backup import history as backup_history
 from fleet.ledger.capacity import failure_reserve
 from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
@@ -79,6 +80,7 @@ def _series(db: Database) -> Iterator[Series]:
     yield "scheduler_broken_constraints", [], rule_check.last_count(db)
     for namespace, count in snapshot_schedules.overdue(db).items():
         yield "scheduler_snapshots_overdue", [namespace], count
+    yield "fleet_backup_age_seconds", [], backup_history.seconds_without_backup(db)
     snapshot_bytes = disk_snapshots.bytes_by_namespace(db)
     for namespace, size_bytes in snapshot_bytes.items():
         yield "scheduler_snapshot_bytes", [namespace], size_bytes

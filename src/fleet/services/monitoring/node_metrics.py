@@ -7,10 +7,11 @@ from typing import NamedTuple
 from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import fencings, node_figures
-from fleet.ledger.nodes.node_figures import GaugedNode
-from fleet.model import capacity
+from fleet.ledger.nodes import fencings, maintenance_nodes, node_figures, recovery_obstacles
+from fleet.ledger.nodes.node_figures import GaugedNode, SampledNode
+from fleet.model import capacity, pressure
 from fleet.model.figures import whole_or_none
+from fleet.model.load import NodeLoad
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
 from fleet.model.storage_pools import pool_of
@@ -36,6 +37,8 @@ def exposition(db: Database) -> list[bytes]:
     `prometheus_client` builds two objects for each series. For 10,000 nodes that takes seconds and 90 MB.
     """
     not_fenced = set(fencings.failed_nodes(db))
+    obstacles = recovery_obstacles.read(db)
+    in_maintenance = maintenance_nodes.in_maintenance(db)
     parts = {
         spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
     }
@@ -44,6 +47,15 @@ def exposition(db: Database) -> list[bytes]:
         names = [node.name for node in nodes]
         for column in _columns(nodes, not_fenced):
             parts[column.name].append(_lines(column, names))
+        reasons = {name: obstacle.reason for name in names if (obstacle := obstacles.of(name))}
+        for reason in sorted(set(reasons.values())):
+            affected = [name for name in reasons if reasons[name] == reason]
+            column = Column("node_not_recoverable", {"reason": reason}, [1] * len(affected))
+            parts[column.name].append(_lines(column, affected))
+        page = node_figures.sampled(db, NODES_PER_READ, after, with_counters=False)
+        sampled = [node for node in page if node.name <= names[-1] and node.state != NodeState.MISSING]
+        for column in _load_columns(sampled):
+            parts[column.name].append(_lines(column, [node.name for node in sampled]))
         for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
             totals, used = zip(*by_node.values(), strict=True)
             for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
@@ -54,6 +66,8 @@ def exposition(db: Database) -> list[bytes]:
                 offline = {node for node, pools in node_figures.offline_pools(db, suspects).items() if pool in pools}
                 column = Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
                 parts[column.name].append(_lines(column, list(by_node)))
+        column = Column("node_in_maintenance", {}, [name in in_maintenance for name in names])
+        parts[column.name].append(_lines(column, names))
         after = names[-1]
     return [part for of_gauge in parts.values() for part in of_gauge]
 
@@ -96,6 +110,14 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
     for dimension in DIMENSIONS:
         yield Column(CAPACITY + "node_limit", {"dimension": dimension}, _counter(nodes, f"limit_{dimension}"))
         yield Column(CAPACITY + "node_used", {"dimension": dimension}, _counter(nodes, f"used_{dimension}"))
+
+
+def _load_columns(nodes: Sequence[SampledNode]) -> Iterator[Column]:
+    for cause, flag in pressure.FLAGS.items():
+        yield Column("node_under_pressure", {"cause": cause}, [node.metrics.get(flag) is True for node in nodes])
+    for name in NodeLoad._fields:
+        figures = [node.metrics.get(name) for node in nodes]
+        yield Column(f"node_{name}", {}, [None if whole_or_none(figure) is None else figure for figure in figures])
 
 
 def _counter(nodes: Sequence[GaugedNode], name: str) -> list[float | None]:

@@ -31,6 +31,7 @@ STOPPED: Final = {
     StopCause.CRASHED: "guest crashed",
     StopCause.PANICKED: "guest kernel panicked",
 }
+OOM_KILLED: Final = "guest was killed because its node ran out of memory"
 FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
 
 
@@ -95,7 +96,14 @@ def report_user_data(scope: NodeScope, node_id: int, uuid: Id, user_data: str) -
 
 @node_call("guests.state")
 def report_state(
-    scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, running: bool, cause: StopCause | None
+    scope: NodeScope,
+    node_id: int,
+    uuid: Id,
+    as_of_us: int,
+    *,
+    running: bool,
+    cause: StopCause | None,
+    oom_kill: bool = False,
 ) -> None:
     """Record that a domain runs or is shut off, unless an unfinished operation will write its own result."""
     instance = _unchanged(scope, node_id, uuid, as_of_us)
@@ -117,9 +125,10 @@ def report_state(
         payload = {"operation": start.uuid, "force": False, "cause": "its node was restarted"}
         event = Event("instance", uuid, "instance start requested", payload)
     else:
-        error = STOPPED[cause] if cause in FAILURES else None
+        message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED[cause]
+        error = message if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
-        event = Event("instance", uuid, STOPPED[cause], where, "error" if error else "info")
+        event = Event("instance", uuid, message, where, "error" if error else "info")
     queue = operations.unfinished(scope.db, uuid)
     if _may_change_state(queue):
         return

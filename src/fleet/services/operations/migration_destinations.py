@@ -1,6 +1,7 @@
 """Whether a guest can migrate at all, and which nodes can receive it. Placement chooses among those."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from fleet.ledger.db.database import Database
@@ -52,7 +53,7 @@ def allowed_destinations(
     pin = instance.broken_pin if node is None else None
     if pin and node_registry.get(ctx.database, pin) is None:
         raise Conflict(f"the instance is pinned to node {pin}, which was removed; change or remove the pin")
-    able = _destinations(ctx, instance, node or pin)
+    able = _destinations(ctx, instance, node or pin, among)
     if problem := offline_pool_problem(ctx.database, instance.node, instance.disks):
         raise Conflict(problem)
     if pin:
@@ -64,9 +65,21 @@ def allowed_destinations(
     return sorted(set(among) & set(able))
 
 
-def _destinations(ctx: Context, instance: InstanceView, named: str | None) -> Sequence[str] | None:
+def _destinations(
+    ctx: Context, instance: InstanceView, named: str | None, among: Sequence[str] | None
+) -> Sequence[str] | None:
+    """A planned move reads only its two nodes. If they do not suit, the whole fleet decides whether it can move."""
+    if named is None and among is not None and len(among) == 1:
+        with suppress(Conflict):
+            return _receivers(ctx, instance, None, abilities.listing(ctx.database, [instance.node or "", *among]))
+    return _receivers(ctx, instance, named, abilities.listing(ctx.database))
+
+
+def _receivers(
+    ctx: Context, instance: InstanceView, named: str | None, nodes: Sequence[NodeAbilities]
+) -> Sequence[str] | None:
     """Return the nodes that can receive the guest, or None if all can. Raises Conflict if it cannot move."""
-    found = {node.name: node for node in abilities.listing(ctx.database)}
+    found = {node.name: node for node in nodes}
     source = found.get(instance.node or "")
     if source is None:
         return None  # `move_request` reports the instance's state

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from fleet.hypervisor.contract import Abilities
-from fleet.ledger.nodes import standing
+from fleet.ledger.nodes import outages, standing
 from fleet.ledger.records import instances, sleepy
 from fleet.model.guest import Guest
 from fleet.model.idleness import AwakeInstance
@@ -32,6 +32,8 @@ def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities
     found = standing.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
     if found is None:
         return None
+    if found.is_missing:
+        outages.record_sign_of_life(scope.db, node)
     guests = None if found.guests_digest == guests_digest else instances.guests(scope.db, node)
     # The digest misses the changes of a guest without a charge. So none is sent until a comparison has charged it.
     lacks_charge = any(guest.uuid not in found.charged_uuids for guest in guests or ())

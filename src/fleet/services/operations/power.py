@@ -5,8 +5,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import operations
+from fleet.ledger.records import maintenance_guests, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
@@ -46,6 +47,7 @@ RESULTS: Final = {
     OperationKind.REBOOT: (InstanceState.RUNNING, "instance rebooted"),
 }
 HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # a node that returns hours later must not reboot the guest
+NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maintenance; try again later"
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
 
 
@@ -53,6 +55,16 @@ _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "
 
 
 def change_power(
+    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
+) -> AcceptedRequest:
+    """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
+    accepted = queue_power_change(ctx, uuid, namespace, kind, force=force, by=by)
+    if kind is OperationKind.STOP:
+        maintenance_guests.forget(ctx.database, uuid)
+    return accepted
+
+
+def queue_power_change(
     ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
 ) -> AcceptedRequest:
     """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest."""
@@ -69,6 +81,8 @@ def change_power(
         last = next((earlier for earlier in reversed(queue) if _decides_power(earlier, kind)), None)
         if _is_redundant(kind, instance, last, force=force):
             return AcceptedRequest(uuid, instance.shown_state, last.uuid if last else None)
+        if _disturbs_maintenance(ctx.database, instance, kind, force=force):
+            raise Conflict(NODE_IN_MAINTENANCE, state=str(instance.state))
         require_place_in_queue(kind, queue, forced=force)
         operation = NewOperation(
             uuid=ctx.new_uuid(),
@@ -88,6 +102,11 @@ def change_power(
         if submit(ctx, plan, "api_after_power_commit_before_wake"):
             return AcceptedRequest(uuid, instance.shown_state, operation.uuid)
     raise Conflict(CONTENDED)
+
+
+def _disturbs_maintenance(db: Database, instance: InstanceView, kind: OperationKind, *, force: bool) -> bool:
+    runs_guest = kind is not OperationKind.STOP or (instance.sleeping and not force)  # such a stop wakes it first
+    return runs_guest and maintenance_guests.must_stay_off(db, instance.uuid, instance.node)
 
 
 def _decides_power(earlier: OperationView, wanted: OperationKind) -> bool:
@@ -183,6 +202,8 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     sizes = instance.sizes if instance.next_size else None
     paused = instance.pause_reason is not None
     kind = operation.leased.kind
+    if _disturbs_maintenance(operation.db, instance, kind, force=operation.leased.forced):
+        return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     may_boot = kind is OperationKind.REBOOT or (kind is OperationKind.START and not paused)
     equipment = equipment_of(operation, instance) if may_boot or instance.sleeping else None
     return PowerJob(sleeping=instance.sleeping, sizes=sizes, paused=paused, equipment=equipment)

@@ -2,7 +2,7 @@
 
 | action | exit code 0 | exit code 2 | other  |
 |--------|-------------|-------------|--------|
-| off    | success     | failed      | failed |
+| off    | success     | broken      | failed |
 | status | it is on    | it is off   | failed |
 
 An agent may print a password in any encoding, even one that only its `password_script` knows. So none of its output is
@@ -34,7 +34,7 @@ _HINTS: Final = {
     b"Connection timed out": "the device did not answer",
     b"Connection lost": "it lost the connection",
     b"Unable to obtain correct plug status": "it could not read the power state; check address, login and plug",
-    b"Timed out waiting to power OFF": "the power stayed on",
+    b"Timed out waiting to power OFF": "the power was still on after its `power_timeout`",
     b"correct privileges": "its user lacks a privilege",
     b"not found or not accessible": "a program that it needs, such as ipmitool, is missing",
 }
@@ -44,9 +44,15 @@ class AgentFailed(Exception):
     """The message has no text from the agent or its options."""
 
 
+class AgentBroken(AgentFailed):
+    """Many programs exit with 2 whatever they are asked, as after a syntax error. Their `status` would read as off."""
+
+
 def power_off(device: FenceDevice, watch: Callable[[], None]) -> None:
     """`watch` is called before and while the agent runs. An exception from it kills the agent."""
     code, failure = _run(device, "off", watch)
+    if _POWER_OF_STATUS.get(code) is Power.OFF:
+        raise AgentBroken(str(failure))
     if code != 0:
         raise failure
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import drains
+from fleet.ledger.nodes import drains, maintenance_nodes
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import descents, disk_snapshots, instances, migration, operations, tasks, waiting
 from fleet.ledger.records.events import Event
@@ -28,6 +28,7 @@ LISTED_MAX: Final = 10_000
 def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     """Return a row for each task, operation and state that was ended. This is safe to repeat."""
     rows = [_end_task(db, task, by) for task in tasks.listing(db, LISTED_MAX, state=TaskState.RUNNING)]
+    db.unit(lambda conn: maintenance_nodes.discard(conn, RESTORED))
     uuids = {uuid for node in observed_domains.nodes(db) for uuid in observed_domains.involved(db, node.node_id)}
     for uuid in sorted(uuids | {entry.uuid for entry in waiting.queue(db)}):
         rows += _reset_instance(db, uuid)

@@ -149,7 +149,7 @@ def _walk(
         only_here=is_fork,
         window=shuffle_window(decided.decision.strategy),
     )
-    walk.rank(decided.choice.nodes, decided.choice.over_demand)
+    walk.rank(decided.choice.nodes, decided.choice.over_demand, decided.choice.pressed)
     history.notes += decided.notes
     for step in walk.steps():
         if isinstance(step, Refresh):
@@ -157,7 +157,7 @@ def _walk(
             decided = decide_again(fresh_since=ctx.elapsed())
             if decided.refused:
                 return decided
-            walk.rank(decided.choice.nodes, decided.choice.over_demand)
+            walk.rank(decided.choice.nodes, decided.choice.over_demand, decided.choice.pressed)
             history.notes += decided.notes
             continue
         candidate = decided.candidate(step, history.notes)

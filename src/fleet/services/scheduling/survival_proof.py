@@ -28,6 +28,7 @@ from fleet.model.resources import Amounts
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.census import Guest
+from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stages import failure_reserve
@@ -283,6 +284,26 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
     stranded = (now.newly | now.anyway) - was.anyway
     own = [UPDATE_WARNINGS[Unproven.STRANDS_ITSELF]] if before.uuid in stranded else []
     return own + ([UPDATE_WARNINGS[Unproven.STRANDS_ANOTHER]] if stranded - {before.uuid} else [])
+
+
+def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool:
+    """Whether these moves together strand an instance, or no proof of the opposite is found in time."""
+    cache = ctx.census
+    if ctx.elapsed() >= began + PLANNING_SECONDS or not cache.lock.acquire(timeout=PLANNING_SECONDS):
+        return True
+    try:
+        cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=began)
+        census = cache.reader.census
+        arrivals = [
+            Arrival(replace(guest, home=move.destination), guest)
+            for move in moves
+            for guest in census.guests.get(move.source, ())
+            if guest.uuid == move.instance and move.destination in census.origins
+        ]
+        stranding = _try_out(ctx, arrivals, began)
+    finally:
+        cache.lock.release()
+    return stranding is None or bool(stranding.newly)
 
 
 def _try_out(ctx: Context, arrivals: Sequence[Arrival], began: float) -> Stranding | None:

@@ -43,6 +43,9 @@ def render(walk: Sequence[Mapping[str, Any]], over_target: Mapping[str, Any]) ->
             case WalkOutcome.FAILING:
                 payload = {"candidates_total": note["nodes"], "first": note["first"]}
                 yield AuditEvent("schedule candidates on which creates failed left for last", payload)
+            case WalkOutcome.PRESSED:
+                payload = {"candidates_total": note["nodes"], "first": note["first"]}
+                yield AuditEvent("schedule candidates under pressure left for last", payload)
             case WalkOutcome.BUSY:
                 yield AuditEvent(LOCKED, {"node": note["node"], "enforce_demand": not waived})
             case WalkOutcome.RULE_BROKEN:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from fleet.ledger.nodes import drains, node_names, node_registry
+from fleet.ledger.nodes import drains, maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
@@ -92,6 +92,7 @@ def start(ctx: Context, planned: Task, deadline_seconds: int = DEADLINE_SECONDS,
 
 def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:
     """Enable or cordon a node, and cancel its drain. After a crash in between, the next step cancels it."""
+    ctx.database.unit(lambda conn: maintenance_nodes.note_scheduling(conn, name, scheduling))
     task = tasks.running(ctx.database, TaskKind.DRAIN, name)
     node = nodes.schedule(ctx.database, name, scheduling, caller)
     if task is not None:
@@ -106,7 +107,7 @@ def step(ctx: Context, task: Task) -> None:
         steps.cancel(ctx, task.id)
         return
     snapshot_schedule.cancel_among(ctx, operations.open_on(ctx.database, node.node_id, OperationKind.SNAPSHOT), task.by)
-    residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
+    residents = {resident.uuid: resident for resident in drains.leaving(ctx.database, node.node_id, task)}
     changed = list(_corrections(task, residents))
     if changed:
         if not steps.save(ctx, task, *changed):
@@ -168,14 +169,20 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
 
 def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]:
     """Return the sets of nodes to try, in order. None is any node. A destination that has failed comes last."""
+    # The other drains of a maintenance's wave count on the room elsewhere, so a move keeps to the plan while it can.
+    planned = move.details.get("planned")
+    if planned and move.state is MoveState.PLANNED:
+        return [[planned]]
     named = task.details["destinations"]
     choices: list[Sequence[str] | None] = []
     # Without `ignore_pins`, a pin that does not hold is the only destination anyway.
     instance = instances.get(ctx.database, move.instance_uuid) if task.details.get("ignore_pins") else None
     pin = instance.broken_pin if instance else None
-    if named is None and not move.attempts and pin is None:
+    if named is None and not move.attempts and pin is None and planned is None:
         return [None]
     known = node_names.ids(ctx.database)
+    if planned in known:
+        choices.append([planned])
     if pin is not None and pin in known and _may_go_to(task, pin):
         choices.append([pin])
     if named is not None:
@@ -220,6 +227,8 @@ def _foresee(
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
                 warnings = forecast.warnings(move.instance_uuid)  # they are true only of this node
+                if warnings and "planned" in move.details:  # nobody has seen them in a preview
+                    return replace(move, state=MoveState.WAITING, why="; ".join(warnings)), None
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
                 return planned, [result] if warnings else among
             why = steps.in_words(result, resident)

@@ -8,11 +8,19 @@
 | 4. Run `off` and `status`, and ask the worker once more.            | at step 1. A second `off` does no harm.     |
 | 5. End the fencing, cordon the node and store the evacuation.       | The evacuation continues like any task.     |
 
+| the missing node                                  | step 4                                                   |
+|---------------------------------------------------|----------------------------------------------------------|
+| was fenced by an operator, and is silent since    | only reads the power, which someone may have restored    |
+| meets all conditions                              | switches level after level, with step 3 before each      |
+| must not lose its power, but reads as off already | switches only the level that reads as off                |
+
+A failed attempt is repeated from step 1. Each is a stored fencing, so a new leader continues the count.
+
 One thread runs all agents, one at a time. So a running fencing that it finds between two of them has been abandoned.
 """
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -23,21 +31,26 @@ from fleet.ledger.records import leases
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model import fence_conditions
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable
-from fleet.model.fence_conditions import ClusterFacts, FenceRefusal, NodeFindings, Outage
-from fleet.model.fence_devices import FenceDevice
+from fleet.model.fence_conditions import ATTEMPTS_MAX, ClusterFacts, FenceRefusal, NodeFindings, Outage
+from fleet.model.fence_devices import FenceDevice, Level
 from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fence_agent
-from fleet.services.recovery.fence_agent import AgentFailed
+from fleet.services.recovery import fence_levels
+from fleet.services.recovery.fence_levels import Reading
 from fleet.services.tasks import fence_findings
 from fleet.telemetry import get_logger, logged_errors
 
 TURN_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 10.0  # between two looks at the missing nodes
+PROBE_SECONDS: Final = 60.0  # between two reads of the power of a node that must not be switched off
 INTERRUPTED: Final = "the reconciler stopped, or lost its lease or its database; the node may be on or off"
 NOT_DUE: Final = "the node has returned or was evacuated, or the settings have changed"
+_NOT_CONFIRMED: Final = {
+    Power.ON: "the node reads as on again after its fencing",
+    None: "no device answers, so the node may have been switched on since its fencing",
+}
 
 _log = get_logger(__name__)
 
@@ -56,6 +69,7 @@ class Fencer:
     steady_seconds: Callable[[LeaderLease], float]
     stop: threading.Event = field(default_factory=threading.Event)
     _answered_at: dict[str, float] = field(default_factory=dict, init=False)  # by the name of a missing node
+    _probed_at: dict[str, float] = field(default_factory=dict, init=False)
 
     def run(self, current_lease: Callable[[], LeaderLease | None]) -> None:
         """Use a separate thread, because an agent can take minutes."""
@@ -78,32 +92,60 @@ class Fencer:
                 ended = _cancelled(fencing, f"the reconciler's FENCE_FILE does not name node {fencing.node}")
             elif not leases.fenced(self.ctx.database, lease, fencings.begin, fencing):
                 ended = _cancelled(fencing, fencings.NOT_PICKED_UP)
+            elif fencing.action is FenceAction.CHECK:
+                ended = self._check(lease, fencing)
             else:
-                ended = self._run_agent(lease, fencing)
+                ended = self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX)
             leases.fenced(self.ctx.database, lease, fencings.finish, ended)
 
     def fence_missing(self, lease: LeaderLease) -> None:
-        """Fence at most one node, and record why the ones before it are not fenced."""
+        """Run the agents of at most one node, and record why the ones before it are not fenced."""
         config = self.ctx.configuration()
         if not config.auto_evacuate:
             return
         cluster = outages.read(self.ctx.database)
-        for outage in cluster.outages:
+        for outage in sorted(cluster.outages, key=self._seconds_since_probe, reverse=True):
             # An error with one node must not hide the others.
             with logged_errors(_log, "fencing.not_checked", node=outage.name):
-                if not outage.is_due(config) or self._refuses(lease, outage, cluster, NodeFindings()):
-                    continue
-                if self._objection(lease, outage.name) is None:
-                    self._fence(lease, outage.name)
+                if outage.is_due(config) and not outage.awaits_retry and self._recover(lease, outage, cluster):
                     return
 
-    def _fence(self, lease: LeaderLease, name: str) -> None:
+    def _recover(self, lease: LeaderLease, outage: Outage, cluster: ClusterFacts) -> bool:
+        """Return whether an agent may have run."""
+        if self._refuses(lease, outage, cluster, NodeFindings(), is_off=True):  # not even if it were off
+            return False
+        levels = self.devices[outage.name].levels
+        if self._objection(lease, outage, is_off=outage.is_proven_off) is None:
+            self._fence(lease, outage, levels, is_off=outage.is_proven_off)
+            return True
+        if outage.is_proven_off or self._seconds_since_probe(outage) < PROBE_SECONDS:
+            return False
+        self._probed_at[outage.name] = self.ctx.elapsed()
+        if self._objection(lease, outage, is_off=True):
+            return False
+        power, level = fence_levels.probe(levels, partial(self._require_lease, lease))
+        if power is Power.OFF:
+            self._fence(lease, outage, [level], is_off=True)
+        return True
+
+    def _seconds_since_probe(self, outage: Outage) -> float:
+        return self.ctx.elapsed() - self._probed_at.get(outage.name, float("-inf"))
+
+    def _fence(self, lease: LeaderLease, outage: Outage, levels: Sequence[Level], *, is_off: bool) -> None:
         ctx = self.ctx
-        fencing = Fencing(id=ctx.new_uuid(), node=name, action=FenceAction.OFF, state=FencingState.RUNNING)
-        fencing = leases.fenced(ctx.database, lease, fencings.insert, fencing)
+        name = outage.name
+        action = FenceAction.CHECK if outage.is_proven_off else FenceAction.OFF
+        fencing = Fencing(id=ctx.new_uuid(), node=name, action=action, state=FencingState.RUNNING)
+        fencing = leases.fenced(ctx.database, lease, fencings.insert, fencing, outage.sample_at)
         ctx.fault("reconciler_after_fencing_recorded")
-        objection = self._objection(lease, name, fencing.id)
-        ended = _cancelled(fencing, objection) if objection else self._run_agent(lease, fencing)
+        find_objection = partial(self._objection, lease, outage, fencing.id, is_off=is_off)
+        objection = find_objection()
+        if objection:
+            ended = _cancelled(fencing, objection)
+        elif action is FenceAction.CHECK:
+            ended = self._confirm(lease, fencing)
+        else:
+            ended = self._switch_off(lease, fencing, levels, find_objection)
         if ended.state is FencingState.DONE:
             ctx.fault("reconciler_after_power_off")
             try:
@@ -114,16 +156,19 @@ class Fencer:
                 ended = replace(ended, state=FencingState.FAILED, reason=f"no evacuation began: {error.detail}")
         leases.fenced(ctx.database, lease, fencings.finish, ended)
 
-    def _objection(self, lease: LeaderLease, name: str, own_fencing_id: str = "") -> str | None:
+    def _objection(self, lease: LeaderLease, seen: Outage, own_fencing_id: str = "", *, is_off: bool) -> str | None:
         """Check all conditions. The ledger is read after the slow ones, so that its facts are fresh."""
         ctx = self.ctx
+        name = seen.name
         try:
-            findings = fence_findings.find(ctx, nodes.get(ctx.database, name))
+            findings = fence_findings.find(ctx, nodes.get(ctx.database, name), is_off=is_off)
         except (Conflict, NoSuch):
             return NOT_DUE
         ctx.configuration.forget()
         if findings.worker_answers:
             self._answered_at[name] = ctx.elapsed()
+            if seen.is_proven_off:  # the next leader must not rely on the proof either
+                outages.record_sign_of_life(ctx.database, name)
         # One of the many checks of a long outage could meet a worker that only restarts or reconnects.
         if ctx.elapsed() - self._answered_at.get(name, float("-inf")) < ctx.configuration().fence_after_seconds:
             findings = replace(findings, worker_answers=True)
@@ -131,11 +176,13 @@ class Fencer:
         outage = next((outage for outage in cluster.outages if outage.name == name), None)
         if outage is None or not outage.is_due(ctx.configuration()):
             return NOT_DUE
-        refusal = self._refuses(lease, outage, cluster, findings)
+        if outage.sample_at != seen.sample_at or outage.is_proven_off != seen.is_proven_off:
+            return NOT_DUE
+        refusal = self._refuses(lease, outage, cluster, findings, is_off=is_off)
         return refusal.detail if refusal else None
 
     def _refuses(
-        self, lease: LeaderLease, outage: Outage, cluster: ClusterFacts, findings: NodeFindings
+        self, lease: LeaderLease, outage: Outage, cluster: ClusterFacts, findings: NodeFindings, *, is_off: bool
     ) -> FenceRefusal | None:
         """Return the refusal, and record it once for each reason in an outage."""
         refusal = fence_conditions.refusal(
@@ -145,25 +192,47 @@ class Fencer:
             device=self.devices.get(outage.name),
             steady_seconds=self.steady_seconds(lease),
             config=self.ctx.configuration(),
+            is_off=is_off,
         )
         if refusal and refusal.reason not in outage.reported:
             leases.fenced(self.ctx.database, lease, outages.record_refusal, outage, refusal)
         return refusal
 
-    def _run_agent(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
+    def _switch_off(
+        self,
+        lease: LeaderLease,
+        fencing: Fencing,
+        levels: Sequence[Level],
+        find_objection: Callable[[], str | None] = lambda: None,
+    ) -> Fencing:
         """Return the ended fencing. Without the lease, the agent is killed and the fencing stays running."""
-        device = self.devices[fencing.node]
-        watch = partial(self._require_lease, lease)
-        try:
-            if fencing.action is FenceAction.OFF:
-                fence_agent.power_off(device, watch)
-            power = fence_agent.read_power(device, watch)
-        except AgentFailed as error:
-            return replace(fencing, state=FencingState.FAILED, reason=str(error))
-        problem = None
-        if power is Power.ON and fencing.action is FenceAction.OFF:
-            problem = "the node still reads as on after action=off"
-        elif power is Power.OFF and (sign := self._sign_of_life(fencing)):
+        problems: list[str] = []
+        for level in levels:
+            objection = find_objection() if problems else None  # the failed level may have taken minutes
+            if objection:
+                problems.append(f"no further level was tried: {objection}")
+                break
+            reading = fence_levels.switch_off(level, partial(self._require_lease, lease))
+            if reading.problem is None:
+                return self._ended(fencing, reading)
+            if reading.problem not in problems:
+                problems.append(reading.problem)
+        return self._ended(fencing, Reading(reading.power, "; ".join(problems)))
+
+    def _check(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
+        reading = fence_levels.check(self.devices[fencing.node].levels, partial(self._require_lease, lease))
+        if reading.problem and reading.power is Power.OFF:  # a failure with `off` stands for a sign of life
+            reading = Reading(None, reading.problem)
+        return self._ended(fencing, reading)
+
+    def _confirm(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
+        power, _ = fence_levels.probe(self.devices[fencing.node].levels, partial(self._require_lease, lease))
+        return self._ended(fencing, Reading(power, _NOT_CONFIRMED.get(power)))
+
+    def _ended(self, fencing: Fencing, reading: Reading) -> Fencing:
+        power, problem = reading
+        sign = self._sign_of_life(fencing) if power is Power.OFF else None
+        if sign:
             problem = f"the node reads as off, but {sign}; its entry in FENCE_FILE may be that of another machine"
         state = FencingState.FAILED if problem else FencingState.DONE
         return replace(fencing, state=state, reason=problem or "", power=power)

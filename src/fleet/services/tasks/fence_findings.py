@@ -1,5 +1,7 @@
 """What a fencing would do to a node's guests, and whether its worker is alive."""
 
+from dataclasses import replace
+
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
@@ -16,22 +18,24 @@ from fleet.services.recovery.domain_comparison import DifferenceKind
 from fleet.services.tasks import evacuate, steps
 
 
-def find(ctx: Context, node: NodeView) -> NodeFindings:
+def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
     """The worker is asked last, so that its silence is fresh. Raises Conflict if the node has sent a sample."""
-    stuck = _unmanaged_guests(ctx, node)
+    stuck = unmanaged_guests(ctx, node)
     runs_guest = False
-    for move in plan_evacuation(ctx, node).moves:
+    moves = plan_evacuation(ctx, node).moves
+    for move in moves:
         instance = instances.get(ctx.database, move.instance_uuid)
         if instance is not None and _may_run(ctx, instance):
             runs_guest = runs_guest or instance.state is InstanceState.RUNNING
             if not _restarts(move):
                 stuck.append(f"{move.name} ({move.why})")
-    if stuck or not runs_guest:
-        return NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest)
+    findings = NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest, has_instances=bool(moves))
+    if not moves or (not is_off and (stuck or not runs_guest)):
+        return findings
     try:
-        return NodeFindings(worker_answers=worker_answers(ctx, node))
+        return replace(findings, worker_answers=worker_answers(ctx, node))
     except QueueUnavailable:
-        return NodeFindings(queue_failed=True)
+        return replace(findings, queue_failed=True)
 
 
 def plan_evacuation(ctx: Context, node: NodeView) -> Task:
@@ -40,7 +44,7 @@ def plan_evacuation(ctx: Context, node: NodeView) -> Task:
     return evacuate.preview(ctx, node.name, ask_worker=False, replaces_devices=False)
 
 
-def _unmanaged_guests(ctx: Context, node: NodeView) -> list[str]:
+def unmanaged_guests(ctx: Context, node: NodeView) -> list[str]:
     foreign_vcpus = node.metrics.get("cpu_foreign_vcpus")
     found = []
     if foreign_vcpus:

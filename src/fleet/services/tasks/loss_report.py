@@ -2,8 +2,10 @@
 
 from typing import Any, Final
 
+from fleet.ledger.nodes import recovery_obstacles
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.spelling import nearest
+from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.loss import RACK_LABEL, Restart, failure_domains, foresee
 from fleet.placement.stages import failure_reserve
@@ -26,20 +28,20 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         for name, nodes in failure_domains(frame, kind).items()
         if name > after and (node is None or node_index.index[node] in nodes)
     ]
-    reader = CensusReader(ctx.database, frame)
-    reader.read(node_index.node_ids)
-    strategies = {guest.needs.without_rules.strategy for guests in reader.census.guests.values() for guest in guests}
-    destinations = Destinations(ctx.snapshots.with_mix(frame, strategies), reader.census)
+    destinations = read_destinations(ctx, frame)
+    obstacles = recovery_obstacles.read(ctx.database)
     deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:
         restarts = foresee(destinations, [node_index.names[at] for at in nodes], ctx.failing.last())
+        obstacle = obstacles.of(name) if kind == "node" else None
         items.append(
             {
                 "loss": name,
                 "nodes": sorted(node_index.names[at] for at in nodes),
                 "stranded": sum(restart.destination is None for restart in restarts),
                 "local_disks": sum(restart.local_disk for restart in restarts),
+                "not_recovered": obstacle._asdict() if obstacle else None,
                 "instances": [_public(restart) for restart in restarts],
             }
         )
@@ -50,9 +52,17 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         "survives": not any(item["stranded"] for item in items),
         "enforced": frame.config.survive == "node",
         "headroom": failure_reserve.headroom(frame),
+        "recovery_age_seconds": obstacles.age_seconds,
         "items": items,
         "next_cursor": items[-1]["loss"] if len(items) < len(domains) else None,
     }
+
+
+def read_destinations(ctx: Context, frame: FleetColumns) -> Destinations:
+    reader = CensusReader(ctx.database, frame)
+    reader.read(frame.nodes.node_ids)
+    strategies = {guest.needs.without_rules.strategy for guests in reader.census.guests.values() for guest in guests}
+    return Destinations(ctx.snapshots.with_mix(frame, strategies), reader.census)
 
 
 def _public(restart: Restart) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.nodes import abilities
+from fleet.ledger.nodes import abilities, loads
 from fleet.ledger.records import instances, rebalancing
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features
@@ -16,12 +16,15 @@ from fleet.model.admission import Charge
 from fleet.model.arch import effective_arch
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound, NotFound
 from fleet.model.lifecycle import InstanceState
+from fleet.model.load import GuestLoad
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
+from fleet.placement.moves.appetites import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.placement.moves.receivers import migration_group
+from fleet.placement.moves.relief import SETTLE_SECONDS
 from fleet.services.base.context import Context
 from fleet.services.operations.migration_destinations import require_movable
 from fleet.services.scheduling.place import Refusal
@@ -29,6 +32,7 @@ from fleet.services.scheduling.reschedule import PLACEABLE, ChargedInstance, ori
 from fleet.services.tasks import steps
 
 PARALLEL: Final = 8  # and one for each node
+TIMER: Final = "timer"  # who starts an automatic run
 RETRY_SECONDS: Final = 5
 INSTANCES_PER_READ: Final = 100
 AFTER_A_CHANGE: Final = "finished moves remain, and a new run continues from there"
@@ -155,6 +159,27 @@ class Survey:
         if instance.node not in self.groups or instance.state not in PLACEABLE:
             return "unable to migrate"
         return "resting" if instance.uuid in self._resting else None
+
+
+def readings(ctx: Context, frame: FleetColumns, only: Collection[str] | None = None) -> dict[str, Reading]:
+    """Return the fresh figures of all nodes, or `only` of some, by name."""
+    max_age_seconds = frame.config.node_metrics_max_age_seconds
+    nodes = loads.of_nodes(ctx.database, max_age_seconds, only)
+    guests: dict[str, dict[str, GuestLoad]] = defaultdict(dict)
+    for wanted in [None] if only is None else only:
+        for guest in loads.of_guests(ctx.database, max_age_seconds, node=wanted):
+            guests[guest.node][guest.uuid] = guest.load
+    departures = rebalancing.departures(ctx.database, max_age_seconds + SETTLE_SECONDS)
+    settled_at = {frame.nodes.name_of(node_id): at + SETTLE_SECONDS * 10**6 for node_id, at in departures.items()}
+    return {
+        name: Reading(
+            load=node.load,
+            guests=guests[name],
+            pressure=node.causes,
+            is_settling=node.sample_at_us < settled_at.get(name, 0),
+        )
+        for name, node in nodes.items()
+    }
 
 
 def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import asdict, replace
 from typing import Final
 
-from fleet.ledger.records import instances, rebalancing, tasks
+from fleet.ledger.records import instances, rebalancing
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.loads import Loads
@@ -42,8 +42,10 @@ def preview(
     fingerprint = rebalancing.fingerprint(ctx.database)  # first, so that a change during planning counts
     resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds).union(moved)
     ctx.snapshots.refresh()
-    survey = planned_moves.Survey(ctx, ctx.snapshots.peek().frame, resting)
-    plan = plan_rebalance(survey.layout, min_gain_percent=min_gain, max_moves=max_moves)
+    frame = ctx.snapshots.peek().frame
+    survey = planned_moves.Survey(ctx, frame, resting)
+    readings = planned_moves.readings(ctx, frame)
+    plan = plan_rebalance(survey.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings)
     moves = survey.moves(plan.moves)
     return Task(
         kind=TaskKind.REBALANCE,
@@ -81,7 +83,7 @@ def step(ctx: Context, task: Task) -> None:
         return
     if task.having(MoveState.MOVING) or (may_continue and _plan_again(ctx, task)):
         return
-    _finish(ctx, task, "" if task.moves else _no_move(task.details["min_gain"]))
+    _finish(ctx, task, "" if task.moves else task.params.get("reason") or _no_move(task.details["min_gain"]))
 
 
 def end_at_deadline(ctx: Context, task: Task) -> bool:
@@ -119,6 +121,9 @@ def _start_moves(ctx: Context, task: Task) -> None:
             if not planned_moves.start(ctx, task, move, given_up=MoveState.SKIPPED):
                 return
             under_way.append(move)
+        elif objection.awaits_figures:
+            steps.save(ctx, task, replace(move, retry_at=task.read_at + planned_moves.RETRY_SECONDS * 10**6))
+            return
         elif objection.is_about_rules and under_way:
             return
         else:
@@ -175,13 +180,13 @@ class Timer:
         interval = self._ctx.configuration().rebalance_interval_seconds
         if not interval or ctx.elapsed() - self._last < interval:
             return
-        for latest in tasks.listing(ctx.database, 1, kind=TaskKind.REBALANCE):
-            finished_at = latest.finished_at or latest.read_at
-            age_seconds = (latest.read_at - finished_at) / 10**6
-            if age_seconds < interval:
-                self._last = ctx.elapsed() - age_seconds
-                return
+        age_seconds = rebalancing.seconds_since_last_run(ctx.database)
+        if age_seconds is not None and age_seconds < interval:
+            self._last = ctx.elapsed() - age_seconds
+            return
         self._last = ctx.elapsed()
-        task = preview(ctx, max_moves=TIMER_MOVES_MAX, by="timer")
+        if rebalancing.is_paused(ctx.database):
+            return
+        task = preview(ctx, max_moves=TIMER_MOVES_MAX, by=planned_moves.TIMER)
         if task.moves:
             steps.start(ctx, task)

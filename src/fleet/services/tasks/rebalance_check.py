@@ -6,7 +6,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.ledger.records import watches
+from fleet.ledger.records import rebalancing, watches
 from fleet.ledger.records.watches import PlacedInstance
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.request import PlacementRequest
@@ -15,8 +15,10 @@ from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves import recheck
 from fleet.placement.moves.layout import Layout, Resident
+from fleet.placement.moves.relief import Obstacle
 from fleet.services.base.context import Context
-from fleet.services.tasks.planned_moves import Survey
+from fleet.services.tasks import relief
+from fleet.services.tasks.planned_moves import TIMER, Survey, readings
 
 _NO_REQUEST: Final = PlacementRequest(cpus=1, memory_mb=1)  # a neighbour's record has its tags and rules
 
@@ -25,13 +27,20 @@ _NO_REQUEST: Final = PlacementRequest(cpus=1, memory_mb=1)  # a neighbour's reco
 class Objection:
     why: str
     is_about_rules: bool = False  # it may pass when the moves under way have ended
+    awaits_figures: bool = False  # the move cannot be judged yet
 
 
 def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -> Objection | None:
     """Return why the move should not start, or None."""
+    if task.by == TIMER and rebalancing.is_paused(ctx.database):
+        return Objection("a maintenance has begun")
     owner_uuid = move.details.get("repairs")
     uuids = {move.instance_uuid, owner_uuid or move.instance_uuid, *(other.instance_uuid for other in under_way)}
     frame = ctx.snapshots.peek().frame
+    ends = [move.source, move.destination or ""]
+    measured = readings(ctx, frame, ends)
+    if any(reading.guests for reading in measured.values()):
+        uuids |= rebalancing.charged_on(ctx.database, ends)
     survey = Survey(ctx, frame, only=uuids)
     positions = {resident.record.uuid: at for at, resident in enumerate(survey.layout.residents)}
     instance = positions.get(move.instance_uuid)
@@ -53,8 +62,15 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
     layout = Layout(frame, residents, survey.groups)
     if owner_uuid:
         why = recheck.why_no_repair(layout, instance, positions[owner_uuid])
+    elif task.details.get("relieve"):
+        planner = relief.planner(ctx, Layout(frame, residents, survey.groups), measured)  # it changes its layout
+        obstacle = planner.relieve(layout.origin[instance], np.array([instance]), np.array([to]))
+        if obstacle is Obstacle.SETTLING:
+            return Objection(obstacle.value, awaits_figures=True)
+        why = None if obstacle is None else recheck.why_no_relief(obstacle)
     else:
         why = recheck.why_needless(layout, instance, to, task.details["min_gain"])
+        why = why or recheck.why_pressing(layout, instance, to, measured)
     if why:
         return Objection(why)
     # A migrating neighbour may end on either node. It counts on both for those who avoid it, and on neither for those

@@ -6,6 +6,7 @@ A kind of task has one step function. It gets the stored task, does what is poss
 
 import threading
 from collections.abc import Callable, Collection, Mapping
+from itertools import cycle
 from typing import Final
 
 from fleet.ledger.records import leases, tasks
@@ -14,7 +15,7 @@ from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.snapshots import THOROUGH_SECONDS
-from fleet.services.tasks import drain, evacuate, make_room, rebalance, steps
+from fleet.services.tasks import drain, evacuate, maintenance, maintenance_wave, make_room, rebalance, relief, steps
 from fleet.telemetry import get_logger, logged_errors
 
 STEPS: Final[Mapping[TaskKind, Callable[[Context, Task], object]]] = {
@@ -22,11 +23,12 @@ STEPS: Final[Mapping[TaskKind, Callable[[Context, Task], object]]] = {
     TaskKind.EVACUATE: evacuate.step,
     TaskKind.REBALANCE: rebalance.step,
     TaskKind.MAKE_ROOM: make_room.step,
+    TaskKind.MAINTENANCE: maintenance.step,
 }
-# Each set of kinds has a thread. Planning a rebalance takes seconds in a large fleet, and must delay no evacuation.
+# Each set of kinds has a thread. Planning a rebalance or a wave can take seconds, and must delay no evacuation.
 THREADS: Final[Mapping[str, Collection[TaskKind]]] = {
-    "tasks": STEPS.keys() - {TaskKind.REBALANCE},
-    "rebalance": {TaskKind.REBALANCE},
+    "tasks": STEPS.keys() - {TaskKind.REBALANCE, TaskKind.MAINTENANCE},
+    "rebalance": {TaskKind.REBALANCE, TaskKind.MAINTENANCE},
 }
 BUSY_SECONDS: Final = 0.04  # bounds the gap between two moves
 IDLE_SECONDS: Final = 0.25
@@ -54,8 +56,9 @@ def _run(
 ) -> None:
     stepped_at: dict[TaskActivity, float] = {}
     refreshed_at = float("-inf")
+    wave_advanced_at = float("-inf")
     pause = 0.0
-    timer = rebalance.Timer(ctx)
+    timers = cycle((relief.Timer(ctx).run_if_due, rebalance.Timer(ctx).run_if_due))  # in turns: one run at a time
     while not stop.wait(pause):
         pause = OUTAGE_SECONDS
         lease = current_lease()
@@ -71,8 +74,12 @@ def _run(
                 assert lease
                 advance(ctx, lease, activity.id)
                 stepped_at[activity] = ctx.elapsed()
+            if lease and TaskKind.MAINTENANCE in kinds and ctx.elapsed() - wave_advanced_at >= STEP_SECONDS:
+                maintenance_wave.advance(ctx)
+                wave_advanced_at = ctx.elapsed()
             if lease and not running and TaskKind.REBALANCE in kinds:
-                timer.run_if_due()
+                run_if_due = next(timers)
+                run_if_due()
             pause = BUSY_SECONDS if due or any(activity.moving for activity in own) else IDLE_SECONDS
 
 

@@ -6,11 +6,15 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from fleet import sysfs
 from fleet.config.shell_file import write_shell_file
+from fleet.model.cpu_list import cpu_list_text
 from fleet.model.pool_setting import parse_pools
 from fleet.pool_folders import PoolMark
+from fleet.sysfs.topology import cpus_of, read_cells
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from fleet.trial.processes import StartFailed
 
 NAMES: Final = ("host-a", "host-b")
 DAEMONS: Final = ("sf-worker", "sf-resources")
@@ -46,6 +50,23 @@ def check_folders(*paths: Path) -> None:
         found = folder.stat()
         if os.geteuid() == 0 != found.st_uid and not found.st_mode & stat.S_IXOTH:
             raise CannotRunHosts(f"{folder} is closed to other users; start this as its owner, not as root")
+
+
+def one_core_settings() -> dict[str, dict[str, str]]:
+    """Return the settings, by host, that keep its guests on a core of their own.
+
+    libvirt resets the CPU affinity that QEMU inherits, and a user has no cpuset cgroup. But a worker keeps ordinary
+    guests off the dedicated set, so all other cores go into that.
+    """
+    cells = read_cells(sysfs.ROOT)
+    usable = os.sched_getaffinity(0)
+    cores = sorted(core for cell in cells for core in cell.cores if usable.issuperset(core))
+    if len(cores) < len(NAMES):
+        raise StartFailed(f"--core-per-host needs {len(NAMES)} cores, and this process may use {len(cores)}")
+    return {
+        name: {"NODE_DEDICATED_CPUS": cpu_list_text(cpus_of(cells).difference(core))}
+        for name, core in zip(NAMES, cores, strict=False)
+    }
 
 
 def make_pool(name: str, folder: Path, size_gb: int = BULK_GB) -> None:

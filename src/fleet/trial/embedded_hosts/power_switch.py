@@ -3,10 +3,14 @@
 import json
 import os
 import shlex
+import signal
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.nodes import NAMES, POWERED_OFF
@@ -14,6 +18,7 @@ from fleet.trial.embedded_hosts.nodes import NAMES, POWERED_OFF
 SWITCH_SECONDS_MAX: Final = 15.0
 AGENT: Final = "fence-agent"
 FENCE_FILE: Final = "fence.json"
+DAEMONS: Final = ("sf-worker", "sf-resources")
 STATUS_OFF: Final = 2
 
 
@@ -30,6 +35,21 @@ def switch(state: Path, host: str, *, on: bool) -> bool:
             return False
         time.sleep(0.05)
     return True
+
+
+def freeze(state: Path, host: str, *, frozen: bool) -> bool:
+    """Suspend or resume the daemons of a host, whose guests keep running. False: it runs no daemon."""
+    try:
+        processes = psutil.Process(int((state / f"pid/{host}.pid").read_text())).children(recursive=True)
+    except (FileNotFoundError, psutil.NoSuchProcess):
+        return False
+    has_daemon = False
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            if any(Path(argument).name in DAEMONS for argument in process.cmdline()[:3]):
+                process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
+                has_daemon = True
+    return has_daemon
 
 
 def is_on(state: Path, host: str) -> bool:

@@ -24,7 +24,7 @@ export const tasksView = () => [
   pageHeader("Tasks", null, rebalanceButton()),
   filterBar(
     { name: "node", label: "Node" },
-    { name: "kind", label: "Kind", choices: ["drain", "evacuate", "rebalance", "make_room"] },
+    { name: "kind", label: "Kind", choices: ["drain", "evacuate", "rebalance", "make_room", "maintenance"] },
     { name: "state", label: "State", choices: ["running", "done", "failed", "cancelled"] },
   ),
   pagedList({

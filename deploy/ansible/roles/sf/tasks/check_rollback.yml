@@ -19,3 +19,17 @@
   when: sf_formats[1] != '' and sf_formats[0] > sf_formats[1] and sf_formats[0] >= 'r0019'
   changed_when: false
   check_mode: false
+
+# compat(0.2.0): its reconciler does not start with such a file, which a rollback keeps.
+- name: Require that `fallbacks` are removed from /etc/sf/fence.json on each control host
+  vars:
+    sf_earlier_format: "{{ sf_revisions.results[1].files | sf_ledger_format }}"
+  ansible.builtin.command:
+    argv: [grep, -qs, '"fallbacks":', /etc/sf/fence.json]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.control | intersect(ansible_play_hosts) }}"
+  when: sf_earlier_format != '' and sf_earlier_format < 'r0022'
+  register: sf_fallbacks
+  failed_when: sf_fallbacks.rc == 0
+  changed_when: false
+  check_mode: false

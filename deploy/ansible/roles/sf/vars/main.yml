@@ -104,6 +104,9 @@ sf_switches:
   - {key: VALIDATE_CONFIG, kind: flag}
   - {key: FLEET_WHEEL, kind: required, required: "{{ sf_needs_wheel | default(true) }}"}
   - {key: USER_ID, kind: whole, minimum: 100, maximum: 999999999}
+  - {key: BACKUP_PATH, kind: folder}
+  - {key: RESTORE_CONFIRMED, kind: flag}
+  - {key: RESTORE_REBUILD, kind: flag}
   - {key: API_TLS, kind: flag}
   - {key: NODE_TOKENS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}

@@ -11,3 +11,9 @@
     tasks_from: units
   vars:
     sf_units: [sf-api]
+
+- name: Set up backups
+  ansible.builtin.import_role:
+    name: sf
+    tasks_from: backup
+  when: sf_manage_services | bool

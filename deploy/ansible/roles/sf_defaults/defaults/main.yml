@@ -73,6 +73,15 @@ sf_admin_key_file: /var/lib/sf/admin.key
 # Cluster-wide keys and their values, for `fleet ctl set-config`. Keys that are not listed keep their value.
 sf_cluster_config: {}
 
+# Each control host keeps its last seven backups here, see docs/operator/backup.md.
+sf_backup_path: /var/backups/sf
+# Packages that provide `mariadb` and `mariadb-dump`.
+sf_backup_packages: [mariadb-client]
+# For restore.yml, with -e: an archive on the controller, and the answers to the two questions.
+sf_restore_from: ""
+sf_restore_confirmed: false
+sf_restore_rebuild: false
+
 # The host pattern of the nodes that rollout.yml changes first; "" is the first node.
 sf_canary: ""
 # A healthy daemon stays up this long after its start.
@@ -80,4 +89,6 @@ sf_settle_seconds: "{{ 15 if sf_rolling is defined else 0 }}"
 # The time limit of a restart, and of each step of the health check.
 sf_health_seconds: 180
 sf_drain_deadline: 2h
+# drain.yml and patch.yml move pinned guests too, with their pins.
+sf_ignore_pins: false
 sf_reboot_seconds: 1200

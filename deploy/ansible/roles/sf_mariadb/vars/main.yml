@@ -53,6 +53,8 @@ sf_mariadb_table_grants:
   instance_tags: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   instances: {api: *no_delete, reconciler: *all}
   leases: {api: [SELECT], reconciler: *no_delete}
+  maintenance_guests: {api: *all, reconciler: *all}
+  maintenance_nodes: {api: *all, reconciler: *all}
   namespace_claims: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   # The reconciler removes expired keys. It cannot read or write a hash.
   namespace_keys: &keys {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}

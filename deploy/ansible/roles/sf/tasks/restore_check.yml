@@ -1,0 +1,48 @@
+---
+# Changes nothing.
+
+- name: Require a backup
+  ansible.builtin.assert:
+    that: sf_restore_from != '' and not ansible_check_mode
+    fail_msg: name an archive on this machine with -e sf_restore_from=FILE; --check is not supported
+    quiet: true
+
+- name: Require all control hosts
+  ansible.builtin.assert:
+    that: groups.control is subset(ansible_play_hosts)
+    fail_msg: >-
+      a control host outside --limit would repeat the work that is open in the backup;
+      include it, or switch it off and remove it from the inventory
+    quiet: true
+
+- name: Check the backup
+  ansible.builtin.command:
+    argv:
+      - "{{ ansible_playbook_python }}"
+      - -IS
+      - "{{ role_path }}/files/check_backup.py"
+      - "{{ sf_fleet_wheel | realpath }}"
+      - "{{ sf_restore_from | expanduser | realpath }}"
+  delegate_to: localhost
+  register: sf_backup_checked
+  changed_when: false
+  vars:
+    ansible_become: false
+
+- name: Ask for confirmation
+  ansible.builtin.pause:
+    prompt: |-
+      This replaces the ledger with {{ sf_backup_checked.stdout }}. Confirm that
+      - users are blocked from the API, and
+      - every node that was evacuated since then is off.
+      Type yes to continue
+  register: sf_restore_answer
+  when: not sf_restore_confirmed | bool
+
+- name: Require the confirmation
+  ansible.builtin.assert:
+    that: sf_restore_confirmed | bool or sf_restore_answer.user_input == 'yes'
+    fail_msg: >-
+      nothing was changed. Block the users, and switch off the nodes that were evacuated since the backup.
+      Then answer yes, or add -e sf_restore_confirmed=true
+    quiet: true

@@ -1,0 +1,55 @@
+---
+- name: Install and configure fleet, without starting it
+  ansible.builtin.include_tasks: "{{ sf_step }}.yml"
+  loop: [generate, install, configure]
+  loop_control:
+    loop_var: sf_step
+
+- name: Install MariaDB's client
+  ansible.builtin.import_role:
+    name: sf_defaults
+    tasks_from: packages
+  vars:
+    sf_packages: "{{ sf_backup_packages }}"
+
+# fleet deletes image files that the ledger does not know. Hard links need no space. NFS may not let root in.
+- name: Keep the image files
+  ansible.builtin.command:
+    cmd: runuser -u sf -- sh -eu
+    stdin: |
+      cd {{ sf_blobs_path | quote }}
+      mkdir -p images.before-restore
+      for file in images/*; do
+        [ -f "$file" ] || continue
+        kept=images.before-restore/${file#*/}
+        [ "$file" -ef "$kept" ] || ln -f "$file" "$kept" || cp "$file" "$kept"
+      done
+  throttle: 1  # the hosts may share the folder
+  changed_when: true
+
+- name: Load the backup on one host
+  when: inventory_hostname == groups.control[0]
+  block:
+    - name: Copy the backup
+      ansible.builtin.copy:
+        src: "{{ sf_restore_from | expanduser | realpath }}"
+        dest: /opt/sf/restore.zip
+        owner: root
+        group: root
+        mode: "0600"
+      diff: false
+
+    - name: Replace the database, and end the work that was open
+      ansible.builtin.command:
+        argv: "{{ sf_fleet + ['ctl', 'load-backup', '/opt/sf/restore.zip', '--daemons-stopped'] }}"
+      register: sf_loaded
+      changed_when: true
+
+    - name: Show the work that was ended
+      ansible.builtin.debug:
+        msg: "{{ sf_loaded.stdout }}"
+  always:
+    - name: Remove the copy
+      ansible.builtin.file:
+        path: /opt/sf/restore.zip
+        state: absent

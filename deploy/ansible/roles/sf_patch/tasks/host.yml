@@ -1,0 +1,59 @@
+---
+# A run that continues repeats all of this, so each step is safe to repeat.
+
+- name: Look for a promotion since the run began
+  ansible.builtin.import_tasks: primary.yml
+
+- name: Refuse a new primary
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }} has become the MariaDB primary; run patch.yml again, which leaves it out"
+  when: sf_patch_is_primary
+
+- name: Require that the other servers can stand in
+  ansible.builtin.import_tasks: stores.yml
+  vars:
+    sf_patch_checked_hosts: "{{ sf_patch_store_hosts | difference([inventory_hostname]) }}"
+
+- name: Note the boot id
+  ansible.builtin.command:
+    argv: [cp, /proc/sys/kernel/random/boot_id, "{{ sf_patch_note }}"]
+    creates: "{{ sf_patch_note }}"
+
+- name: Upgrade the packages
+  ansible.builtin.import_tasks: upgrade.yml
+
+- name: Run the operator's tasks
+  ansible.builtin.include_tasks: "{{ sf_patch_tasks_file }}"
+  when: sf_patch_tasks != ''
+
+- name: Reboot if needed
+  ansible.builtin.import_tasks: reboot.yml
+
+- name: Check the host's own servers
+  ansible.builtin.import_tasks: stores.yml
+  vars:
+    sf_patch_checked_hosts: ["{{ inventory_hostname }}"]
+
+- name: Wait until the API reads the ledger again
+  ansible.builtin.command:
+    argv: "{{ sf_fleet + ['namespace', 'list'] }}"
+  delegate_to: "{{ inventory_hostname if 'control' in group_names else sf_control_host }}"
+  register: sf_patch_api
+  changed_when: false
+  until: sf_patch_api is not failed
+  retries: "{{ sf_health_seconds | int // 5 }}"
+  delay: 3
+  when: inventory_hostname in sf_patch_server_hosts
+
+- name: Wait until the daemons work
+  ansible.builtin.include_role:
+    name: sf
+    tasks_from: health
+  when: sf_daemons | length > 0
+
+- name: Give the node back to fleet
+  ansible.builtin.command:
+    argv: "{{ sf_fleet + ['maintenance', 'done', sf_node_name] }}"
+  delegate_to: "{{ sf_control_host }}"
+  changed_when: true
+  when: "'hypervisors' in group_names"

@@ -1,0 +1,107 @@
+"""The load of guests."""
+
+from functools import partial
+from typing import Annotated, Final
+
+from anyio.to_thread import run_sync
+from fastapi import Query, Request
+from pydantic import Field
+from starlette.responses import Response
+
+from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
+from fleet.api.problems import errors
+from fleet.api.quotas import ConsoleThreads, ExplainQuota
+from fleet.api.read_only import reads_only
+from fleet.api.routers.instances import sees_nodes, visible_instance
+from fleet.api.routing import make_router
+from fleet.api.schemas import ResponseModel, Timestamp, json_response
+from fleet.ledger.nodes import loads, node_registry
+from fleet.model.errors import Forbidden
+from fleet.model.request import Name
+from fleet.services.inventory import nodes
+from fleet.services.monitoring import guest_load
+
+router = make_router("instances", "")
+TOP_MAX: Final = 200
+
+
+class GuestFigures(ResponseModel):
+    cpu_use: float | None = Field(description="in threads; like each figure, null if the host cannot give it")
+    cpu_wait: float | None = Field(description="in threads: the time that all its vCPUs wait for the host")
+    memory_mb: int | None = Field(description="resident on the host")
+    disk_read_bytes_per_second: int | None
+    disk_write_bytes_per_second: int | None
+    network_in_bytes_per_second: int | None
+    network_out_bytes_per_second: int | None
+
+
+class GuestPointAnswer(GuestFigures):
+    at: Timestamp = Field(description="the start of the period")
+
+
+class GuestHistoryAnswer(ResponseModel):
+    minutes: list[GuestPointAnswer] = Field(description="the last hour, oldest first; gaps are left out")
+    ten_minutes: list[GuestPointAnswer] = Field(description="the last day, likewise")
+
+
+class TopGuestAnswer(GuestFigures):
+    uuid: str
+    name: str
+    namespace: str
+    node: str | None = Field(description="null if the cluster hides its nodes from the caller")
+    cpus: int
+
+
+class TopAnswer(ResponseModel):
+    busiest: list[TopGuestAnswer] = Field(description="by CPU use")
+    most_starved: list[TopGuestAnswer] = Field(description="by the wait of each vCPU; only guests that wait")
+    total: int = Field(description="the running guests that have fresh figures")
+
+
+@router.get("/instances/{uuid}/load", operation_id="instance_load", responses=errors(404, 409))
+@reads_only
+async def instance_load(request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> GuestHistoryAnswer:
+    """Fetch a guest's load over the last hour and day from its node. The history begins anew after a move."""
+    threads: ConsoleThreads = request.app.state.console_threads
+    async with threads.lookups.hold(caller.namespace):
+        view = await run_sync(visible_instance, ctx, caller, uuid)
+    history = await threads.run(caller.namespace, view.node, partial(guest_load.history, ctx, view))
+    return GuestHistoryAnswer(
+        minutes=[GuestPointAnswer.of(point.load, at=point.at_us) for point in history.minutes],
+        ten_minutes=[GuestPointAnswer.of(point.load, at=point.at_us) for point in history.ten_minutes],
+    )
+
+
+@router.get("/top", operation_id="instance_top", response_model=TopAnswer, responses=errors(404))
+@reads_only
+async def top(
+    request: Request,
+    ctx: ContextDep,
+    caller: CallerDep,
+    node: Name | None = None,
+    limit: Annotated[int, Query(ge=1, le=TOP_MAX, description="the length of each list")] = 10,
+) -> Response:
+    """Show the busiest and the most starved guests. A tenant sees its own."""
+
+    def work() -> Response:
+        db = ctx.database
+        names_nodes = sees_nodes(ctx, caller)
+        if node is not None and not names_nodes:
+            raise Forbidden("this cluster hides its nodes from tenants; leave the node out")
+        if node is not None and caller.is_admin and node_registry.get(db, node) is None:
+            raise nodes.no_such(db, node)
+        max_age_seconds = ctx.configuration().node_metrics_max_age_seconds
+        found = guest_load.top(loads.of_guests(db, max_age_seconds, node=node, namespace=caller.scope), limit)
+
+        def shown(guest: loads.LoadedGuest) -> TopGuestAnswer:
+            return TopGuestAnswer.of(guest, node=guest.node if names_nodes else None, **guest.load._asdict())
+
+        answer = TopAnswer(
+            busiest=list(map(shown, found.busiest)),
+            most_starved=list(map(shown, found.most_starved)),
+            total=found.total,
+        )
+        return json_response(answer.model_dump())
+
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await quota.run(caller.namespace, work)

@@ -1,0 +1,121 @@
+"""`/maintenance`: emptying nodes in waves, for an operator's tool. Admin only."""
+
+import re
+from typing import Final
+
+from pydantic import BaseModel, Field, field_validator
+from starlette.responses import Response
+
+from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.problems import errors
+from fleet.api.read_only import has_dry_run, reads_only
+from fleet.api.routing import make_router
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.model.body_problems import StrictModel
+from fleet.model.labels import parse_labels
+from fleet.model.maintenance import Maintenance, MaintenanceState
+from fleet.model.request import Name
+from fleet.model.task import TaskState
+from fleet.services.tasks import maintenance
+
+router = make_router("tasks", "/maintenance")
+
+
+class MaintenanceBody(StrictModel):
+    labels: dict[str, str] = Field({}, description="Take only the nodes with all these labels")
+    exclude: list[Name] = Field([], description="Do not take these nodes")
+    nodes_at_once: int | str = Field(1, description="The largest wave: a number, or a percentage such as `10%`")
+    ignore_pins: bool = Field(False, description="Move pinned instances, and their pins")
+    stop_unmovable: bool = Field(False, description="Stop the guests that cannot move, and start them again")
+    dry_run: bool = Field(False, description="Only return the plan")
+
+    @field_validator("nodes_at_once", mode="before")
+    @classmethod
+    def _number_or_percentage(cls, value: object) -> int | str:
+        text = str(value)
+        if not re.fullmatch(r"[1-9][0-9]{0,5}|[1-9][0-9]?%|100%", text):
+            raise ValueError("must be a number from 1 to 999999, or a whole percentage from 1% to 100%")
+        return text if text.endswith("%") else int(text)
+
+
+class UnmovableAnswer(BaseModel):
+    uuid: str
+    name: str
+    namespace: str
+    why: str
+    is_off: bool = Field(description="it is stopped already, and does not keep its node out")
+
+
+class MaintenanceNodeAnswer(ResponseModel):
+    node: str
+    state: MaintenanceState
+    wave: int | None
+    why: NullIfEmpty = Field(description="what it waits for, or why it was left out or skipped")
+    drain_id: str | None = Field(description="the task that empties it")
+    unmovable: list[UnmovableAnswer] = Field(description="its guests that could not move at the start")
+
+
+class MaintenanceAnswer(ResponseModel):
+    id: NullIfEmpty = Field(description="of its task; null in a preview")
+    state: TaskState
+    reason: NullIfEmpty
+    by: NullIfEmpty
+    created_at: Timestamp | None
+    finished_at: Timestamp | None
+    nodes_at_once: int
+    ignore_pins: bool
+    stop_unmovable: bool
+    expected_moves: int | None = Field(description="only in a preview")
+    nodes: list[MaintenanceNodeAnswer]
+
+
+DEFAULTS: Final = MaintenanceBody()
+
+
+def _answer(found: Maintenance) -> MaintenanceAnswer:
+    nodes = [MaintenanceNodeAnswer.of(member) for member in found.members]
+    return MaintenanceAnswer.of(found.task, nodes=nodes, expected_moves=found.expected_moves, **found.task.details)
+
+
+@router.post(
+    "",
+    operation_id="maintenance_start",
+    status_code=202,
+    responses={200: {"model": MaintenanceAnswer, "description": "A preview"}, **errors(404, 409)},
+)
+@has_dry_run
+def start_maintenance(
+    ctx: ContextDep, caller: AdminDep, response: Response, body: MaintenanceBody = DEFAULTS
+) -> MaintenanceAnswer:
+    """Empty the hypervisors in waves. Only one maintenance is allowed at a time."""
+    options = body.model_dump() | {"labels": parse_labels(body.labels)}
+    response.status_code = 200 if body.dry_run else 202
+    return _answer(maintenance.start(ctx, **options, by=caller.by))
+
+
+@router.get("", operation_id="maintenance_show", responses=errors(404))
+@reads_only
+def show_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
+    """Show the latest maintenance, even if it has ended."""
+    return _answer(maintenance.latest(ctx))
+
+
+@router.post("/cancel", operation_id="maintenance_cancel", responses=errors(404, 409))
+def cancel_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
+    """End the maintenance and its drains. Ready nodes stay cordoned until they are reported as done."""
+    maintenance.cancel(ctx, by=caller.by)
+    return _answer(maintenance.latest(ctx))
+
+
+@router.post("/nodes/{name}/done", operation_id="maintenance_done", responses=errors(404, 409))
+def report_done(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+    """Report that the work on a ready node has ended. It opens once it has a new sample and its worker answers."""
+    maintenance.done(ctx, name, by=caller.by)
+    return _answer(maintenance.latest(ctx))
+
+
+@router.post("/nodes/{name}/skip", operation_id="maintenance_skip", responses=errors(404, 409))
+def skip_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+    """Go on without a node. One that has been ready stays cordoned."""
+    maintenance.skip(ctx, name, by=caller.by)
+    return _answer(maintenance.latest(ctx))

@@ -1,0 +1,98 @@
+"""`fleet maintenance`."""
+
+from collections import Counter
+from typing import Annotated
+
+from typer import Argument, Option
+
+from fleet.cli import completion
+from fleet.cli.flags import CommandGroup, pairs
+from fleet.cli.output import Output
+from fleet.cli.session import CliContext
+from fleet.client.records import Maintenance
+
+app = CommandGroup()
+NodeName = Annotated[str, Argument(help="The node's name")]
+
+
+@app.command()
+def start(
+    cli: CliContext,
+    *,
+    label: Annotated[list[str] | None, Option(metavar="K=V", help="Only nodes with this label; repeatable")] = None,
+    exclude: Annotated[
+        list[str] | None, Option(metavar="NODE", help="Not this node; repeatable", autocompletion=completion.nodes)
+    ] = None,
+    nodes_at_once: Annotated[str, Option(metavar="N|N%", help="The size of the largest wave")] = "1",
+    ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances, and their pins")] = False,
+    stop_unmovable: Annotated[
+        bool, Option("--stop-unmovable", help="Stop the guests that cannot move, and start them again")
+    ] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan")] = False,
+) -> None:
+    """Empty the hypervisors in waves. Work on each node that is ready, and report it with `done`."""
+    started = cli.api.maintenance.start(
+        labels=pairs(label or [], "--label"),
+        exclude=exclude or [],
+        nodes_at_once=nodes_at_once,
+        ignore_pins=ignore_pins,
+        stop_unmovable=stop_unmovable,
+        dry_run=dry_run,
+    )
+    _print(cli.output, started)
+    if not dry_run:
+        cli.output.text("follow it: fleet maintenance show")
+
+
+@app.command()
+def show(cli: CliContext) -> None:
+    """Show the latest maintenance with its nodes."""
+    _print(cli.output, cli.api.maintenance.get())
+
+
+@app.command()
+def done(cli: CliContext, node: NodeName) -> None:
+    """Report that the work on a ready node has ended. It opens once it has a new sample and its worker answers."""
+    _print(cli.output, cli.api.maintenance.done(node), only=node)
+
+
+@app.command()
+def skip(cli: CliContext, node: NodeName) -> None:
+    """Go on without a node. One that has been ready stays cordoned."""
+    _print(cli.output, cli.api.maintenance.skip(node), only=node)
+    if cli.output.is_human and cli.api.nodes.get(node).scheduling == "cordoned":
+        cli.output.text(f"{node} stays cordoned; to open it, and start the guests that the maintenance stopped:")
+        cli.output.text(f"  fleet node uncordon {node}")
+
+
+@app.command()
+def cancel(cli: CliContext) -> None:
+    """End the maintenance and its drains. Ready nodes stay cordoned until `done`."""
+    _print(cli.output, cli.api.maintenance.cancel())
+
+
+def _print(output: Output, maintenance: Maintenance, only: str | None = None) -> None:
+    if output.is_json:
+        output.json(maintenance.raw)
+        return
+    nodes = [node for node in maintenance.nodes if only in {None, node.node}]
+    nodes.sort(key=lambda node: (node.wave is None, node.wave))
+    guests = [guest | {"node": node.node} for node in nodes for guest in node.unmovable]
+    if guests and output.is_human and only is None:
+        fate = "; the running ones are stopped and started again" if maintenance.stop_unmovable else ""
+        output.text(f"these guests cannot move{fate}:")
+        output.listing(guests, ("node", "namespace", "name", "why"))
+        output.text()
+    output.listing([node.raw for node in nodes], ("node", "wave", "state", "why"))
+    output.text()
+    counts = Counter(node.state.replace("_", " ") for node in maintenance.nodes)
+    if maintenance.state == "planned":
+        waves = max(node.wave or 0 for node in nodes)
+        summary = f"dry run, nothing was changed; waves: {waves}, moves: {maintenance.expected_moves}"
+    else:
+        summary = f"{maintenance.state}; nodes: " + ", ".join(f"{count} {state}" for state, count in counts.items())
+    output.text(f"maintenance: {summary}", style="bold")
+    if maintenance.reason:
+        output.text(maintenance.reason)
+    if counts["ready"]:
+        output.text("after your work on a ready node: fleet maintenance done NODE")

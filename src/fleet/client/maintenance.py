@@ -1,0 +1,42 @@
+"""`client.maintenance`. Only the admin can use it."""
+
+from typing import TypedDict, Unpack
+
+from fleet.client.nodes import PLAN_SECONDS
+from fleet.client.records import Maintenance
+from fleet.client.routes import segment
+from fleet.client.session import Session
+
+
+class MaintenanceOptions(TypedDict, total=False):
+    labels: dict[str, str]
+    exclude: list[str]
+    nodes_at_once: int | str  # a number, or a percentage such as "10%"
+    ignore_pins: bool
+    stop_unmovable: bool
+    dry_run: bool
+
+
+class Maintenances:
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def start(self, **options: Unpack[MaintenanceOptions]) -> Maintenance:
+        """Begin to empty the hypervisors in waves."""
+        return Maintenance.of(self._session.request("POST", "/maintenance", options, timeout=PLAN_SECONDS))
+
+    def get(self) -> Maintenance:
+        """Return the latest maintenance, even if it has ended."""
+        return Maintenance.of(self._session.get("/maintenance"))
+
+    def done(self, node: str) -> Maintenance:
+        """Report that the work on a ready node has ended."""
+        return Maintenance.of(self._session.request("POST", f"/maintenance/nodes/{segment(node)}/done"))
+
+    def skip(self, node: str) -> Maintenance:
+        """Go on without a node. One that has been ready stays cordoned."""
+        return Maintenance.of(self._session.request("POST", f"/maintenance/nodes/{segment(node)}/skip"))
+
+    def cancel(self) -> Maintenance:
+        """Ready nodes stay cordoned until `done`."""
+        return Maintenance.of(self._session.request("POST", "/maintenance/cancel", timeout=PLAN_SECONDS))

@@ -1,0 +1,82 @@
+"""The file of a backup: a ZIP archive, in which each member has a checksum.
+
+`restore.yml` imports this module from the wheel on the Ansible controller, so it may use only the standard library.
+"""
+
+import json
+import os
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import IO, Final
+from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
+
+from fleet.model.errors import FleetError
+
+MANIFEST: Final = "manifest.json"
+ADMIN_KEY: Final = "admin.key"
+DUMP: Final = "fleet.sql"
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    ledger_format: str
+    taken_at: str
+    host: str
+
+
+@contextmanager
+def writing(path: Path, manifest: Manifest, admin_key: bytes) -> Iterator[IO[bytes]]:
+    """Lend the stream for the dump. `path` appears only when the archive is complete, on disk and read back."""
+    draft = path.with_name(f".draft-{manifest.host}")
+    draft.unlink(missing_ok=True)  # left by a run that was killed
+    try:
+        with create_private(draft) as file:
+            with ZipFile(file, "w", ZIP_DEFLATED) as members:
+                members.writestr(MANIFEST, json.dumps(asdict(manifest)))
+                members.writestr(ADMIN_KEY, admin_key)
+                with members.open(DUMP, "w", force_zip64=True) as dump:
+                    yield dump
+            file.flush()
+            os.fsync(file.fileno())
+        check(draft, manifest.ledger_format)
+        draft.rename(path)
+    finally:
+        draft.unlink(missing_ok=True)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
+
+
+def create_private(path: Path) -> IO[bytes]:
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+
+
+def check(path: Path, newest_format: str) -> Manifest:
+    """Read the whole archive. Raises `FleetError` unless a release with `newest_format` can restore it."""
+    try:
+        with ZipFile(path) as members:
+            return _checked_manifest(members, newest_format)
+    except OSError as error:
+        raise FleetError(f"the backup {path} cannot be read: {error.strerror}") from None
+    except (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, TypeError, ValueError) as error:
+        raise FleetError(f"the backup {path} is damaged ({error}); use another copy, or an older backup") from None
+
+
+def _checked_manifest(members: ZipFile, newest_format: str) -> Manifest:
+    fields = json.loads(members.read(MANIFEST))
+    ledger_format = fields["ledger_format"]
+    if ledger_format > newest_format:
+        raise FleetError(
+            f"the backup {members.filename} has ledger format {ledger_format}, and this release knows only up to "
+            f"{newest_format}; restore it with the release that wrote it"
+        )
+    if not {ADMIN_KEY, DUMP} <= set(members.namelist()):
+        raise BadZipFile(f"it lacks {DUMP} or {ADMIN_KEY}")
+    if (damaged := members.testzip()) is not None:
+        raise BadZipFile(f"{damaged} has a wrong checksum")
+    return Manifest(ledger_format, fields["taken_at"], fields["host"])

@@ -1,0 +1,157 @@
+"""The nodes of the latest maintenance. They outlive its task, because a ready node must return even after a cancel.
+
+No state comes twice, so a change that names the state it has read cannot undo another one. These rows are locked after
+nodes and tasks.
+"""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from sqlalchemy import Connection
+
+from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
+from fleet.ledger.nodes import drains, node_rows, samples
+from fleet.ledger.records import events, maintenance_guests, tasks
+from fleet.model.errors import Conflict
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, UNFINISHED, MaintenanceState, Member
+from fleet.model.node import Scheduling
+from fleet.model.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
+
+_AS_READ = "node = :node AND task_id = :task_id AND state = :state"
+LIST = Sql("SELECT * FROM maintenance_nodes WHERE state IN :states ORDER BY node")
+GET = Sql("SELECT * FROM maintenance_nodes WHERE node = :node")
+ABANDONED = Sql("""
+    SELECT m.* FROM maintenance_nodes m JOIN tasks t ON t.id = m.task_id
+    WHERE m.state IN ('waiting', 'draining') AND t.state <> 'running'
+""")
+LOCK = Sql(f"SELECT reopens FROM maintenance_nodes WHERE {_AS_READ} {{for_update}}")
+DELETE_ALL = Sql("DELETE FROM maintenance_nodes")
+INSERT = Insert("""
+    INSERT INTO maintenance_nodes (node, task_id, state, why, unmovable, state_at)
+    VALUES (:node, :task_id, :state, :why, :unmovable, {now})
+""")
+SET_STATE = Sql(f"UPDATE maintenance_nodes SET state = :to, why = :why, state_at = {{now}} WHERE {_AS_READ}")
+SET_WHY = Sql(f"UPDATE maintenance_nodes SET why = :why WHERE {_AS_READ}")
+SET_WAVE = Sql("UPDATE maintenance_nodes SET wave = :wave, drain_id = :drain_id, reopens = :reopens WHERE node = :node")
+KEEP_CORDONED = Sql("UPDATE maintenance_nodes SET reopens = 0 WHERE node = :node")
+SKIP_ALL = Sql("UPDATE maintenance_nodes SET state = 'skipped', why = :why, state_at = {now} WHERE state IN :states")
+NODE_IDS = Sql("SELECT id FROM nodes WHERE name IN :names ORDER BY id")
+# One statement, so that a start which ends meanwhile is seen in one of its halves.
+ACTIVE_GUESTS = Sql("""
+    SELECT i.name FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
+    WHERE c.node_id = :node_id AND (i.state = 'running' OR EXISTS (
+        SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')))
+    ORDER BY i.name
+""")
+
+
+def listing(source: Source, states: Collection[MaintenanceState] = tuple(MaintenanceState)) -> list[Member]:
+    return LIST.load(Member, source, states=states)
+
+
+def get(source: Source, node: str) -> Member | None:
+    return next(iter(GET.load(Member, source, node=node)), None)
+
+
+def in_maintenance(source: Source) -> set[str]:
+    return {member.node for member in listing(source, IN_MAINTENANCE)}
+
+
+def abandoned(source: Source) -> list[Member]:
+    """Return the nodes whose task has ended before they were ready."""
+    return ABANDONED.load(Member, source)
+
+
+def require_all_returned(source: Source) -> None:
+    away = listing(source, IN_WAVE)
+    if away:
+        name = away[0].node
+        remedy = f"use `fleet maintenance done {name}` or `fleet maintenance skip {name}`"
+        raise Conflict(f"node {name} of the last maintenance is still {away[0].state}; {remedy}")
+
+
+def begin(conn: Connection, task: Task, members: Sequence[Member]) -> None:
+    """Store a maintenance in place of the last one."""
+    if tasks.get(conn, task.id):  # the reply to an earlier COMMIT was lost
+        return
+    tasks.insert(conn, task, DEADLINE_SECONDS_MAX)
+    require_all_returned(conn)
+    DELETE_ALL.run(conn)
+    batch = Batch(conn)
+    for member in members:
+        INSERT.into(batch, vars(member), task_id=task.id, unmovable=to_json(member.unmovable))
+    batch.send()
+
+
+def begin_wave(conn: Connection, task: Task, wave: int, planned_drains: Sequence[Task]) -> None:
+    """Close all nodes of a wave at once, so that none receives the guests of another."""
+    for node_id in NODE_IDS.scalars(conn, names=[drain.node for drain in planned_drains]):
+        node_rows.lock(conn, node_id)
+    if not tasks.set_reason(conn, task, f"wave {wave} is under way"):
+        return
+    for planned in planned_drains:
+        if change_state(conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING):
+            drain = drains.begin(conn, replace(planned, by=task.by), DEADLINE_SECONDS)
+            SET_WAVE.run(conn, node=drain.node, wave=wave, drain_id=drain.id, reopens=drain.params["was_enabled"])
+
+
+def change_state(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
+    """False: the node is no longer in the state of `member`."""
+    why = why[: tasks.TEXT_MAX]
+    if not SET_STATE.run(conn, vars(member), to=to, why=why).rowcount:
+        return False
+    payload = {"task": member.task_id, "from": str(member.state), "to": str(to), "wave": member.wave, "why": why}
+    events.record(conn, "node", member.node, "node maintenance changed", payload, by=by)
+    return True
+
+
+def set_why(conn: Connection, member: Member, why: str) -> None:
+    SET_WHY.run(conn, vars(member), why=why[: tasks.TEXT_MAX])
+
+
+def hold_guest(conn: Connection, member: Member, uuid: str) -> bool:
+    """Note a guest that is about to be stopped. False: its node has left the wave."""
+    if LOCK.first(conn, **vars(member)) is None:
+        return False
+    maintenance_guests.add(conn, uuid, member.node)
+    return True
+
+
+def make_ready(conn: Connection, member: Member) -> list[str]:
+    """Declare a cordoned node ready, or return the names of its guests that run or have an unfinished operation."""
+    node_id, scheduling = drains.lock_node(conn, member.node)
+    active = ACTIVE_GUESTS.scalars(conn, node_id=node_id)
+    if not active and scheduling == Scheduling.CORDONED:
+        change_state(conn, member, MaintenanceState.READY)
+    return active
+
+
+def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
+    """Give a node its last state and its former scheduling, and let its stopped guests start."""
+    _, scheduling = drains.lock_node(conn, member.node)
+    row = LOCK.first(conn, **vars(member))
+    if row is None:
+        return False
+    change_state(conn, member, to, why, by)
+    if row["reopens"] and scheduling == Scheduling.CORDONED:
+        samples.write_scheduling(conn, member.node, Scheduling.ENABLED, by)
+    maintenance_guests.release(conn, member.node)
+    return True
+
+
+def note_scheduling(conn: Connection, node: str, scheduling: Scheduling) -> None:
+    """An operator's cordon outlasts the maintenance. Raise Conflict for an uncordon of a node that may go down."""
+    member = get(conn, node)
+    if member is None:
+        return
+    if scheduling is Scheduling.CORDONED:
+        KEEP_CORDONED.run(conn, node=node)
+    elif member.state in IN_MAINTENANCE:
+        remedy = f"let it return after `fleet maintenance done {node}`, or use `fleet maintenance skip {node}` first"
+        raise Conflict(f"node {node} is in maintenance; {remedy}")
+
+
+def discard(conn: Connection, why: str) -> None:
+    """Skip all nodes, without opening one or starting a guest."""
+    SKIP_ALL.run(conn, why=why, states=UNFINISHED)
+    maintenance_guests.forget_all(conn)

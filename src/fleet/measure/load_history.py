@@ -1,0 +1,96 @@
+"""A day of the load of a node and its guests, in files on the node. sf-resources writes them, and the worker reads.
+
+Each file is a ring with one record for each minute of the day: the minute's Unix time, then the figures, with NaN for
+an unknown one. So a file is bounded, a minute costs one small write, and a stale record is known by its time.
+"""
+
+import math
+import os
+import struct
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from statistics import fmean
+from typing import Final
+
+from fleet.measure.load_meter import WINDOW_SECONDS_MAX
+from fleet.measure.sample import NodeSample
+from fleet.model.load import CPU_DIGITS, GuestLoad, NodeLoad
+
+FOLDER: Final = "load-history"  # in BLOBS_PATH; records with other figures need another name
+NODE_FILE: Final = "node"  # the others are named by uuid
+MINUTE: Final = 60
+TEN_MINUTES: Final = 600
+HOUR: Final = 3600
+DAY: Final = 86_400
+
+Figures = Sequence[float | None]
+
+
+class LoadHistory:
+    def __init__(self, blobs_path: str, node: str, clock: Callable[[], float] = time.time) -> None:
+        self._folder = Path(blobs_path, FOLDER, node)
+        self._clock = clock
+        self._recorded_at = -math.inf
+
+    def record(self, sample: NodeSample) -> None:
+        """Give its figures to each minute whose middle has passed since the last sample, and forget departed guests."""
+        now = self._clock()
+        since = self._recorded_at if now - self._recorded_at <= WINDOW_SECONDS_MAX else now
+        self._recorded_at = now
+        self._folder.mkdir(parents=True, exist_ok=True)
+        if "domains" not in sample.failed:
+            kept = {NODE_FILE, *(domain.uuid for domain in sample.domains)}
+            for file in self._folder.iterdir():
+                if file.name not in kept:
+                    file.unlink()
+        for minute in range(round(since / MINUTE), round(now / MINUTE)):
+            _write(self._folder / NODE_FILE, minute * MINUTE, NodeLoad.of(sample.metrics))
+            for uuid, load in sample.guest_loads.items():
+                _write(self._folder / uuid, minute * MINUTE, load)
+
+    def of_guest(self, uuid: str) -> dict[str, list[Figures]]:
+        """Each point is the start of its period, followed by a `GuestLoad`. Periods without a record are left out."""
+        try:
+            content = (self._folder / uuid).read_bytes()
+        except FileNotFoundError:
+            content = b""
+        layout = _layout(len(GuestLoad._fields))
+        whole_bytes = len(content) - len(content) % layout.size  # a full disk can cut the last record
+        now = self._clock()
+        records = [record for record in layout.iter_unpack(content[:whole_bytes]) if now - DAY < record[0] <= now]
+        last_hour = [record for record in records if record[0] > now - HOUR - MINUTE]
+        return {
+            "minutes": _means(last_hour, MINUTE)[-HOUR // MINUTE :],
+            "ten_minutes": _means(records, TEN_MINUTES)[-DAY // TEN_MINUTES :],
+        }
+
+
+def _layout(figures: int) -> struct.Struct:
+    return struct.Struct(f"<q{figures}d")
+
+
+def _write(file: Path, start: int, figures: Figures) -> None:
+    record = _layout(len(figures)).pack(start, *(math.nan if figure is None else figure for figure in figures))
+    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        os.pwrite(descriptor, record, start % DAY // MINUTE * len(record))
+    finally:
+        os.close(descriptor)
+
+
+def _means(records: Sequence[Sequence[float]], seconds: int) -> list[Figures]:
+    periods = defaultdict(list)
+    for start, *figures in records:
+        periods[start - start % seconds].append(figures)
+    points: list[Figures] = []
+    for start, rows in sorted(periods.items()):
+        cpu_use, cpu_wait, *amounts = zip(*rows, strict=True)
+        points.append([start, _mean(cpu_use, CPU_DIGITS), _mean(cpu_wait, CPU_DIGITS), *map(_mean, amounts)])
+    return points
+
+
+def _mean(figures: Sequence[float], digits: int | None = None) -> float | None:
+    known = [figure for figure in figures if math.isfinite(figure)]
+    return round(fmean(known), digits) if known else None

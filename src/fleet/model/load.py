@@ -1,0 +1,57 @@
+"""What guests use and wait for, and how hard their node is pressed. None means that the host cannot give a figure.
+
+Rates are means over about a minute. CPU figures count threads: 1.5 is one and a half seconds in each second.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple, Self
+
+from fleet.model.figures import real_or_none
+
+CPU_DIGITS: Final = 3
+
+
+class GuestCounters(NamedTuple):
+    """Totals by vCPU, disk or interface. A device for which the host has no counter is absent."""
+
+    run: int  # changes when the guest gets a new process, whose counters begin anew
+    cpu_ns: Mapping[str, int]
+    wait_ns: Mapping[str, int]
+    read_bytes: Mapping[str, int]
+    written_bytes: Mapping[str, int]
+    received_bytes: Mapping[str, int]
+    sent_bytes: Mapping[str, int]
+
+
+class GuestLoad(NamedTuple):
+    """It is sent and stored as a JSON array, so new figures go to the end."""
+
+    cpu_use: float | None = None
+    cpu_wait: float | None = None  # of all its vCPUs in the host's run queues; the guest sees it as steal time
+    memory_mb: int | None = None  # resident on the host
+    disk_read_bytes_per_second: int | None = None
+    disk_write_bytes_per_second: int | None = None
+    network_in_bytes_per_second: int | None = None
+    network_out_bytes_per_second: int | None = None
+
+
+class NodeLoad(NamedTuple):
+    """Each field is a metric of the node's sample. CPU figures leave out dedicated cores and their guests."""
+
+    cpu_capacity: float | None = None  # the threads on which its guests may run
+    cpu_busy: float | None = None  # how many of them are in use, by guests or anything else
+    guests_cpu_use: float | None = None
+    guests_cpu_wait: float | None = None
+    pressure_cpu: float | None = None  # the kernel's PSI: the fraction of time in which some task stalled
+    pressure_memory: float | None = None
+    pressure_io: float | None = None
+    swap_in_bytes_per_second: float | None = None
+    oom_kills: float | None = None  # since the host booted
+
+    @classmethod
+    def of(cls, metrics: Mapping[str, Any]) -> Self:
+        figures = (real_or_none(metrics.get(name)) for name in cls._fields)
+        return cls(*(None if figure is None else float(figure) for figure in figures))
+
+    def as_metrics(self) -> dict[str, float]:
+        return {name: figure for name, figure in self._asdict().items() if figure is not None}

@@ -1,0 +1,63 @@
+"""A maintenance empties nodes in waves, so that an operator's tool can work on them.
+
+| state of a node | meaning                                                     | next                        |
+|-----------------|-------------------------------------------------------------|-----------------------------|
+| waiting         | It is in no wave yet.                                       | draining, left_out, skipped |
+| draining        | Its guests move away, or stop.                              | ready, left_out, skipped    |
+| ready           | Its worker has confirmed that no domain runs.               | returning, skipped          |
+| returning       | The tool has called `done`; sample and worker are awaited.  | finished, skipped           |
+| finished        | It has its former scheduling, and its stopped guests start. |                             |
+| left_out        | It has a guest that can neither move nor be stopped.        |                             |
+| skipped         | The operator has taken it out.                              |                             |
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any, Final
+
+from fleet.model.task import Task
+
+
+class MaintenanceState(StrEnum):
+    WAITING = "waiting"
+    DRAINING = "draining"
+    READY = "ready"
+    RETURNING = "returning"
+    FINISHED = "finished"
+    LEFT_OUT = "left_out"
+    SKIPPED = "skipped"
+
+
+# Such a node may be down on purpose. One that still drains has guests, so its loss is an outage.
+IN_MAINTENANCE: Final = (MaintenanceState.READY, MaintenanceState.RETURNING)
+IN_WAVE: Final = (MaintenanceState.DRAINING, *IN_MAINTENANCE)
+UNFINISHED: Final = (MaintenanceState.WAITING, *IN_WAVE)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Member:
+    """A node of a maintenance."""
+
+    node: str
+    task_id: str = ""
+    state: MaintenanceState = MaintenanceState.WAITING
+    why: str = ""  # what it waits for, or why it was left out or skipped
+    wave: int | None = None
+    drain_id: str | None = None
+    unmovable: Sequence[Mapping[str, Any]] = ()  # its guests that could not move at the start
+    state_at_us: int = 0
+
+
+@dataclass(frozen=True)
+class Maintenance:
+    task: Task
+    members: Sequence[Member]
+    expected_moves: int | None = None  # only in a dry run
+
+
+def wave_size(nodes_at_once: int | str, node_count: int) -> int:
+    """A text is a percentage, such as `10%`."""
+    if isinstance(nodes_at_once, int):
+        return nodes_at_once
+    return max(1, node_count * int(nodes_at_once.removesuffix("%")) // 100)

@@ -1,0 +1,249 @@
+"""The waves of a maintenance: which nodes are emptied together, and where each of their guests goes.
+
+A wave grows node by node, the emptiest first. A node joins if all its guests find a place after those of the earlier
+nodes, so the drains of a wave do not count on the same room. The search is greedy, and can miss a very tight packing.
+"""
+
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import numpy as np
+
+from fleet.model.node import Scheduling
+from fleet.model.request import PlacementRequest, Reason
+from fleet.placement.columns import CORDONED, LEDGER_AT, SCHEDULINGS, Mask
+from fleet.placement.explain.explanation import amounts_text
+from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
+from fleet.placement.moves.groups import find_groups
+from fleet.placement.moves.layout import Layout
+from fleet.placement.pipeline import walk_stages
+from fleet.placement.stage import all_stages
+from fleet.placement.stages import failure_reserve
+from fleet.placement.trace import DecisionTrace
+
+REFUSALS_MAX: Final = 20  # a wave that has a node stops growing after so many others could not join
+# These stages drop a node for what it is, or for its guests' tags. Waiting for room does not help against them.
+LASTING_STAGES: Final = frozenset(
+    {"arch", "backend", "cpu_features", "cpu_max_per_instance", "features", "image", "labels", "networks", "region"}
+    | {"affinity_constraints", "neighbour_rules", "placement_rules"}
+)
+
+Unit = Sequence[int]
+"""The guests of one node that require each other, or a single guest."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wave:
+    nodes: list[str] = field(default_factory=list)
+    destinations: dict[str, str] = field(default_factory=dict)  # by uuid
+    blocked: dict[str, str] = field(default_factory=dict)  # why a node that was tried could not join
+    preferred: list[str] = field(default_factory=list)  # the nodes that a guest need not leave again
+
+
+class Waves:
+    """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid."""
+
+    def __init__(
+        self, layout: Layout, names: Mapping[str, str], staying: Mapping[str, str], *, ignore_pins: bool = False
+    ) -> None:
+        self._layout = layout
+        self._nodes = layout.nodes
+        self._names = names
+        self._staying = dict(staying)
+        self._ignore_pins = ignore_pins
+        self._uuids = [resident.record.uuid for resident in layout.residents]
+        self._index = {uuid: guest for guest, uuid in enumerate(self._uuids)}
+        self._examined: set[str] = set()
+        self._roomy_shapes: set[Hashable] = set()
+
+    def unmovable(self, node: str) -> dict[str, str]:
+        """Return the node's guests that would not move even if the others had more room, each with the reason."""
+        at = self._nodes.index[node]
+        if node not in self._examined:
+            self._examined.add(node)
+            for unit in self._units(at):
+                why = self._lasting_obstacle(unit)
+                if why:
+                    self._staying |= {self._uuids[guest]: why for guest in unit}
+        uuids = (self._uuids[guest] for guest in self._guests(at))
+        return {uuid: self._staying[uuid] for uuid in uuids if uuid in self._staying}
+
+    def next(self, waiting: Collection[str], size: int) -> Wave:
+        """Plan a wave of at most `size` nodes. Afterwards, the layout is as when they have returned."""
+        for node in set(waiting) - self._examined:
+            self.unmovable(node)
+        frame = self._layout.frame
+        names = self._nodes.names
+        used_mb = frame.used[1].tolist()
+        order = sorted((self._nodes.index[node] for node in waiting), key=lambda at: (used_mb[at], names[at]))
+        pressed = frame.mask([]) if self._nodes.pressed is None else self._nodes.pressed
+        finished = ~frame.mask(order) & ~pressed
+        later = ~frame.mask(order[:size])
+        closed = frame.mask([])
+        receiving = frame.mask([])
+        wave = Wave(preferred=self._named(finished))
+        for at in order:
+            if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):
+                break
+            if receiving[at]:
+                continue
+            closed[at] = True
+            guests = self._guests(at)
+            calm = ~closed & ~pressed
+            # A node that receives a guest cannot join, so the wave's other candidates come late.
+            tiers = [finished, (later | receiving) & calm, calm, ~closed]
+            why = self._why_not_now(at) or self._empty(at, tiers) or self._reserve_problem(closed)
+            moved = [guest for guest in guests if self._layout.home[guest] != at]
+            if why:
+                for guest in moved:
+                    self._layout.undo(guest)
+                closed[at] = False
+                wave.blocked[names[at]] = why
+                continue
+            wave.nodes.append(names[at])
+            wave.destinations.update({self._uuids[guest]: names[self._layout.home[guest]] for guest in moved})
+            receiving[self._layout.home[moved]] = True
+        self._layout.settle()
+        return wave
+
+    def all(self, waiting: Collection[str], size: int) -> Iterator[Wave]:
+        """Yield the waves until no node waits. If some can never go, the last wave has no nodes."""
+        remaining = set(waiting)
+        while remaining:
+            wave = self.next(remaining, size)
+            yield wave
+            if not wave.nodes:
+                return
+            remaining.difference_update(wave.nodes)
+
+    def _named(self, nodes: Mask) -> list[str]:
+        return [self._nodes.names[at] for at in np.flatnonzero(nodes).tolist()]
+
+    def _guests(self, at: int) -> list[int]:
+        return [int(guest) for guest in np.flatnonzero(self._layout.home == at)]
+
+    def _units(self, at: int) -> list[Unit]:
+        """Return the guests that leave a node. Those with rules come first, and then the largest."""
+        leaving = [guest for guest in self._guests(at) if self._uuids[guest] not in self._staying]
+        leaving.sort(key=lambda guest: (-self._layout.sizes[guest, 1], -self._layout.sizes[guest, 0]))
+        requests = {self._uuids[guest]: self._request(guest) for guest in leaving if not self._is_plain(guest)}
+        groups = find_groups(requests, self._layout.start.config)
+        units: list[Unit] = [[self._index[uuid] for uuid in group] for group in groups]
+        return units + [[guest] for guest in leaving if self._uuids[guest] not in requests]
+
+    def _is_plain(self, guest: int) -> bool:
+        """Whether its shape alone decides where it may go."""
+        resident = self._layout.residents[guest]
+        if resident.request.placement_rules or resident.request.affinity_spec or resident.broken_pin:
+            return False
+        return not (resident.record.tags and self._layout.neighbourhood.watchers(resident.record))
+
+    def _why_not_now(self, at: int) -> str | None:
+        layout = self._layout
+        if not layout.start.responding()[at]:
+            return "it does not respond"
+        if layout.start.counter("scheduling")[at] == SCHEDULINGS.index(Scheduling.DRAINING):
+            return "it is being drained already"
+        for guest in layout.migrating:
+            if self._nodes.names[at] in layout.residents[guest].record.nodes():
+                return f"instance {self._names[self._uuids[guest]]} is migrating from or to it"
+        return None
+
+    def _empty(self, at: int, tiers: Sequence[Mask]) -> str | None:
+        """Move each unit to the first tier of nodes that takes it, or return why one finds no place."""
+        for unit in self._units(at):
+            places = self._plain_place(unit[0], tiers) or self._search(unit, tiers)
+            if isinstance(places, Stuck):
+                return self._in_words(places)
+            for uuid, node in places.items():
+                self._layout.move(self._index[uuid], self._nodes.index[node])
+        return None
+
+    def _plain_place(self, guest: int, tiers: Sequence[Mask]) -> Places | None:
+        """Take the node with the most free memory. Whole decisions for all guests of a fleet would take minutes."""
+        if not self._is_plain(guest):
+            return None
+        frame = self._layout.frame
+        fitting = self._layout.fitting(guest, frame)
+        for tier in tiers:
+            nodes = np.flatnonzero(fitting & tier)
+            if len(nodes):
+                best = nodes[frame.headroom_memory[nodes].argmax()]
+                return {self._uuids[guest]: self._nodes.names[best]}
+        return None
+
+    def _search(self, unit: Unit, tiers: Sequence[Mask]) -> Places | Stuck:
+        """Find places that keep the unit's constraints, and those of the guests that rely on it."""
+        layout = self._layout
+        departed = [replace(layout.residents[guest].record, node=None) for guest in unit]
+        relying = {self._index[broken.instance] for broken in layout.neighbourhood.newly_broken(*departed)}
+        fixed = [self._member(guest) for guest in sorted(relying)]
+        members = [self._member(guest) for guest in unit]
+        for tier in tiers:
+            nodes = self._named(tier & self._reachable(unit))
+            result = plan_group(layout.frame, [self._among(member, nodes) for member in members], fixed, seed=unit[0])
+            if not isinstance(result, Stuck):
+                break
+        return result
+
+    def _request(self, guest: int) -> PlacementRequest:
+        resident = self._layout.residents[guest]
+        own = {"instance": resident.record.uuid, "tags": resident.record.tags, "reason": Reason.MIGRATE}
+        return resident.request.model_copy(update=own)
+
+    def _member(self, guest: int) -> Member:
+        layout = self._layout
+        watchers = layout.neighbourhood.watchers(layout.residents[guest].record)
+        seen = {guest, *(self._index[watcher.uuid] for watcher in watchers)}
+        requests = {id(layout.residents[other].request): layout.residents[other].request for other in seen}
+        seen.update(*map(layout.neighbours, requests.values()))
+        return Member(self._uuids[guest], self._request(guest), layout.with_neighbours(layout.start, seen).instances)
+
+    def _among(self, member: Member, nodes: Sequence[str]) -> Member:
+        pin = self._layout.residents[self._index[member.uuid]].broken_pin
+        if pin and not self._ignore_pins:
+            nodes = [pin] if pin in nodes else []
+        return replace(member, request=member.request.model_copy(update={"destinations": nodes}))
+
+    def _lasting_obstacle(self, unit: Unit) -> str | None:
+        layout = self._layout
+        if self._is_plain(unit[0]):
+            shape = layout.shape(unit[0])
+            if shape in self._roomy_shapes or np.count_nonzero(layout.fitting(unit[0], layout.frame)) > 1:
+                self._roomy_shapes.add(shape)
+                return None
+        result = self._search(unit, [self._reachable(unit)])
+        if not isinstance(result, Stuck):
+            return None
+        if result.refusal is None:
+            return self._in_words(result) if result.broken_for in self._staying else None
+        trace = result.refusal.evidence
+        assert isinstance(trace, DecisionTrace)
+        lasting = [stage for stage in all_stages() if stage.name in LASTING_STAGES]
+        suitable = walk_stages(lasting, trace.query, trace.frame, explain=False).left & self._reachable(unit)
+        return None if suitable.any() else self._in_words(result)
+
+    def _reachable(self, unit: Unit) -> Mask:
+        home = self._layout.home[unit[0]]
+        reachable: Mask = self._layout.group == self._layout.group[home]
+        reachable[home] = False
+        return reachable
+
+    def _in_words(self, stuck: Stuck) -> str:
+        name = self._names[stuck.uuid]
+        if stuck.refusal is not None:
+            return f"no other node can take {name}: {stuck.refusal.summary}"
+        return f"no node with room for {name} keeps the constraints of {self._names[stuck.broken_for or stuck.uuid]}"
+
+    def _reserve_problem(self, closed: Mask) -> str | None:
+        """A reserve that is short already holds back only a node without which it would be shorter."""
+        if self._layout.start.config.survive != "node":
+            return None
+        frame = self._layout.frame
+        ledger = frame.ledger.copy()
+        ledger[LEDGER_AT["scheduling"], closed] = CORDONED
+        before = failure_reserve.headroom(self._layout.start)
+        after = failure_reserve.headroom(replace(frame, ledger=ledger))
+        lacking = {name: -left for name, left in after.items() if left < min(0, before.get(name, 0))}
+        return f"without it, the failure reserve (SURVIVE=node) would lack {amounts_text(lacking)}" if lacking else None

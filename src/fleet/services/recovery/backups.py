@@ -1,0 +1,59 @@
+"""Takes a backup of the ledger, and loads one."""
+
+import os
+from datetime import datetime
+from pathlib import Path
+from zipfile import ZipFile
+
+from fleet.ledger.backup import archive, dump, history
+from fleet.ledger.db import migrate
+from fleet.ledger.db.database import Database
+from fleet.model.errors import FleetError
+
+
+def take(db: Database, folder: Path, *, admin_key_file: Path, host: str, now: datetime, keep: int) -> Path:
+    """Write an archive, and only then remove old ones. `now` is in UTC."""
+    # A change of the schema would break the dump's snapshot. The lock also keeps two backups apart.
+    with migrate.migration_lock(db):
+        ledger_format = migrate.current(db)
+        ledger_id = history.ledger_id(db) if ledger_format else None
+        if ledger_format is None or ledger_id is None:
+            raise FleetError("the ledger is empty, so there is nothing to back up; start sf-api, or restore a backup")
+        # Each ledger has its own series, so that a new, empty one never displaces the archives of a lost one.
+        series = f"fleet-{host}-{ledger_id}"
+        path = folder / f"{series}-{now:%Y%m%dT%H%M%SZ}.zip"
+        manifest = archive.Manifest(ledger_format, f"{now:%Y-%m-%dT%H:%M:%SZ}", host)
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with archive.writing(path, manifest, admin_key_file.read_bytes()) as stream:
+                dump.write(db, stream)
+            # The new archive stays even if the clock was set back.
+            others = sorted(set(folder.glob(f"{series}-*Z.zip")) - {path}, reverse=True)
+            for old in others[keep - 1 :]:
+                old.unlink()
+        except OSError as error:
+            raise FleetError(f"the backup to {folder} failed: {error}") from None
+    history.record_success(db, host, str(path))
+    return path
+
+
+def load(db: Database, path: Path, admin_key_file: Path) -> archive.Manifest:
+    """Replace the database, and bring it to this release's format. After an interruption, load it again."""
+    manifest = archive.check(path, migrate.head())
+    with ZipFile(path) as members:
+        if not admin_key_file.exists():  # a host's own key may have replaced one that leaked
+            _write_admin_key(admin_key_file, members.read(archive.ADMIN_KEY))
+        with migrate.migration_lock(db), members.open(archive.DUMP) as stream:
+            dump.load(db, stream)
+    migrate.migrate(db)
+    return manifest
+
+
+def _write_admin_key(path: Path, key: bytes) -> None:
+    try:
+        folder = path.parent.stat()
+        with archive.create_private(path) as file:
+            file.write(key)
+            os.fchown(file.fileno(), folder.st_uid, folder.st_gid)  # the API must be able to read it
+    except OSError as error:
+        raise FleetError(f"cannot write the admin key file {path}: {error.strerror}; check ADMIN_KEY_FILE") from None

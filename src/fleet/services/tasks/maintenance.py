@@ -1,0 +1,206 @@
+"""A maintenance: the operator's requests, and the task that begins each wave.
+
+`maintenance_wave.py` takes the nodes of a wave from their drains to their return.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+from functools import partial
+from typing import Final
+
+from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import instances, tasks
+from fleet.model.errors import Conflict, NodeNotFound, NotFound
+from fleet.model.labels import selector_text
+from fleet.model.maintenance import IN_WAVE, Maintenance, MaintenanceState, Member, wave_size
+from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.task import Task, TaskKind, TaskState
+from fleet.services.base.context import Context
+from fleet.services.base.similar_names import similar_nodes
+from fleet.services.tasks import maintenance_wave, steps
+from fleet.services.tasks.maintenance_plan import Planner, Unmovable
+
+PLAN_AGAIN_SECONDS: Final = 15  # while no node can go; a plan reads the whole fleet
+NODES_PER_READ: Final = 500
+
+
+def start(
+    ctx: Context,
+    *,
+    labels: Mapping[str, str] | None = None,
+    exclude: Collection[str] = (),
+    nodes_at_once: int | str = 1,
+    ignore_pins: bool = False,
+    stop_unmovable: bool = False,
+    dry_run: bool = False,
+    by: str = "",
+) -> Maintenance:
+    tasks.require_none_running(ctx.database, TaskKind.MAINTENANCE)
+    maintenance_nodes.require_all_returned(ctx.database)
+    nodes = _selected(ctx, labels or {}, exclude)
+    options = {
+        "nodes_at_once": wave_size(nodes_at_once, len(nodes)),
+        "ignore_pins": ignore_pins,
+        "stop_unmovable": stop_unmovable,
+    }
+    task = Task(kind=TaskKind.MAINTENANCE, details=options, by=by)
+    planner = Planner(ctx, ignore_pins=ignore_pins)
+    unmovable = _by_node(planner.unmovable(node.name for node in nodes))
+    members = []
+    for node in nodes:
+        guests = unmovable[node.name]
+        member = Member(node=node.name, unmovable=[asdict(guest) for guest in guests])
+        why = "it has no worker" if node.backend in WITHOUT_DRIVER else _why_left_out(ctx, task, guests)
+        members.append(replace(member, state=MaintenanceState.LEFT_OUT, why=why) if why else member)
+    if dry_run:
+        return _forecast(planner, task, members)
+    new = replace(task, id=ctx.new_uuid())
+    ctx.database.unit(lambda conn: maintenance_nodes.begin(conn, new, members))
+    return latest(ctx)
+
+
+def latest(ctx: Context) -> Maintenance:
+    for task in tasks.listing(ctx.database, 1, kind=TaskKind.MAINTENANCE):
+        return Maintenance(task, maintenance_nodes.listing(ctx.database))  # an ended task has its nodes' last states
+    raise NotFound("no maintenance has been started; `fleet maintenance start --dry-run` plans one")
+
+
+def done(ctx: Context, node: str, *, by: str = "") -> None:
+    """Report that the work on a ready node has ended. This is safe to repeat."""
+    member = _member(ctx, node)
+    if member.state is MaintenanceState.READY:
+        ctx.database.unit(partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.RETURNING, by=by))
+        member = _member(ctx, node)
+    if member.state is MaintenanceState.SKIPPED:
+        raise Conflict(f"node {node} is not ready: it was skipped; if it is cordoned, `fleet node uncordon` opens it")
+    if member.state not in {MaintenanceState.RETURNING, MaintenanceState.FINISHED}:
+        raise Conflict(f"node {node} is not ready: it is {member.state}; see `fleet maintenance show`")
+
+
+def skip(ctx: Context, node: str, *, by: str = "") -> None:
+    """Go on without a node. This is safe to repeat."""
+    for _ in MaintenanceState:  # a try fails only if the node has reached a later state
+        member = _member(ctx, node)
+        if member.state is MaintenanceState.FINISHED:
+            raise Conflict(f"node {node} cannot be skipped, because it has finished")
+        if member.state in {MaintenanceState.SKIPPED, MaintenanceState.LEFT_OUT}:
+            return
+        maintenance_wave.skip(ctx, member, "an operator skipped it", by)
+
+
+def cancel(ctx: Context, *, by: str = "") -> None:
+    steps.cancel(ctx, latest(ctx).task.id, by=by)
+    maintenance_wave.skip_abandoned(ctx, by)
+
+
+def step(ctx: Context, task: Task) -> None:
+    """Begin the next wave once the last one is over, or end the task."""
+    if task.overdue:
+        steps.finish(ctx, task, TaskState.FAILED, "the deadline passed; start a new maintenance for the other nodes")
+        return
+    if maintenance_nodes.listing(ctx.database, IN_WAVE):
+        return
+    members = maintenance_nodes.listing(ctx.database)
+    waiting = [member for member in members if member.state is MaintenanceState.WAITING]
+    if not waiting:
+        steps.finish(ctx, task, TaskState.DONE, _summary(members))
+    elif task.read_at >= task.params.get("plan_at", 0):
+        _begin_wave(ctx, task, waiting, number=1 + max(member.wave or 0 for member in members))
+
+
+def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int) -> None:
+    db = ctx.database
+    planner = Planner(ctx, ignore_pins=task.details["ignore_pins"])
+    unmovable = _by_node(planner.unmovable(member.node for member in waiting))
+    registered = node_names.ids(db)
+    candidates = {}
+    for member in waiting:
+        why = _why_left_out(ctx, task, unmovable[member.node])
+        if member.node not in registered:
+            maintenance_wave.skip(ctx, member, "it was removed")
+        elif why:
+            db.unit(partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why))
+        else:
+            candidates[member.node] = member
+    if not candidates:
+        return
+    wave = planner.next_wave(list(candidates), task.details["nodes_at_once"])
+    for node, member in candidates.items():
+        maintenance_wave.explain(ctx, member, wave.blocked.get(node, ""))
+    if wave.nodes:
+        drains = [replace(planner.drain_of(wave, node), id=ctx.new_uuid()) for node in wave.nodes]
+        with suppress(Conflict, NodeNotFound):  # an operator has just drained or removed one; the next step plans again
+            db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains))
+    else:
+        db.unit(lambda conn: tasks.set_reason(conn, task, f"no node can go: {_obstacles(wave.blocked)}"))
+        steps.save(ctx, task, params={"plan_at": task.read_at + PLAN_AGAIN_SECONDS * 1_000_000})
+
+
+def _selected(ctx: Context, labels: Mapping[str, str], exclude: Collection[str]) -> list[NodeView]:
+    if unknown := sorted(set(exclude) - node_names.ids(ctx.database).keys()):
+        raise NodeNotFound(f"no node is named {unknown[0]!r}", nearest=similar_nodes(ctx.database, unknown[0]))
+    selected = []
+    after = ""
+    while page := node_registry.listing(ctx.database, NODES_PER_READ, after):
+        hypervisors = [node for node in page if node.metrics.get("is_hypervisor", True)]
+        selected += [node for node in hypervisors if labels.items() <= node.labels.items() and node.name not in exclude]
+        after = page[-1].name
+    if not selected:
+        which = f" with the labels {selector_text(labels)}" if labels else ""
+        raise Conflict(f"there is no hypervisor{which} to maintain; see `fleet node list`")
+    return selected
+
+
+def _by_node(guests: Sequence[Unmovable]) -> defaultdict[str, list[Unmovable]]:
+    by_node = defaultdict(list)
+    for guest in guests:
+        by_node[guest.node].append(guest)
+    return by_node
+
+
+def _why_left_out(ctx: Context, task: Task, unmovable: Sequence[Unmovable]) -> str | None:
+    active = [guest for guest in unmovable if not guest.is_off]
+    if not active:
+        return None
+    for instance in instances.listing(ctx.database, None, len(active), uuids=[guest.uuid for guest in active]):
+        if instance.external:
+            return f"instance {instance.name} is external, so fleet can neither move nor stop it"
+    if task.details["stop_unmovable"]:
+        return None
+    return maintenance_wave.needs_consent([guest.name for guest in active])
+
+
+def _forecast(planner: Planner, task: Task, members: Sequence[Member]) -> Maintenance:
+    by_node = {member.node: member for member in members}
+    waiting = [member.node for member in members if member.state is MaintenanceState.WAITING]
+    waves = planner.forecast(waiting, task.details["nodes_at_once"])
+    for number, wave in enumerate(waves, 1):
+        by_node |= {node: replace(by_node[node], wave=number) for node in wave.nodes}
+        if not wave.nodes:
+            by_node |= {node: replace(by_node[node], why=why) for node, why in wave.blocked.items()}
+            task = replace(task, reason=f"these nodes cannot go: {_obstacles(wave.blocked)}")
+    return Maintenance(task, list(by_node.values()), sum(len(wave.destinations) for wave in waves))
+
+
+def _obstacles(blocked: Mapping[str, str]) -> str:
+    return steps.listed([f"{node} ({why})" for node, why in blocked.items()])
+
+
+def _member(ctx: Context, node: str) -> Member:
+    member = maintenance_nodes.get(ctx.database, node)
+    if member is None:
+        raise NotFound(f"node {node} is not part of a maintenance; see `fleet maintenance show`")
+    return member
+
+
+def _summary(members: Sequence[Member]) -> str:
+    finished = [member for member in members if member.state is MaintenanceState.FINISHED]
+    parts = [f"{len(finished)} of {len(members)} nodes finished"]
+    for state in (MaintenanceState.LEFT_OUT, MaintenanceState.SKIPPED):
+        names = [member.node for member in members if member.state is state]
+        if names:
+            parts.append(f"{state.replace('_', ' ')}: {steps.listed(names)}")
+    return "; ".join([*parts, "`fleet rebalance` shows the moves that even out the nodes"])

@@ -1,0 +1,105 @@
+"""Planning a maintenance on the fleet as the ledger has it: who cannot move, the waves, and their drains."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from fleet.ledger.db.row_by_row import chunks
+from fleet.ledger.nodes import drains
+from fleet.ledger.records import instances
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.errors import Conflict
+from fleet.model.lifecycle import InstanceState
+from fleet.model.task import PARALLEL, Task, TaskKind
+from fleet.placement.moves.waves import Wave, Waves
+from fleet.services.base.context import Context
+from fleet.services.operations.migration_destinations import allowed_destinations
+from fleet.services.scheduling.reschedule import PLACEABLE
+from fleet.services.tasks import steps
+from fleet.services.tasks.planned_moves import INSTANCES_PER_READ, Survey
+
+
+@dataclass(frozen=True, slots=True)
+class Unmovable:
+    uuid: str
+    name: str
+    namespace: str
+    node: str
+    why: str
+    is_off: bool
+
+
+class Planner:
+    """Reads the whole fleet once, and writes nothing. Each wave that it plans follows the ones before."""
+
+    def __init__(self, ctx: Context, *, ignore_pins: bool = False) -> None:
+        self._ctx = ctx
+        self._ignore_pins = ignore_pins
+        ctx.snapshots.refresh()
+        survey = Survey(ctx, ctx.snapshots.peek().frame)
+        layout = survey.layout
+        self._nodes = layout.nodes
+        # A drain moves some that a rebalance leaves alone, such as the busy ones.
+        doubtful = set(survey.staying)
+        group_sizes = Counter(survey.groups.values())
+        alone = {node for node, group in survey.groups.items() if group_sizes[group] == 1}
+        doubtful |= {guest.record.uuid for guest in layout.residents if guest.broken_pin or guest.record.node in alone}
+        reasons = {instance.uuid: self._why_unmovable(instance) for instance in self._read(doubtful)}
+        staying = {uuid: why for uuid, why in reasons.items() if why}
+        names = {uuid: fields["name"] for uuid, fields in survey.names.items()}
+        self._waves = Waves(layout, names, staying, ignore_pins=ignore_pins)
+
+    def unmovable(self, nodes: Iterable[str]) -> list[Unmovable]:
+        reasons = {uuid: why for node in self._known(nodes) for uuid, why in self._waves.unmovable(node).items()}
+        found = [
+            Unmovable(guest.uuid, guest.name, guest.namespace, guest.node or "", reasons[guest.uuid], guest.is_off)
+            for guest in self._read(reasons)
+        ]
+        return sorted(found, key=lambda guest: (guest.node, guest.namespace, guest.name))
+
+    def next_wave(self, waiting: Sequence[str], size: int) -> Wave:
+        """Unmovable guests stay, and hold back no node."""
+        wave = self._waves.next(self._known(waiting), size)
+        wave.blocked.update({node: "it was removed" for node in waiting if node not in self._nodes.index})
+        return wave
+
+    def forecast(self, waiting: Sequence[str], size: int) -> list[Wave]:
+        return list(self._waves.all(self._known(waiting), size))
+
+    def drain_of(self, wave: Wave, node: str) -> Task:
+        """Return the drain of one of the wave's nodes, ready to be stored. It leaves the unmovable guests alone."""
+        staying = self._waves.unmovable(node)
+        details = {
+            "destinations": wave.preferred or None,
+            "any": True,
+            "parallel": PARALLEL,
+            "ignore_pins": self._ignore_pins,
+            "staying": sorted(staying),
+        }
+        task = Task(kind=TaskKind.DRAIN, node=node, details=details)
+        residents = drains.leaving(self._ctx.database, self._nodes.node_ids[self._nodes.index[node]], task)
+        moves = []
+        for move in steps.new_moves(task, residents):
+            destination = wave.destinations.get(move.instance_uuid)
+            moves.append(replace(move, destination=destination, details={"planned": destination}))
+        return replace(task, moves=tuple(moves))
+
+    def _known(self, nodes: Iterable[str]) -> list[str]:
+        return [node for node in nodes if node in self._nodes.index]
+
+    def _read(self, uuids: Collection[str]) -> Iterator[InstanceView]:
+        for chunk in chunks(sorted(uuids), INSTANCES_PER_READ):
+            yield from instances.listing(self._ctx.database, None, len(chunk), uuids=chunk)
+
+    def _why_unmovable(self, instance: InstanceView) -> str | None:
+        if instance.is_on_pin and not self._ignore_pins:
+            return f"the instance is pinned to node {instance.pin}; --ignore-pins moves it and its pin"
+        try:
+            allowed_destinations(self._ctx, instance.without_pin() if self._ignore_pins else instance, None, None)
+        except Conflict as error:
+            return error.detail
+        if instance.request.get("gpus"):
+            return "the instance has GPUs, and stays on its node while it is stopped"
+        if instance.state not in {*PLACEABLE, InstanceState.CREATING, InstanceState.DELETING}:
+            return f"the instance is in state {instance.state}"
+        return None

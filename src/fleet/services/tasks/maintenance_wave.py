@@ -1,0 +1,135 @@
+"""Takes the nodes of a maintenance's wave from their drains to their return, also after its task has ended.
+
+Each pass derives its work from the ledger, so another reconciler can continue after any write.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from fleet.ledger.nodes import maintenance_nodes, node_registry
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import instances, maintenance_guests, operations, tasks
+from fleet.model.errors import Conflict, NotFound, RateLimited
+from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
+from fleet.model.node import NodeState, Scheduling
+from fleet.model.task import MoveState, Task, TaskState
+from fleet.services.base.context import Context
+from fleet.services.operations.node_queries import domains_if_answering
+from fleet.services.operations.power import POWERED, queue_power_change
+from fleet.services.tasks import steps
+from fleet.telemetry import get_logger, logged_errors
+
+BY = "maintenance"  # tells a tenant why its guest was stopped
+SILENT = "its worker or its hypervisor does not answer"
+
+_log = get_logger(__name__)
+
+
+def advance(ctx: Context) -> None:
+    skip_abandoned(ctx)
+    for member in maintenance_nodes.listing(ctx.database, IN_WAVE):
+        with logged_errors(_log, "task.step_postponed", "task.step_broke", task=member.task_id, node=member.node):
+            _advance_node(ctx, member)
+    for uuid in maintenance_guests.due(ctx.database):
+        instance = instances.get(ctx.database, uuid)
+        with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
+            # Its owner may have stopped it since the list was read.
+            if instance and instance.state in POWERED and maintenance_guests.has(ctx.database, uuid):
+                queue_power_change(ctx, uuid, None, OperationKind.START, by=BY)
+            maintenance_guests.forget(ctx.database, uuid)
+
+
+def skip_abandoned(ctx: Context, by: str = "") -> None:
+    for member in maintenance_nodes.abandoned(ctx.database):
+        skip(ctx, member, "the maintenance ended first", by)
+
+
+def skip(ctx: Context, member: Member, why: str, by: str = "") -> None:
+    """Undo the drain of a node that is not ready yet. One that has been ready may be broken, so it stays closed."""
+    write = maintenance_nodes.change_state
+    if member.state is MaintenanceState.DRAINING:
+        with suppress(Conflict, NotFound):  # it has ended
+            steps.cancel(ctx, member.drain_id or "", by=by)
+        write = maintenance_nodes.release
+    ctx.database.unit(lambda conn: write(conn, member, MaintenanceState.SKIPPED, why, by))
+
+
+def explain(ctx: Context, member: Member, why: str) -> None:
+    if why[: tasks.TEXT_MAX] != member.why:
+        ctx.database.unit(lambda conn: maintenance_nodes.set_why(conn, member, why))
+
+
+def needs_consent(names: Sequence[str]) -> str:
+    return f"{steps.listed(names)} cannot move; --stop-unmovable stops such guests and starts them again"
+
+
+def _advance_node(ctx: Context, member: Member) -> None:
+    node = node_registry.get(ctx.database, member.node)
+    drain = None if member.state in IN_MAINTENANCE else tasks.get(ctx.database, member.drain_id or "")
+    why = None
+    if node is None:
+        skip(ctx, member, "it was removed")
+    elif drain and drain.state is TaskState.CANCELLED:
+        skip(ctx, member, "its drain was cancelled")
+    elif node.scheduling is Scheduling.ENABLED:
+        skip(ctx, member, "it was uncordoned")
+    elif node.scheduling is Scheduling.DRAINING and member.state is MaintenanceState.DRAINING:
+        stuck = drain.having(MoveState.WAITING) if drain else []
+        why = f"{stuck[0].name} waits: {stuck[0].why}" if stuck else "its guests are moving away"
+    elif member.state is MaintenanceState.DRAINING:
+        why = _make_ready(ctx, member, node, drain)
+    elif member.state is MaintenanceState.RETURNING:
+        why = _reopen(ctx, member, node)
+    if why is not None:
+        explain(ctx, member, why)
+
+
+def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None) -> str | None:
+    """Return what a node waits for after its drain, which retention may have deleted."""
+    domains = domains_if_answering(ctx, node.node_id)
+    if domains is None:
+        return SILENT
+    running = {domain.uuid: domain.name for domain in domains if domain.state.holds_capacity}
+    staying = set(drain.details["staying"] if drain else ())
+    # No guest is stopped while something else keeps the node from being ready.
+    others = [name for uuid, name in running.items() if uuid not in staying]
+    if others and drain and drain.state is TaskState.FAILED:
+        return f"its drain failed: {drain.reason}; repeat it with `fleet node drain {node.name}`, or skip the node"
+    if others:
+        return f"these domains still run: {steps.listed(others)}; shut them down, or skip the node"
+    if not running:
+        active = ctx.database.unit(lambda conn: maintenance_nodes.make_ready(conn, member))
+        return f"it waits for the operations of {steps.listed(active)}" if active else None
+    names = sorted(instances.names_by_uuid(ctx.database, running.keys()).values())
+    if not steps.get(ctx, member.task_id).details["stop_unmovable"]:  # they were off when the wave began
+        why = needs_consent(names)
+        ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
+        return None
+    for uuid in running:
+        _stop(ctx, member, uuid)
+    return f"it waits for {steps.listed(names)} to stop"
+
+
+def _stop(ctx: Context, member: Member, uuid: str) -> None:
+    """A guest that its owner is stopping is left alone, so that it stays off afterwards."""
+    if any(operation.kind is OperationKind.STOP for operation in operations.unfinished(ctx.database, uuid)):
+        return
+    instance = instances.get(ctx.database, uuid)  # read second, to see the result of a stop that has just ended
+    if instance is None or instance.state is not InstanceState.RUNNING or instance.node != member.node:
+        return
+    if ctx.database.unit(lambda conn: maintenance_nodes.hold_guest(conn, member, uuid)):
+        with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
+            queue_power_change(ctx, uuid, None, OperationKind.STOP, by=BY)
+
+
+def _reopen(ctx: Context, member: Member, node: NodeView) -> str | None:
+    """Return what a returning node waits for."""
+    if node.sample_at_us is None or node.sample_at_us <= member.state_at_us:
+        return "it has sent no new sample yet"
+    if node.state is not NodeState.ACTIVE:
+        return f"it is in state {node.state}"
+    if domains_if_answering(ctx, node.node_id) is None:
+        return SILENT
+    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED))
+    return None

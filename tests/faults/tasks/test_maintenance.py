@@ -1,0 +1,241 @@
+"""Maintenances on simulated nodes. The tests run the reconciler's passes and the workers' attempts themselves."""
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from fleet.ledger.checks import rollback
+from fleet.ledger.nodes import maintenance_nodes
+from fleet.ledger.records import tasks
+from fleet.model.errors import Conflict
+from fleet.model.maintenance import Member
+from fleet.model.node import Scheduling
+from fleet.model.task import Task, TaskKind
+from fleet.services.inventory import nodes
+from fleet.services.monitoring import node_metrics
+from fleet.services.operations.delete import delete_instance
+from fleet.services.recovery.restore import discard_open_work
+from fleet.services.tasks import drain, maintenance, maintenance_wave, steps
+from tests.faults.domains import ADMIN
+from tests.faults.operation_steps import domain_of, power, running
+from tests.faults.sites import OTHERS, REFUSES, Outage, site_on_emptied_ledger  # noqa: F401  # a fixture
+from tests.support.fleet_setup import execute
+
+
+@pytest.fixture
+def site(request: pytest.FixtureRequest) -> Outage:
+    return request.getfixturevalue("site_on_emptied_ledger")
+
+
+def advance(site: Outage, rounds: int = 4) -> None:
+    for _ in range(rounds):
+        site.elect()  # each round has another reconciler
+        for task in tasks.activity(site.db):
+            site.step(steps.get(site.context, task.id))
+        maintenance_wave.advance(site.context)
+        for _ in ("prepare", "copy", "settle", "clean"):
+            site.work()
+
+
+def start_n1(site: Outage, **options: Any) -> Task:
+    return maintenance.start(site.context, exclude=OTHERS, **options).task
+
+
+def n1(site: Outage) -> Member:
+    return maintenance_nodes.listing(site.db)[0]
+
+
+def standing(site: Outage) -> tuple[str, str]:
+    return n1(site).state, nodes.get(site.db, "n1").scheduling
+
+
+def bring_back(site: Outage, name: str = "n1") -> None:
+    maintenance.done(site.context, name)
+    site.publish(name)
+    advance(site, 2)
+
+
+@pytest.fixture
+def stopped(site: Outage) -> str:
+    """A guest that the maintenance has stopped on n1, which is ready."""
+    uuid = running(site, "n1")
+    start_n1(site, stop_unmovable=True)
+    advance(site)
+    assert (*standing(site), site.instance(uuid).state) == ("ready", "cordoned", "stopped")
+    return uuid
+
+
+def test_a_wave_waits_for_the_last_one_and_a_cordoned_node_stays_so(site: Outage) -> None:
+    guests = site.fill(2)
+    site.schedule("cordoned", "n4")
+    plan = maintenance.start(site.context, nodes_at_once="50%", dry_run=True)
+    assert ([member.wave for member in plan.members], plan.expected_moves, site.count("tasks")) == ([2, 1, 1, 2], 2, 0)
+
+    task = maintenance.start(site.context, nodes_at_once="50%").task
+    for ready in (["n2", "n3"], ["n3"], ["n1", "n4"], ["n4"]):
+        advance(site)
+        assert sorted(maintenance_nodes.in_maintenance(site.db)) == ready
+        bring_back(site, ready[0])
+
+    (ended,) = tasks.listing(site.db, 9, kind=TaskKind.MAINTENANCE)
+    assert (ended.id, ended.state, "fleet rebalance" in ended.reason) == (task.id, "done", True)
+    assert len(tasks.listing(site.db, 9, kind=TaskKind.DRAIN)) == 4
+    assert (standing(site), nodes.get(site.db, "n4").scheduling) == (("finished", "enabled"), "cordoned")
+    assert {site.instance(uuid).node for uuid in guests} <= {"n2", "n3"}
+    assert (site.differences(), rollback.blockers(site.db, "r0021")) == ([], [])
+
+
+def test_a_second_start_and_an_early_done_are_refused(site: Outage) -> None:
+    start_n1(site)
+    with pytest.raises(Conflict, match="already running"):
+        start_n1(site)
+    with pytest.raises(Conflict, match="not ready"):
+        maintenance.done(site.context, "n1")
+    assert standing(site) == ("waiting", "enabled")
+
+
+@pytest.mark.parametrize("starts_late", [False, True])
+def test_no_guest_is_stopped_without_consent(site: Outage, starts_late: bool) -> None:
+    uuid = running(site, "n1")
+    if starts_late:
+        site.stop(uuid)
+        site.work()
+    start_n1(site)
+    advance(site, 1)
+    power(site, uuid, "start")
+    advance(site)
+    assert (*standing(site), site.instance(uuid).state) == ("left_out", "enabled", "running")
+    assert "pinned" in n1(site).unmovable[0]["why"]
+
+
+def test_a_node_opens_only_with_a_new_sample_and_an_answer(site: Outage, stopped: str) -> None:
+    assert b'node_in_maintenance{node="n1"} 1.0\n' in b"".join(node_metrics.exposition(site.db))
+    maintenance.done(site.context, "n1")
+    advance(site, 1)
+    site.publish("n1")
+    maintenance.done(site.context, "n1")  # a repeat needs no further sample
+    maintenance_wave.advance(replace(site.context, ask=lambda *_: {"error": "libvirtd is down"}))
+    assert standing(site) == ("returning", "cordoned")
+    advance(site, 1)
+    maintenance.done(site.context, "n1")
+    assert (*standing(site), site.instance(stopped).state) == ("finished", "enabled", "running")
+
+
+def test_a_ready_node_outlasts_a_cancel(site: Outage, stopped: str) -> None:
+    maintenance.cancel(site.context)
+    advance(site, 1)
+    assert (*standing(site), site.instance(stopped).state) == ("ready", "cordoned", "stopped")
+    assert [blocker.name for blocker in rollback.blockers(site.db, "r0021")] == ["n1"]
+    with pytest.raises(Conflict, match="still ready"):
+        start_n1(site)
+    bring_back(site)
+    assert (*standing(site), site.instance(stopped).state) == ("finished", "enabled", "running")
+    assert start_n1(site).state == "running"
+
+
+@pytest.mark.parametrize("rounds", [0, 1, 2])
+def test_a_cancel_before_ready_undoes_everything(site: Outage, rounds: int) -> None:
+    uuid = running(site, "n1")
+    task = start_n1(site, stop_unmovable=True)
+    advance(site, rounds)
+    steps.cancel(site.context, task.id)
+    advance(site, 2)
+    assert (*standing(site), site.instance(uuid).state) == ("skipped", "enabled", "running")
+
+
+def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str) -> None:
+    with pytest.raises(Conflict, match="in maintenance"):
+        drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
+    maintenance.skip(site.context, "n1")
+    with pytest.raises(Conflict, match="skipped"):
+        maintenance.done(site.context, "n1")
+    advance(site, 1)
+    assert (*standing(site), site.instance(stopped).state) == ("skipped", "cordoned", "stopped")
+    drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
+    advance(site, 1)
+    assert site.instance(stopped).state == "running"
+
+
+def test_an_operators_cordon_outlasts_the_maintenance(site: Outage, stopped: str) -> None:
+    drain.set_scheduling(site.context, "n1", Scheduling.CORDONED, ADMIN)
+    bring_back(site)
+    assert (*standing(site), site.instance(stopped).state) == ("finished", "cordoned", "running")
+
+
+def test_an_owner_cannot_start_on_a_ready_node_and_its_stop_lasts(site: Outage, stopped: str) -> None:
+    with pytest.raises(Conflict, match="in maintenance"):
+        power(site, stopped, "start")
+    with patch("fleet.ledger.records.maintenance_guests.must_stay_off", return_value=False):
+        power(site, stopped, "start")  # it was checked just before the node became ready
+    site.work()
+    assert site.instance(stopped).state == "stopped"
+    site.stop(stopped)
+    bring_back(site)
+    assert site.instance(stopped).state == "stopped"
+
+
+def test_a_deleted_guest_and_a_removed_node_hold_nothing_up(site: Outage, stopped: str) -> None:
+    delete_instance(site.context, stopped, None)
+    site.work()
+    nodes.remove(site.db, "n1", ADMIN)
+    advance(site, 2)
+    assert (maintenance.latest(site.context).task.state, site.count("maintenance_guests")) == ("done", 0)
+
+
+def test_a_crash_before_the_stop_or_the_start_leaves_no_guest_off(site: Outage) -> None:
+    uuid = running(site, "n1")
+    start_n1(site, stop_unmovable=True)
+    for act, state in ((advance, "stopped"), (bring_back, "running")):
+        with patch.object(maintenance_wave, "queue_power_change", side_effect=SystemExit), pytest.raises(SystemExit):
+            act(site)
+        advance(site, 2)
+        assert site.instance(uuid).state == state
+
+
+def test_a_foreign_domain_holds_the_node_and_no_guest_stops(site: Outage) -> None:
+    uuid = running(site, "n1")
+    site.driver("n1").put(replace(domain_of(site, uuid), uuid=site.context.new_uuid(), name="alien", owned=False))
+    start_n1(site, stop_unmovable=True)
+    advance(site)
+    assert (n1(site).state, "alien" in n1(site).why, site.instance(uuid).state) == ("draining", True, "running")
+
+
+def test_a_failed_drain_holds_the_wave_until_it_is_repeated(site: Outage) -> None:
+    site.fill(1)
+    for name in OTHERS:
+        site.set_faults(name, REFUSES)
+    start_n1(site, stop_unmovable=True)
+    advance(site, 9)
+    assert (n1(site).state, "its drain failed" in n1(site).why) == ("draining", True)
+    for name in OTHERS:
+        site.set_faults(name, {})
+    site.drain()
+    advance(site)
+    bring_back(site)
+    assert standing(site) == ("finished", "enabled")
+
+
+def test_the_task_says_why_no_node_can_go_and_continues_later(site: Outage) -> None:
+    site.fill(1)
+    site.schedule("cordoned", *OTHERS)
+    task = site.step(start_n1(site))
+    assert task.reason.startswith("no node can go: n1")
+    site.schedule("enabled", "n2")
+    execute(site.db, "UPDATE tasks SET params = JSON_OBJECT()")
+    advance(site)
+    assert n1(site).state == "ready"
+
+
+def test_a_former_leader_begins_no_wave(site: Outage) -> None:
+    task = start_n1(site)
+    execute(site.db, "UPDATE tasks SET lease_number = lease_number + 1")
+    maintenance.step(site.context, task)
+    assert standing(site) == ("waiting", "enabled")
+
+
+def test_a_restored_backup_opens_no_node_and_starts_no_guest(site: Outage, stopped: str) -> None:
+    discard_open_work(site.db, "test")
+    advance(site, 1)
+    assert (*standing(site), site.count("maintenance_guests")) == ("skipped", "cordoned", 0)

@@ -1,0 +1,145 @@
+"""Relief, from the samples to the migrations. `tests/unit/placement/test_relief.py` has the plans."""
+
+from dataclasses import replace
+
+import pytest
+
+from fleet.cli.app import run
+from fleet.client import Client, Response
+from fleet.ledger.nodes import samples
+from fleet.ledger.records import cluster_config, events, instances, rebalancing, tasks
+from fleet.measure.simulated_load import share_cpus
+from fleet.model.sample import SampleIn
+from fleet.model.task import Task, TaskKind
+from fleet.services.tasks import planned_moves, relief, steps
+from tests.faults.planned_cluster import Cluster
+from tests.faults.rig import METRICS
+from tests.support.fleet_setup import execute
+
+
+@pytest.fixture
+def fleet(tmp_path, mariadb_ledger_url, redis_url):
+    made = Cluster(tmp_path, mariadb_ledger_url, redis_url)
+    cluster_config.store(made.db, "RELIEVE_PRESSURE", "true")
+    made.context.configuration.forget()
+    made.fill(n1=[16] * 3)
+    with made.api:
+        yield made
+    made.close()
+
+
+def measure(fleet, minutes, demand=16):
+    """Let minutes pass in which each guest of 16 vCPUs wants `demand` threads. Other guests are idle."""
+    guests = instances.listing(fleet.db, None, 99)
+    for _ in range(minutes):
+        execute(fleet.db, "UPDATE scheduler_node_capacity SET sample_at = sample_at - 60000000")
+        execute(fleet.db, "UPDATE operations SET created_at = created_at - 60000000")
+        for node in ("n1", "n2", "n3"):
+            demands = {guest.uuid: demand if guest.cpus == 16 else 0 for guest in guests if guest.node == node}
+            load, of_guests = share_cpus(32, demands)
+            sample = SampleIn(node, {**METRICS, **load.as_metrics()}, healthy=True)
+            samples.publish(fleet.db, [sample], fleet.context.configuration(), guest_loads={node: of_guests})
+
+
+def states(task):
+    return [move["state"] for move in task["moves"]]
+
+
+def tick(fleet):
+    relief.Timer(fleet.context).run_if_due()
+    return tasks.running(fleet.db, TaskKind.REBALANCE)
+
+
+@pytest.mark.parametrize(("demand", "second"), [(18, "done"), (8, "skipped")])
+def test_the_second_guest_of_a_node_waits_for_new_figures(fleet, demand, second):
+    measure(fleet, 6)
+    task_id = fleet.post("/rebalance", 202, relieve=True)["id"]
+    fleet.step(task_id)
+    fleet.step(task_id)
+    assert states(fleet.step(task_id)) == ["done", "planned"]
+
+    measure(fleet, 2, demand)
+    execute(fleet.db, "UPDATE task_moves SET retry_at = 0")
+
+    assert states(fleet.finish(task_id)) == ["done", second]
+
+
+def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet, monkeypatch):
+    measure(fleet, 2)
+    with monkeypatch.context() as patch:
+        patch.delattr(planned_moves, "Survey")  # a calm fleet is not read
+        assert tick(fleet) is None
+    measure(fleet, 4)
+    task = tick(fleet)
+    assert states(fleet.finish(task.id)) == ["done"]
+    assert tick(fleet) is None
+    assert rebalancing.seconds_since_last_run(fleet.db) is None
+
+    def left_out_two_hours_later():
+        execute(fleet.db, "UPDATE tasks SET finished_at = finished_at - 7200000000")
+        return relief.preview(fleet.context, max_moves=1).details["left_out"]
+
+    assert left_out_two_hours_later() == {}
+    fleet.finish(steps.start(fleet.context, tasks.get(fleet.db, task.id)).id)
+    assert left_out_two_hours_later() == {"resting": 1}
+
+
+def test_a_maintenance_pauses_the_timer_and_its_run(fleet):
+    measure(fleet, 6)
+    task = tick(fleet)
+    fleet.db.unit(lambda conn: tasks.insert(conn, Task(kind=TaskKind.DRAIN, id=fleet.context.new_uuid()), 60))
+    assert states(fleet.finish(task.id)) == ["skipped"]
+    assert tick(fleet) is None
+
+
+def test_the_cause_is_recorded_once_for_each_period_of_pressure(fleet):
+    for guest in instances.listing(fleet.db, None, 9):
+        fleet.pin(guest.uuid, "n1")
+    for period in (1, 2):
+        measure(fleet, 6)
+        assert (tick(fleet), tick(fleet)) == (None, None)
+        found = [event for event in events.listing(fleet.db, "node", "n1") if event.message == relief.NOT_RELIEVED]
+        assert len(found) == period
+        assert "(3 pinned)" in found[0].payload["detail"]
+        measure(fleet, 3, demand=0)
+
+
+def test_a_move_strands_no_instance(fleet):
+    fleet.fill(n1=[12] * 3, n2=[32], n3=[4] * 15)  # the large guest could restart only on n3
+    fleet.post("/nodes/n2/cordon", 200)
+    measure(fleet, 6)
+    assert relief.preview(fleet.context, max_moves=1).moves
+    cluster_config.store(fleet.db, "SURVIVE", "node")
+    fleet.context.configuration.forget()
+    assert [entry["reason"] for entry in relief.preview(fleet.context, max_moves=1).details["unrelieved"]] == [
+        "reserve"
+    ]
+    fleet.post("/nodes/n2/uncordon", 200)
+    assert states(fleet.finish(tick(fleet).id)) == ["done"]
+
+
+def test_a_reconciler_that_knows_no_relief_moves_nothing(fleet):
+    measure(fleet, 6)
+    plan = relief.preview(fleet.context, max_moves=9)
+    task = steps.start(fleet.context, replace(plan, details={**plan.details, "relieve": False}))
+    assert states(fleet.finish(task.id)) == ["skipped"] * 2
+
+
+def test_the_command_shows_figures_and_causes(fleet, monkeypatch, capsys):
+    def call(_client, method, path, body=None, **_options):
+        response = fleet.api.request(method, path, json=body)
+        return Response(response.status_code, response.json(), 0)
+
+    def output(*options, code=0):
+        assert run(["rebalance", "--relieve", *options]) == code
+        return capsys.readouterr().out
+
+    monkeypatch.setattr(Client, "send", call)
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    output("--min-gain", "5", code=2)
+    assert "no node is under pressure" in output()
+    measure(fleet, 6)
+    fleet.post("/nodes/n3/cordon", 200)
+    shown = output()
+    assert "gets 10.7 of the 16.0 threads that it wants; n1 falls from 150 % to 100 % of its CPU, n2 rises" in shown
+    assert "node n1 is not relieved: each node with room would come close to pressure" in shown

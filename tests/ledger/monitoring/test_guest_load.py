@@ -1,0 +1,99 @@
+"""The load of guests and the pressure of nodes, from the sample to the API."""
+
+from dataclasses import replace
+from decimal import Decimal
+
+from fleet.cli.commands.top import _row
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.nodes import loads, samples
+from fleet.ledger.records import namespaces
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.load import GuestLoad
+from fleet.model.sample import SampleIn
+from fleet.services.access.authentication import Caller
+from fleet.services.monitoring import node_metrics
+from tests.documents import a_node
+from tests.support import fleet_setup, placement_setup
+from tests.support.api_client import client_for
+
+STRANGER = Caller(namespace="other", key="test")
+IDLE = a_node(cpu_schedulable=2, cpu_total_instance_vcpus=0, cpu_load_1=0)["metrics"]
+
+
+def publish(db, node, guests=None, age_seconds=0, **metrics):
+    sample = SampleIn(node, IDLE | metrics, Decimal(age_seconds))
+    config = ClusterConfig(pressure_seconds=30, cpu_overcommit_ratio=Decimal(1))
+    samples.publish(db, [sample], config, guest_loads={node: guests})
+
+
+def two_nodes(db, **settings):
+    for namespace in ("system", "other"):
+        namespaces.ensure(db, namespace)
+    ctx = placement_setup.context(db, **settings)
+    for node in ("n1", "n2"):
+        fleet_setup.register(db, node)
+        publish(db, node, age_seconds=60)
+    return ctx
+
+
+def create(client, name, **fields):
+    response = client.post("/instances", json={"name": name, "cpus": 1, "memory_mb": 128, "disk_gb": 1, **fields})
+    assert response.status_code == 201, response.text
+    return response.json()
+
+
+def test_pressed_node_is_filled_last_whatever_the_nodes_claim(db):
+    ctx = two_nodes(db)
+    publish(db, "n1", pressure_memory=0.5, under_memory_pressure=False)
+    publish(db, "n2", under_cpu_pressure=True, cpu_load_1=50)
+
+    with client_for(ctx) as client:
+        assert [create(client, name)["node"] for name in "abc"] == ["n2", "n2", "n1"]
+        assert client.get("/nodes/n1").json()["pressed_for"] == ["memory"]
+    assert loads.of_nodes(db, 120)["n2"].causes == ()
+    exposed = b"".join(node_metrics.exposition(db)).decode()
+    assert 'node_under_pressure{cause="memory",node="n1"} 1.0' in exposed
+    assert 'node_pressure_memory{node="n1"} 0.5' in exposed
+    assert 'node_pressure_memory{node="n2"}' not in exposed
+
+
+def test_top_shows_fresh_figures_of_own_guests_from_their_own_node(db):
+    ctx = two_nodes(db, SHOW_NODES_TO_TENANTS="false")
+    with client_for(ctx) as client, client_for(ctx, lambda: STRANGER) as stranger:
+        busy, starved = (create(client, name, placement={"node": "n1"})["uuid"] for name in ("busy", "starved"))
+        db.unit(Sql("UPDATE instances SET state = 'running'").run)
+        db.unit(Sql("UPDATE instances SET namespace = 'other' WHERE name = 'starved'").run)
+        publish(db, "n1", {busy: [0.9, float("nan"), "much"], starved: [0.2, 0.7, 100]})
+        publish(db, "n2", {starved: [9, 9]})
+
+        top = client.get("/top").json()
+        assert [(guest["name"], guest["cpu_wait"]) for guest in top["busiest"]] == [("busy", None), ("starved", 0.7)]
+        assert [guest["name"] for guest in top["most_starved"]] == ["starved"]
+        assert client.get("/top?node=n2").json()["total"] == 0
+        assert client.get("/top?node=n3").status_code == 404
+        assert [(guest["name"], guest["node"]) for guest in stranger.get("/top").json()["busiest"]] == [
+            ("starved", None)
+        ]
+        assert stranger.get("/top?node=n1").status_code == 403
+
+        publish(db, "n1", {busy: [0.9]}, age_seconds=500)
+        assert client.get("/top").json()["total"] == 0
+
+
+def test_table_marks_unknown_figures():
+    row = _row(GuestLoad(cpu_use=0.5, disk_read_bytes_per_second=2**20)._asdict())
+
+    assert (row["cpu_use"], row["cpu_wait"], row["disk"]) == ("0.50", "?", "1.0/?")
+
+
+def test_history_from_a_new_an_old_and_a_broken_worker(db):
+    answers = [{"minutes": [[60, 0.5]], "ten_minutes": []}, {"domains": []}, {"minutes": [[1e12]]}]
+    ctx = replace(two_nodes(db), ask=lambda *_: answers.pop(0))
+    with client_for(ctx) as client, client_for(ctx, lambda: STRANGER) as stranger:
+        path = f"/instances/{create(client, 'a')['uuid']}/load"
+
+        assert stranger.get(path).status_code == 404
+        (point,) = client.get(path).json()["minutes"]
+        assert (point["at"][:16], point["cpu_use"], point["cpu_wait"]) == ("1970-01-01T00:01", 0.5, None)
+        assert "upgrade the node" in client.get(path).json()["detail"]
+        assert client.get(path).status_code == 503

@@ -1,0 +1,61 @@
+"""Two busy guests share the one core of a trial host. They measure their own speed, so run this on an idle machine."""
+
+import itertools
+import statistics
+import time
+
+import pytest
+
+from tests.servers import wait_until
+from tests.support.trial import running_trial
+
+pytestmark = pytest.mark.timeout(2400)
+LOOP = "while :; do i=0; while [ $i -lt 20000 ]; do i=$((i + 1)); done; cat /proc/uptime >> /tmp/laps; done"
+LAPS = 30
+RELIEF_SECONDS_MAX = 900
+WATCHED_SECONDS = 480  # longer than a node takes to come under pressure
+
+
+@pytest.fixture
+def trial(request):
+    request.getfixturevalue("host_packages")
+    with running_trial(request.getfixturevalue("hosts_folder"), "--core-per-host") as running:
+        yield running
+
+
+def lap_seconds(guest):
+    """Return the median time of the loop's next laps, by the guest's clock."""
+    script = f": > /tmp/laps; while [ $(wc -l < /tmp/laps) -le {LAPS} ]; do sleep 5; done; cat /tmp/laps"
+    ends = [float(line.split()[0]) for line in guest.run(script).splitlines()]
+    return statistics.median(end - start for start, end in itertools.pairwise(ends))
+
+
+def test_one_of_two_starved_guests_moves_and_both_run_faster(trial):
+    trial.fleet("node cordon host-b")
+    guests = [trial.create(name, "--label kind=real") for name in ("ant", "bee")]
+    trial.fleet("node uncordon host-b")
+    for guest in guests:
+        guest.run(f"setsid sh -c '{LOOP}' < /dev/null > /dev/null 2>&1 &")
+    before = [lap_seconds(guest) for guest in guests]
+
+    def nodes():
+        return sorted(guest.shown()["node"] for guest in guests)
+
+    assert nodes() == ["host-a", "host-a"]
+    trial.fleet("ctl set-config REBALANCE_REST_SECONDS 0")  # so that no rest hides a wish to move back
+    trial.fleet("ctl set-config RELIEVE_PRESSURE true")
+    wait_until(
+        lambda: nodes() == ["host-a", "host-b"], seconds=RELIEF_SECONDS_MAX, what="one guest moves", poll_seconds=15
+    )
+    moved_at = time.monotonic()
+
+    for guest, slow in zip(guests, before, strict=True):
+        guest.connect()
+        fast = lap_seconds(guest)
+        print(f"{guest.name}: a lap took {slow:.2f} s, and now takes {fast:.2f} s")
+        assert slow / fast >= 1.5
+
+    time.sleep(max(0, moved_at + WATCHED_SECONDS - time.monotonic()))
+    operations = trial.fleet("operation list")["items"]
+    assert [operation["state"] for operation in operations if operation["kind"] == "migrate"] == ["done"]
+    trial.fleet("ctl verify-ledger")

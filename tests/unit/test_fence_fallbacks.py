@@ -1,0 +1,35 @@
+"""`fallbacks` in the fence file."""
+
+import pytest
+
+from fleet.model.config_value import ConfigError
+from fleet.model.fence_devices import parse_devices
+
+
+def outlet(plug, **options):
+    return {"agent": "fence_apc", "options": {"ip": "pdu", "plug": plug, "password": "s3cret", **options}}
+
+
+def parse(fallbacks):
+    return parse_devices({"nodes": {"n1": outlet("1"), "n2": outlet("2") | {"fallbacks": fallbacks}}}, "")
+
+
+def test_node_may_reach_one_device_in_two_levels():
+    entry = parse([[outlet("2"), outlet("3")]])["n2"]
+    assert [len(level) for level in entry.levels] == [1, 2]
+    assert "s3cret" not in repr(entry)
+
+
+@pytest.mark.parametrize(
+    ("fallbacks", "problem"),
+    [
+        ([outlet("3"), outlet("4")], "each level a list"),
+        ([[]], "each level a list"),
+        ([[outlet("1")]], "same address and plug as n1"),
+        ([[outlet("3"), outlet("3")]], "one device twice"),
+        ([[outlet("3", missing_as_off=True)]], "fallback 1, device 1: the option `missing_as_off`"),
+    ],
+)
+def test_unsafe_fallbacks_are_refused(fallbacks, problem):
+    with pytest.raises(ConfigError, match=problem):
+        parse(fallbacks)

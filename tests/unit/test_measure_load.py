@@ -1,0 +1,143 @@
+"""Rates from counters, their history, and the attribution of OOM kills."""
+
+import os
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from fleet.agent.questions import answer_question
+from fleet.measure.host_counters import HostCounters, read_host_counters
+from fleet.measure.load_history import DAY, LoadHistory
+from fleet.measure.load_meter import LoadMeter
+from fleet.measure.oom_kills import OomKills
+from fleet.measure.sample import NodeSample
+from fleet.measure.simulated import SimulatedFleet
+from fleet.measure.simulated_node import nodes_from
+from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.load import GuestCounters, GuestLoad, NodeLoad
+
+UUID = "00000000-0000-4000-8000-000000000001"
+WEB = Domain(uuid=UUID, name="web", state=DomainState.RUNNING, vcpus=2, memory_mb=64, disk_gb=1, owned=True)
+OTHER = replace(WEB, uuid="other")
+MIDNIGHT = 20_000 * DAY
+
+
+def counters(cpu_seconds=0, run=1, **read_bytes):
+    return {UUID: GuestCounters(run, {"process": cpu_seconds * 10**9}, {}, read_bytes, {}, {}, {})}
+
+
+def last_sample(readings):
+    meter = LoadMeter(
+        Mock(side_effect=readings.values()), lambda: HostCounters({}, {}, 3), Mock(side_effect=list(readings))
+    )
+    for _ in readings:
+        sample = NodeSample(0, {}, domains=[WEB])
+        meter.add_to(sample)
+    return sample
+
+
+@pytest.mark.parametrize(
+    ("readings", "cpu_use"),
+    [
+        pytest.param({0: counters(), 60: counters(30)}, 0.5, id="a minute"),
+        pytest.param({0: counters(), 60: counters(60), 115: counters(61), 120: counters(66)}, 0.1, id="seconds apart"),
+        pytest.param({0: counters(), 5: counters(5)}, None, id="too short"),
+        pytest.param({0: counters(), 600: counters(5)}, None, id="too long"),
+        pytest.param({0: counters(1), 60: counters(30, run=2)}, None, id="new process"),
+        pytest.param({0: counters(50), 60: counters(30)}, None, id="reset"),
+        pytest.param({0: counters(), 60: TimeoutError()}, None, id="libvirt hangs"),
+    ],
+)
+def test_rate_is_a_mean_over_about_a_minute_or_unknown(readings, cpu_use):
+    sample = last_sample(readings)
+
+    assert sample.guest_loads == {UUID: GuestLoad(cpu_use=cpu_use)}
+    assert NodeLoad.of(sample.metrics) == NodeLoad(guests_cpu_use=cpu_use, oom_kills=3)
+
+
+def test_plugged_disks_do_not_distort_the_rate():
+    sample = last_sample({0: counters(vda=0, vdb=9000, vdc=9000), 60: counters(vda=600, vdc=1, vdd=5000)})
+
+    assert sample.guest_loads[UUID].disk_read_bytes_per_second == 10
+
+
+def test_host_load_leaves_out_dedicated_cpus_and_absent_files(tmp_path):
+    (tmp_path / "proc/pressure").mkdir(parents=True)
+    meter = LoadMeter(dict, lambda: read_host_counters(tmp_path), Mock(side_effect=[0, 60]))
+    sample = NodeSample(0, {})
+    for at in (0, 60):
+        (tmp_path / "proc/stat").write_text(f"cpu0 {at} 0 0 {3 * at} 0 0 0 0\ncpu1 {at} 0 0 0 0 0 0 0\n")
+        (tmp_path / "proc/vmstat").write_text(f"pswpin {at}\n")
+        (tmp_path / "proc/pressure/io").write_text(f"some avg10=0.00 total={at * 100_000}\nfull avg10=0.00 total=0\n")
+        meter.add_to(sample, withdrawn={1})
+
+    page = os.sysconf("SC_PAGE_SIZE")
+    assert NodeLoad.of(sample.metrics) == NodeLoad(1, 0.25, 0, 0, pressure_io=0.1, swap_in_bytes_per_second=page)
+
+
+def test_history_is_bounded_without_gaps_and_leaves_with_its_guest(tmp_path):
+    clock = Mock()
+    history = LoadHistory(str(tmp_path), "n1", clock)
+    for number in range(1500):
+        clock.return_value = MIDNIGHT + 62 * number
+        history.record(NodeSample(0, {}, domains=[WEB], guest_loads={UUID: GuestLoad(number % 2, None, 64)}))
+    restarted = LoadHistory(str(tmp_path), "n1", clock)
+    restarted.record(NodeSample(0, {}, failed={"domains": "libvirt is down"}))
+
+    found = restarted.of_guest(UUID)
+    starts = [point[0] for point in found["minutes"]]
+    assert starts == list(range(starts[0], starts[0] + 3600, 60))
+    assert len(found["ten_minutes"]) == 144
+    assert found["ten_minutes"][5][1:4] == [pytest.approx(0.5, abs=0.11), None, 64]
+    assert next(tmp_path.rglob(UUID)).stat().st_size == 1440 * 64
+
+    restarted.record(NodeSample(0, {}))
+    assert restarted.of_guest(UUID) == {"minutes": [], "ten_minutes": []}
+
+
+def test_worker_answers_for_a_guest_without_history(tmp_path):
+    answer = answer_question(Mock(), "n1", {"load": UUID, "node": "n1"}, blobs_path=str(tmp_path))
+
+    assert answer == {"minutes": [], "ten_minutes": []}
+
+
+def test_busy_simulated_guests_wait_for_each_other():
+    guests = [replace(WEB, name="busy-1"), replace(OTHER, name="busy-2")]
+    nodes = nodes_from([{"name": "n", "cpu_threads": 3, "memory_mb": 4096, "disk_gb": 100}])
+
+    sample = SimulatedFleet(nodes, lambda _: Mock(domains=lambda: guests)).sample("n")
+
+    assert sample.guest_loads[UUID] == GuestLoad(1.5, 0.5, 64)
+    assert NodeLoad.of(sample.metrics) == NodeLoad(3, 3, 3, 1)
+
+
+def dead(domain):
+    return replace(domain, state=DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
+
+
+@pytest.mark.parametrize(
+    ("looks", "victims"),
+    [
+        pytest.param([(1, 1, 0, [dead(WEB), OTHER])], {UUID}, id="OOM kill"),
+        pytest.param([(1, 0, 0, [dead(WEB), OTHER])], set(), id="SIGKILL"),
+        pytest.param([(1, 1, 0, [WEB, OTHER]), (9, 1, 0, [dead(WEB), OTHER])], {UUID}, id="slow exit"),
+        pytest.param([(1, 1, 0, [WEB, OTHER]), (99, 1, 0, [dead(WEB), OTHER])], set(), id="old kill"),
+        pytest.param([(1, 1, 0, [dead(WEB), OTHER]), (2, 1, 0, [dead(WEB), dead(OTHER)])], {UUID}, id="then SIGKILL"),
+        pytest.param([(1, 1, 0, [dead(WEB), dead(OTHER)])], set(), id="one of two"),
+        pytest.param([(1, 1, 0, [dead(WEB)])], set(), id="transient domain"),
+        pytest.param([(1, 1, 1, [dead(WEB), OTHER])], set(), id="in a container"),
+        pytest.param([(1, 1, 0, [dead(WEB), OTHER]), (2, 1, 0, [WEB, OTHER])], set(), id="restarted"),
+    ],
+)
+def test_crash_is_an_oom_kill_only_if_the_count_explains_it(tmp_path, looks, victims):
+    (tmp_path / "libpod-1.scope").mkdir()
+    clock = Mock()
+    kills = OomKills(tmp_path, clock)
+    for at, total, in_container, domains in [(0, 0, 0, [WEB, OTHER]), *looks]:
+        clock.return_value = at
+        (tmp_path / "memory.events").write_text(f"oom 0\noom_kill {7 + total}\n")
+        (tmp_path / "libpod-1.scope/memory.events").write_text(f"oom_kill {in_container}\n")
+        kills.observe(domains)
+
+    assert kills.victims == victims
