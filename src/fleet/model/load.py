@@ -12,7 +12,7 @@ CPU_DIGITS: Final = 3
 
 
 class GuestCounters(NamedTuple):
-    """Totals by vCPU, disk or interface. A device for which the host has no counter is absent."""
+    """Totals by vCPU, set of disks or interface. A device for which the host has no counter is absent."""
 
     run: int  # changes when the guest gets a new process, whose counters begin anew
     cpu_ns: Mapping[str, int]
