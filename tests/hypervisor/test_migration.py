@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor import libvirt_driver
+from fleet.hypervisor import guest_creation
 from fleet.hypervisor.connection import import_libvirt, in_thread
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
 from fleet.hypervisor.domain_xml import domain_xml
@@ -207,7 +207,7 @@ def test_guest_from_before_the_video_device_is_resized_restored_and_moved(nodes,
     spec = replace(GUEST, boot=put_tiny(tiny_image, a.folder), request={"max_cpus": 2})
     put_tiny(tiny_image, b.folder)
     with monkeypatch.context() as patch:
-        patch.setattr(libvirt_driver, "domain_xml", without_video)
+        patch.setattr(guest_creation, "domain_xml", without_video)
         a.driver.create(spec)
     wait_until_it_serves(a.driver)
 
