@@ -31,6 +31,29 @@ def test_guest_is_on_the_bridge_and_fleet_knows_its_address(lab, web):
     assert web.address().startswith("198.51.100.")
 
 
+def test_disk_and_network_rates_are_those_that_the_guest_counts(lab, web):
+    # The load lasts for more than two of the node's windows, so its latest one lies within.
+    script = """
+        count() { echo $(cut -d' ' -f1 /proc/uptime) $(awk '{ print $7 * 512 }' /sys/block/vda/stat) \
+            $(cat /sys/class/net/eth0/statistics/tx_bytes); }
+        count
+        end=$(($(date +%s) + 150))
+        while [ $(date +%s) -lt $end ]; do
+            dd if=/dev/zero of=/data/load bs=64k count=4 conv=fsync 2>/dev/null
+            yes | head -c 20000
+            sleep 1
+        done
+        count
+    """
+    first, *_, last = web.run(script).splitlines()
+    seconds, written, sent = (float(end) - float(start) for start, end in zip(first.split(), last.split(), strict=True))
+
+    (shown,) = (guest for guest in lab.json("top")["busiest"] if guest["name"] == "web")
+    assert shown["disk_write_bytes_per_second"] == pytest.approx(written / seconds, rel=0.3)
+    assert shown["network_out_bytes_per_second"] == pytest.approx(sent / seconds, rel=0.3)
+    assert shown["network_in_bytes_per_second"] < shown["network_out_bytes_per_second"] / 2
+
+
 def test_console_shows_the_boot_and_takes_commands(lab, web):
     assert "FLEET-UP" in lab.fleet("instance console web")
     with Terminal(lab.command("instance console web --attach", "-tt"), {}) as terminal:
