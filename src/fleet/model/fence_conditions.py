@@ -52,7 +52,7 @@ class Outage:
     read_at: int
     has_announced_stop: bool
     has_old_worker: bool  # compat(0.1.0): its daemons cannot announce a stop
-    heard_at: int  # the last sign of its worker while it was missing, or 0
+    heard_at: int  # the last sign of its worker while it was missing or fenced, or 0
     holds_lease: bool  # on an operation
     fencings: Sequence[Fencing]  # those that ended as done or failed in this outage, oldest first
     own_attempts: int  # the part of `ClusterFacts.attempts` that was made in this outage

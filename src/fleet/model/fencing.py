@@ -7,10 +7,10 @@
 | done        | The agent has confirmed it. An automatic one has its evacuation.     |                                 |
 | failed      | The agent has failed, or the node lives although it reads as off.    |                                 |
 | interrupted | The reconciler stopped or lost its lease. The node may be on or off. |                                 |
-| cancelled   | The agent did not start.                                             |                                 |
+| cancelled   | No `off` was sent, and no evacuation began.                          |                                 |
 
-Someone may switch a node on at any time. So only the transaction that ends a fencing starts an evacuation, and an
-operator's earlier fencing is confirmed by an automatic check first.
+Someone may switch a node on at any time. So only the transaction that ends a fencing starts an evacuation, and after
+an operator's fencing an automatic check first looks for a sign of life.
 """
 
 from dataclasses import dataclass

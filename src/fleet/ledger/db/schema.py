@@ -76,7 +76,7 @@ table(
     column("ranks_last_until", Moment, null=True, index=True, since=10),
     column("consecutive_failures", Integer, "0", since=11),  # failed attempts, for NODE_FAILURES_CORDON
     column("stopped_at", Moment, null=True, since=14),  # a daemon announced a clean stop; a later sample voids it
-    column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing
+    column("heard_at", Moment, null=True, since=22),  # the last sign of its worker while the node was missing or fenced
     column("fence_refusals", JSON, null=True, since=14),  # the reasons that have an event in its latest outage
 )
 

@@ -10,11 +10,13 @@ from fleet.ledger.nodes import returning
 from fleet.model.node import NodeState
 
 _CHARGED = "FROM charges c JOIN instances i ON i.uuid = c.instance_uuid WHERE c.node_id = n.id AND c.role = 'primary'"
+_IS_FENCED = """EXISTS (SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.state = 'done'
+    AND f.finished_at > (SELECT sample_at FROM scheduler_node_capacity WHERE node_id = n.id))"""
 # The driver needs far longer for many rows or columns than for one long text.
 # Of the writes that change what a worker reads of an instance, only the return of its user data keeps `updated_at`.
 READ = Sql(
     f"""SELECT JSON_ARRAY(n.id, n.registered_at, n.state,
-            n.state <> 'active' AND {returning.AWAITS_COMPARISON}) AS node,
+            n.state <> 'active' AND {returning.AWAITS_COMPARISON}, {_IS_FENCED}) AS node,
         n.worker, n.domain_differences,
         (SELECT GROUP_CONCAT(JSON_ARRAY(i.state, c.sleepy, i.uuid, i.updated_at, i.user_data_sha256)) {_CHARGED})
             AS instances
@@ -27,7 +29,7 @@ READ = Sql(
 class Standing:
     node_id: int
     registered_at_us: int
-    is_missing: bool
+    is_presumed_down: bool  # missing, or fenced since its last sample
     abilities_digest: str
     guests_digest: str  # covers only these:
     charged_uuids: frozenset[str]
@@ -40,14 +42,14 @@ def read(db: Database, name: str) -> Standing | None:
     row = READ.first(db, name=name)
     if row is None:
         return None
-    node_id, registered_at_us, node_state, awaits_comparison = json.loads(row["node"])
+    node_id, registered_at_us, node_state, awaits_comparison, is_fenced = json.loads(row["node"])
     instances = json.loads(f"[{row['instances'] or ''}]")
     states = {state for state, *_ in instances}
     differences = json.loads(row["domain_differences"] or "{}")
     return Standing(
         node_id=node_id,
         registered_at_us=registered_at_us,
-        is_missing=node_state == NodeState.MISSING,
+        is_presumed_down=node_state == NodeState.MISSING or bool(is_fenced),
         abilities_digest=_digest(row["worker"]),
         guests_digest=_digest(f"{node_id} {row['instances']}"),
         charged_uuids=frozenset(uuid for _, _, uuid, *_ in instances),

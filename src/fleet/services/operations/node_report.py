@@ -32,7 +32,7 @@ def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities
     found = standing.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
     if found is None:
         return None
-    if found.is_missing:
+    if found.is_presumed_down:
         outages.record_sign_of_life(scope.db, node)
     guests = None if found.guests_digest == guests_digest else instances.guests(scope.db, node)
     # The digest misses the changes of a guest without a charge. So none is sent until a comparison has charged it.

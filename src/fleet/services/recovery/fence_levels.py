@@ -36,7 +36,7 @@ def switch_off(level: Level, watch: Callable[[], None]) -> Reading:
             break
         time.sleep(REREAD_PAUSE_SECONDS)
         readings = read(level, watch)
-        if power_of(readings) is None:  # each read of a dead device takes a timeout
+        if any(reading.power is None for reading in readings):  # each read of a dead device takes a timeout
             break
     if power_of(readings) is Power.OFF:
         return Reading(Power.OFF)
@@ -57,11 +57,11 @@ def read(level: Level, watch: Callable[[], None]) -> list[Reading]:
 
 
 def power_of(readings: Sequence[Reading]) -> Power | None:
-    """None: a device of the level could not be read."""
+    """One device that is on keeps the host on. None: no device reads as on, but some could not be read."""
     powers = {reading.power for reading in readings}
-    if None in powers:
-        return None
-    return Power.OFF if powers == {Power.OFF} else Power.ON
+    if Power.ON in powers:
+        return Power.ON
+    return None if None in powers else Power.OFF
 
 
 def check(levels: Sequence[Level], watch: Callable[[], None]) -> Reading:

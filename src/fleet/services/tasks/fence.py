@@ -10,7 +10,7 @@
 
 | the missing node                                  | step 4                                                   |
 |---------------------------------------------------|----------------------------------------------------------|
-| was fenced by an operator, and is silent since    | only reads the power, which someone may have restored    |
+| was fenced by an operator, and is silent since    | only reads the power, and repeats step 3; `on` stops it  |
 | meets all conditions                              | switches level after level, with step 3 before each      |
 | must not lose its power, but reads as off already | switches only the level that reads as off                |
 
@@ -27,13 +27,14 @@ from functools import partial
 from typing import Final
 
 from fleet.ledger.nodes import fencings, outages
-from fleet.ledger.records import leases
+from fleet.ledger.records import leases, tasks
 from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.model import fence_conditions
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable
 from fleet.model.fence_conditions import ATTEMPTS_MAX, ClusterFacts, FenceRefusal, NodeFindings, Outage
 from fleet.model.fence_devices import FenceDevice, Level
 from fleet.model.fencing import FenceAction, Fencing, FencingState, Power
+from fleet.model.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations.node_queries import worker_answers
@@ -47,10 +48,7 @@ CHECK_SECONDS: Final = 10.0  # between two looks at the missing nodes
 PROBE_SECONDS: Final = 60.0  # between two reads of the power of a node that must not be switched off
 INTERRUPTED: Final = "the reconciler stopped, or lost its lease or its database; the node may be on or off"
 NOT_DUE: Final = "the node has returned or was evacuated, or the settings have changed"
-_NOT_CONFIRMED: Final = {
-    Power.ON: "the node reads as on again after its fencing",
-    None: "no device answers, so the node may have been switched on since its fencing",
-}
+ON_AGAIN: Final = "the node reads as on again after its fencing"
 
 _log = get_logger(__name__)
 
@@ -143,7 +141,7 @@ class Fencer:
         if objection:
             ended = _cancelled(fencing, objection)
         elif action is FenceAction.CHECK:
-            ended = self._confirm(lease, fencing)
+            ended = self._confirm(lease, fencing, find_objection)
         else:
             ended = self._switch_off(lease, fencing, levels, find_objection)
         if ended.state is FencingState.DONE:
@@ -153,7 +151,8 @@ class Fencer:
                 leases.fenced(ctx.database, lease, fencings.finish_with_evacuation, ended, evacuation)
                 return
             except (Conflict, NoSuch) as error:
-                ended = replace(ended, state=FencingState.FAILED, reason=f"no evacuation began: {error.detail}")
+                if tasks.running(ctx.database, TaskKind.EVACUATE, name) is None:  # else an operator was faster
+                    ended = replace(ended, state=FencingState.FAILED, reason=f"no evacuation began: {error.detail}")
         leases.fenced(ctx.database, lease, fencings.finish, ended)
 
     def _objection(self, lease: LeaderLease, seen: Outage, own_fencing_id: str = "", *, is_off: bool) -> str | None:
@@ -207,6 +206,7 @@ class Fencer:
     ) -> Fencing:
         """Return the ended fencing. Without the lease, the agent is killed and the fencing stays running."""
         problems: list[str] = []
+        power = None  # the last answer: a silent level must not hide that an earlier one read as on
         for level in levels:
             objection = find_objection() if problems else None  # the failed level may have taken minutes
             if objection:
@@ -215,9 +215,10 @@ class Fencer:
             reading = fence_levels.switch_off(level, partial(self._require_lease, lease))
             if reading.problem is None:
                 return self._ended(fencing, reading)
+            power = reading.power or power
             if reading.problem not in problems:
                 problems.append(reading.problem)
-        return self._ended(fencing, Reading(reading.power, "; ".join(problems)))
+        return self._ended(fencing, Reading(power, "; ".join(problems)))
 
     def _check(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
         reading = fence_levels.check(self.devices[fencing.node].levels, partial(self._require_lease, lease))
@@ -225,9 +226,14 @@ class Fencer:
             reading = Reading(None, reading.problem)
         return self._ended(fencing, reading)
 
-    def _confirm(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
+    def _confirm(self, lease: LeaderLease, fencing: Fencing, find_objection: Callable[[], str | None]) -> Fencing:
+        """The operator's fencing is the proof, so a device that no longer answers changes nothing."""
         power, _ = fence_levels.probe(self.devices[fencing.node].levels, partial(self._require_lease, lease))
-        return self._ended(fencing, Reading(power, _NOT_CONFIRMED.get(power)))
+        ended = self._ended(fencing, Reading(power, ON_AGAIN if power is Power.ON else None))
+        if ended.state is FencingState.FAILED:
+            return ended
+        objection = find_objection()  # a silent device takes long enough for the node to return
+        return _cancelled(ended, objection) if objection else ended
 
     def _ended(self, fencing: Fencing, reading: Reading) -> Fencing:
         power, problem = reading
