@@ -23,8 +23,9 @@ from fleet.services.recovery import fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
-from fleet.services.tasks import recovery_forecast, runner, steps
+from fleet.services.tasks import runner, steps
 from fleet.services.tasks.fence import Fencer
+from fleet.services.tasks.recovery_forecast import Forecaster
 
 AGENT_STOP_SECONDS = 2.0
 
@@ -74,7 +75,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         fencer = Fencer(ctx=context, devices=daemon.prepared, steady_seconds=watch.steady_seconds, stop=daemon.stop)
         fencing_thread = threading.Thread(target=fencer.run, args=(current_lease,), name="fencing", daemon=True)
         fencing_thread.start()
-        forecast = partial(recovery_forecast.run, context, daemon.prepared, current_lease, daemon.stop)
+        forecast = partial(Forecaster(context, daemon.prepared).run, current_lease, daemon.stop)
         threading.Thread(target=forecast, name="recovery-forecast", daemon=True).start()
         daemon.notifier.ready()
         while not daemon.stop.is_set():

@@ -31,6 +31,7 @@ from tests.benchmarks import (
     creates,
     decisions,
     drains,
+    forecasts,
     growth,
     guests,
     hardware,
@@ -65,6 +66,7 @@ NAMES = (
     "relief",
     "survive",
     "survive-creates",
+    "recovery-forecast",
     "starts",
     "guests",
     "attach",
@@ -147,6 +149,8 @@ class Bench:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
             if "survive-creates" in self._only:
                 self._measure(lambda: survival.creates(server, self._pace))
+            if "recovery-forecast" in self._only:
+                self._measure(lambda: forecasts.measure(server))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
             if "drain" in self._only:

@@ -13,7 +13,7 @@ from fleet.ledger.records import tasks
 from fleet.model.errors import WorkerSilent
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.operations import node_report
-from fleet.services.recovery import fence_levels
+from fleet.services.recovery import fence_agent, fence_levels
 from fleet.services.tasks import loss_report, recovery_forecast, steps
 from tests.faults.domains import ledger_state
 from tests.faults.fencing_site import Site
@@ -152,41 +152,139 @@ def new_outage(site):
     execute(site.db, "UPDATE fencings SET finished_at = finished_at - 500000000")
 
 
+def break_devices(site):
+    site.agent.on("status", "exit 1")
+
+
+def reads_on_once(site):
+    (site.agent.folder / "n1.off").unlink()
+    site.turn()
+    break_devices(site)
+
+
+def report(site):
+    site.as_node("n1").call(node_report.report, "n1", "", None)
+
+
+def fence_by_hand(site):
+    """Only the operator may cut the power of n1, and the reconciler's next turn is the first to look at it."""
+    site.devices["n1"] = replace(site.devices["n1"], manual=True)
+    site.give_workers(Mock(side_effect=WorkerSilent("")))
+    site.steady_seconds = 0
+    assert site.request("n1", "off").state == "done"
+    site.steady_seconds = 300
+
+
 SINCE_THE_PROOF = {
     "nothing": lambda _site: None,
     "sample": new_outage,
-    "report": lambda site: site.as_node("n1").call(node_report.report, "n1", "", None),
+    "report": report,
     "answer": answers_once,
     "lease": lambda site: execute(site.db, "UPDATE operations SET state = 'running', lease_expires_at = {now} * 2"),
     "switched on": lambda site: (site.agent.folder / "n1.off").unlink(),
-    "unreadable": lambda site: site.agent.on("status", "exit 1"),
+    "unreadable": break_devices,
+    "on, then unreadable": reads_on_once,
     "cordon": lambda site: site.schedule("cordoned", "n1"),
 }
 
 
 @pytest.mark.parametrize("since", SINCE_THE_PROOF)
 def test_manual_node_is_evacuated_only_while_the_operators_proof_holds(site, since):
-    site.devices["n1"] = replace(site.devices["n1"], manual=True)
-    site.give_workers(Mock(side_effect=WorkerSilent("")))
-    site.steady_seconds = 0
-    site.request("n1", "off")
-    site.steady_seconds = 300
+    fence_by_hand(site)
     SINCE_THE_PROOF[since](site)
     site.configure(FENCE_AFTER_SECONDS="1")
     execute(site.db, "UPDATE nodes SET heard_at = heard_at - 2000000")
 
     site.retry()
 
-    assert (switched(site), bool(tasks.listing(site.db, 1))) == (["n1"], since == "nothing")
+    assert (switched(site), bool(tasks.listing(site.db, 1))) == (["n1"], since in {"nothing", "unreadable"})
+
+
+@pytest.mark.parametrize("since", ["report", "answer", "lease", "cordon"])
+def test_change_while_a_silent_device_is_read_stops_the_evacuation(site, since, monkeypatch):
+    fence_by_hand(site)
+    ask = site.context.ask
+
+    def time_out(_device, _watch):
+        if since == "answer":
+            ask.side_effect = None
+        else:
+            SINCE_THE_PROOF[since](site)
+        raise fence_agent.AgentFailed("the device did not answer")
+
+    monkeypatch.setattr(fence_agent, "read_power", time_out)
+
+    site.turn()
+
+    assert site.fencing_states() == ["done", "cancelled"]
+    site.assert_nothing_restarts()
+
+
+def test_report_before_the_node_is_missing_voids_the_proof(site):
+    site.publish("n1", storage="nfs")
+    fence_by_hand(site)
+    report(site)
+    site.silence("n1")
+    execute(site.db, "UPDATE fencings SET finished_at = finished_at - 421000000")
+    execute(site.db, "UPDATE nodes SET heard_at = heard_at - 421000000")
+    break_devices(site)
+
+    site.turn()
+
+    site.assert_nothing_restarts()
+
+
+@pytest.mark.parametrize("reader", ["reconciler", "check", "off"])
+def test_one_outlet_that_reads_on_voids_the_proof(site, reader):
+    add_pdus(site)
+    site.agent.on("off", '[ "$plug" != n1 ] || exit 1')
+    fence_by_hand(site)
+    (site.agent.folder / "a.off").unlink()
+    site.agent.on("off", "exit 1")
+    site.agent.on("status", '[ "$plug" = a ] || exit 1')
+    if reader != "reconciler":
+        site.steady_seconds = 0
+        site.request("n1", reader)
+        site.steady_seconds = 300
+        break_devices(site)
+
+    site.turn()
+
+    site.assert_nothing_restarts()
+
+
+def test_silent_fallback_does_not_hide_that_the_node_read_as_on(site):
+    add_pdus(site)
+    fence_by_hand(site)
+    (site.agent.folder / "n1.off").unlink()
+    site.agent.on("off", "exit 1")
+    site.agent.on("status", '[ "$plug" = n1 ] || exit 1')
+    site.steady_seconds = 0
+    site.request("n1", "off")
+    site.steady_seconds = 300
+    break_devices(site)
+
+    site.turn()
+
+    site.assert_nothing_restarts()
+
+
+def test_operators_evacuation_during_a_fencing_is_the_only_one_and_no_failure(site):
+    site.turn(fault=lambda point: point == "reconciler_after_power_off" and site.evacuate())
+
+    (task,) = tasks.listing(site.db, 10)
+    assert (site.fencing_states(), site.alerts()) == (["done"], [])
+    assert site.run(steps.get(site.context, task.id)).state == "done"
 
 
 def test_forecast_reaches_the_report_and_the_metric(site):
     site.publish("n1", storage="nfs")
-    assert recovery_forecast.find(site.context, site.devices) == {}
+    forecaster = recovery_forecast.Forecaster(site.context, site.devices)
+    assert forecaster.find() == {}
     site.publish("n1", storage="")
     del site.devices["n2"]
 
-    found = recovery_forecast.find(site.context, site.devices)
+    found = forecaster.find()
     site.db.unit(lambda conn: recovery_obstacles.store(conn, found))
 
     (gauge,) = [metric for metric in scraped(Gauges(site.db)) if metric.name == "node_not_recoverable"]
@@ -194,6 +292,25 @@ def test_forecast_reaches_the_report_and_the_metric(site):
     assert reasons == {"n1": "guest_cannot_restart", "n2": "not_in_file"}
     (loss,) = loss_report.report(site.context, "node", 1)["items"]
     assert "i0 (it has a local disk)" in loss["not_recovered"]["detail"]
+    first = loss_report.recovery_report(site.context, 1)
+    second = loss_report.recovery_report(site.context, 1, first["next_cursor"])
+    assert [item["node"] for item in first["items"] + second["items"]] == ["n1", "n2"]
+    assert (second["nodes"], second["auto_evacuate"], second["next_cursor"]) == (4, True, None)
     assert recovery_obstacles.external_instances(site.db) == {}
     execute(site.db, "UPDATE instances SET request = JSON_SET(request, '$.external', true)")
     assert recovery_obstacles.external_instances(site.db) == {"n1": ["i0"]}
+
+
+def test_forecast_follows_room_stops_and_foreign_domains(site):
+    site.publish("n1", storage="nfs")
+    forecaster = recovery_forecast.Forecaster(site.context, site.devices)
+    assert forecaster.find() == {}
+
+    site.schedule("cordoned", *OTHERS)
+    assert "i0 (no other node can take it)" in forecaster.find()["n1"].detail
+
+    execute(site.db, "UPDATE instances SET state = 'stopped'")
+    assert "n1" not in forecaster.find()
+
+    site.publish("n1", storage="nfs", cpu_foreign_vcpus=2)
+    assert "foreign domains with 2 vCPUs" in forecaster.find()["n1"].detail

@@ -1,5 +1,6 @@
 """The stored forecast of which nodes would not be recovered automatically, and the reads that it needs."""
 
+import json
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -14,7 +15,12 @@ from fleet.ledger.records.summaries import Subject
 from fleet.model.fence_conditions import FenceReason, FenceRefusal
 from fleet.model.node import Scheduling
 
-NODES = Sql(f"SELECT n.name, n.scheduling, {outages.WORKER_COLUMNS} FROM nodes n WHERE n.state <> 'deleted'")
+NODES = Sql(f"""
+    SELECT n.name, n.scheduling, {outages.WORKER_COLUMNS}, n.domain_differences, m.failed,
+        JSON_ARRAY(JSON_EXTRACT(m.metrics, '$.cpu_foreign_vcpus')) AS figures
+    FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
+""")
+NAMES = Sql("SELECT name FROM nodes WHERE state <> 'deleted'")
 STOPPED = Sql("SELECT uuid FROM instances WHERE state IN ('stopped', 'deleting')")
 EXTERNAL = Sql("""
     SELECT n.name AS node, i.name FROM instances i JOIN nodes n ON n.id = i.node_id
@@ -27,6 +33,9 @@ class Node:
     name: str
     scheduling: Scheduling
     has_old_worker: bool
+    foreign_vcpus: int | None
+    failed: Mapping[str, str]  # the parts of its last sample that could not be measured
+    domain_differences: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +43,10 @@ class Obstacles:
     by_node: Mapping[str, FenceRefusal]
     of_all: FenceRefusal | None = None
     age_seconds: float | None = None
+
+    @property
+    def is_enabled(self) -> bool:
+        return self.of_all is None or self.of_all.reason is not FenceReason.DISABLED
 
     def of(self, node: str) -> FenceRefusal | None:
         return self.by_node.get(node, self.of_all)
@@ -54,7 +67,15 @@ def store(conn: Connection, by_node: Mapping[str, FenceRefusal]) -> None:
 
 
 def nodes(db: Database) -> list[Node]:
-    return [from_row(Node, row, has_old_worker=outages.has_old_worker(row)) for row in NODES.all(db)]
+    found = []
+    for row in NODES.all(db):
+        (foreign_vcpus,) = json.loads(row["figures"])
+        found.append(from_row(Node, row, has_old_worker=outages.has_old_worker(row), foreign_vcpus=foreign_vcpus))
+    return found
+
+
+def node_names(db: Database) -> list[str]:
+    return sorted(NAMES.scalars(db))
 
 
 def stopped_instances(db: Database) -> set[str]:

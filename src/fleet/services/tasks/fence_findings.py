@@ -1,5 +1,6 @@
 """What a fencing would do to a node's guests, and whether its worker is alive."""
 
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from fleet.ledger.checks import observed_domains
@@ -20,7 +21,10 @@ from fleet.services.tasks import evacuate, steps
 
 def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
     """The worker is asked last, so that its silence is fresh. Raises Conflict if the node has sent a sample."""
-    stuck = unmanaged_guests(ctx, node)
+    differences: dict[str, str] = {}
+    for compared in observed_domains.nodes(ctx.database, [node.node_id]):
+        differences.update(compared.reported)
+    stuck = unmanaged_guests(node.metrics.get("cpu_foreign_vcpus"), node.failed, differences)
     runs_guest = False
     moves = plan_evacuation(ctx, node).moves
     for move in moves:
@@ -44,17 +48,15 @@ def plan_evacuation(ctx: Context, node: NodeView) -> Task:
     return evacuate.preview(ctx, node.name, ask_worker=False, replaces_devices=False)
 
 
-def unmanaged_guests(ctx: Context, node: NodeView) -> list[str]:
-    foreign_vcpus = node.metrics.get("cpu_foreign_vcpus")
+def unmanaged_guests(foreign_vcpus: int | None, failed: Collection[str], differences: Mapping[str, str]) -> list[str]:
+    """`failed` are the parts of the last sample that could not be measured. `differences` has kinds by uuid."""
     found = []
     if foreign_vcpus:
         found.append(f"foreign domains with {foreign_vcpus} vCPUs")
-    elif "domains" in node.failed:
+    elif "domains" in failed:
         found.append("any foreign domains (the last sample could not list the domains)")
-    for compared in observed_domains.nodes(ctx.database, [node.node_id]):
-        uncharged = [uuid for uuid, kind in compared.reported.items() if kind == DifferenceKind.NO_CHARGE]
-        found += [f"{uuid} (the ledger has no charge for this domain)" for uuid in uncharged]
-    return found
+    uncharged = [uuid for uuid, kind in differences.items() if kind == DifferenceKind.NO_CHARGE]
+    return found + [f"{uuid} (the ledger has no charge for this domain)" for uuid in uncharged]
 
 
 def _may_run(ctx: Context, instance: InstanceView) -> bool:

@@ -1,4 +1,4 @@
-"""The report of `fleet capacity --survive`. It changes nothing."""
+"""The reports of `fleet capacity` on the loss of a node or rack. They change nothing."""
 
 from typing import Any, Final
 
@@ -55,6 +55,24 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
         "recovery_age_seconds": obstacles.age_seconds,
         "items": items,
         "next_cursor": items[-1]["loss"] if len(items) < len(domains) else None,
+    }
+
+
+def recovery_report(ctx: Context, limit: int, after: str = "") -> dict[str, Any]:
+    """Return one page of the nodes that would not be recovered automatically, from the stored forecast."""
+    obstacles = recovery_obstacles.read(ctx.database)
+    names = recovery_obstacles.node_names(ctx.database)
+    items = []
+    for name in names:
+        obstacle = obstacles.of(name)
+        if obstacle and name > after:
+            items.append({"node": name, **obstacle._asdict()})
+    return {
+        "auto_evacuate": obstacles.is_enabled,
+        "age_seconds": obstacles.age_seconds,
+        "nodes": len(names),
+        "items": items[:limit],
+        "next_cursor": items[limit - 1]["node"] if len(items) > limit else None,
     }
 
 

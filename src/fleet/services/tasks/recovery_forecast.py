@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -13,70 +13,97 @@ from fleet.model import fence_conditions
 from fleet.model.fence_conditions import FenceRefusal
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.hardware import is_device
-from fleet.placement.moves.loss import Restart, foresee
+from fleet.placement.moves.census import Census, Guest
+from fleet.placement.moves.margins import Margins
+from fleet.placement.moves.restarts import is_room_certain, plan_restarts
+from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
-from fleet.services.inventory import nodes
-from fleet.services.tasks import fence_findings, loss_report, steps
+from fleet.services.tasks import fence_findings, steps
 from fleet.telemetry import get_logger, logged_errors
 
+CPU_SHARE: Final = 0.005  # a larger fleet gets its forecast less often, between these limits:
 PAUSE_SECONDS_MIN: Final = 15.0
-CPU_SHARE: Final = 0.005  # a larger fleet gets its forecast less often
+PAUSE_SECONDS_MAX: Final = 300.0
 
 _log = get_logger(__name__)
 
 
-def run(
-    ctx: Context,
-    devices: Mapping[str, FenceDevice],
-    current_lease: Callable[[], LeaderLease | None],
-    stop: threading.Event,
-) -> None:
-    """Use a separate thread, so that no fencing waits for a forecast."""
-    pause_seconds = PAUSE_SECONDS_MIN
-    while not stop.wait(pause_seconds):
-        began = time.thread_time()
-        with logged_errors(_log, "recovery_forecast.failed"), suppress(LeaseLost):
-            lease = current_lease()
-            if lease is not None and ctx.configuration().auto_evacuate:
-                leases.fenced(ctx.database, lease, recovery_obstacles.store, find(ctx, devices))
-        pause_seconds = max(PAUSE_SECONDS_MIN, (time.thread_time() - began) / CPU_SHARE)
+def pause_after(processor_seconds: float) -> float:
+    return min(max(processor_seconds / CPU_SHARE, PAUSE_SECONDS_MIN), PAUSE_SECONDS_MAX)
 
 
-def find(ctx: Context, devices: Mapping[str, FenceDevice]) -> dict[str, FenceRefusal]:
-    """Return the first obstacle of each node that has one."""
-    found = {}
-    candidates = []
-    for node in recovery_obstacles.nodes(ctx.database):
-        refusal = fence_conditions.standing_refusal(
-            devices.get(node.name), node.scheduling, has_old_worker=node.has_old_worker
-        )
-        if refusal:
-            found[node.name] = refusal
-        else:
-            candidates.append(node.name)
-    if not candidates:
+class Forecaster:
+    def __init__(self, ctx: Context, devices: Mapping[str, FenceDevice]) -> None:
+        self._ctx = ctx
+        self._devices = devices
+        # Its own cache, because a relief or a waiting create must not wait for the lock of the shared one.
+        self._cache = CensusCache(ctx.database, ctx.snapshots, ctx.elapsed)
+
+    def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
+        """Use a separate thread, so that no fencing waits for a forecast."""
+        ctx = self._ctx
+        pause_seconds = PAUSE_SECONDS_MIN
+        while not stop.wait(pause_seconds):
+            began = time.thread_time()
+            with logged_errors(_log, "recovery_forecast.failed"), suppress(LeaseLost):
+                lease = current_lease()
+                if lease is not None and ctx.configuration().auto_evacuate:
+                    leases.fenced(ctx.database, lease, recovery_obstacles.store, self.find())
+            pause_seconds = pause_after(time.thread_time() - began)
+
+    def find(self) -> dict[str, FenceRefusal]:
+        """Return the first obstacle of each node that has one."""
+        ctx = self._ctx
+        found = {}
+        candidates = []
+        for node in recovery_obstacles.nodes(ctx.database):
+            refusal = fence_conditions.standing_refusal(
+                self._devices.get(node.name), node.scheduling, has_old_worker=node.has_old_worker
+            )
+            if refusal:
+                found[node.name] = refusal
+            else:
+                candidates.append(node)
+        if not candidates:
+            return found
+        self._cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=ctx.elapsed())
+        margins = Margins(self._cache.reader.census, lambda: ctx.snapshots.peek().frame)
+        stopped = recovery_obstacles.stopped_instances(ctx.database)
+        external = recovery_obstacles.external_instances(ctx.database)
+        for node in candidates:
+            stuck = fence_findings.unmanaged_guests(node.foreign_vcpus, node.failed, node.domain_differences)
+            stuck += [f"{instance} (it is external)" for instance in external.get(node.name, ())]
+            stuck += _stuck_guests(margins, node.name, stopped)
+            if stuck:
+                found[node.name] = fence_conditions.cannot_restart(steps.listed(stuck))
         return found
-    frame = ctx.snapshots.peek().frame
-    destinations = loss_report.read_destinations(ctx, frame)
-    stopped = recovery_obstacles.stopped_instances(ctx.database)
-    external = recovery_obstacles.external_instances(ctx.database)
-    for name in candidates:
-        if name not in frame.nodes.index:
-            continue
-        stuck = fence_findings.unmanaged_guests(ctx, nodes.get(ctx.database, name))
-        stuck += [f"{instance} (it is external)" for instance in external.get(name, ())]
-        for restart in foresee(destinations, [name], ctx.failing.last()):
-            why = _why_stuck(restart)
-            if why and restart.guest.uuid not in stopped:
-                stuck.append(f"{restart.guest.name} ({why})")
-        if stuck:
-            found[name] = fence_conditions.cannot_restart(steps.listed(stuck))
-    return found
 
 
-def _why_stuck(restart: Restart) -> str | None:
-    if restart.local_disk:
+def _stuck_guests(margins: Margins, node: str, stopped: Collection[str]) -> list[str]:
+    """Name the running guests that could not restart. Room is examined only if nothing else is in the way."""
+    guests = margins.census.guests.get(node, ())
+    running = [guest for guest in guests if guest.uuid not in stopped]
+    bound = []
+    for guest in running:
+        why = _why_bound(margins.census, guest)
+        if why:
+            bound.append(f"{guest.name} ({why})")
+    if bound or not running:
+        return sorted(bound)
+    moving = {guest.uuid for guest in guests if guest.moving_to}  # these have their destination
+    units = margins.census.units(node, moving)
+    # Each test costs far more than the one before it, and most nodes pass the first.
+    if all(margins.has_margin(unit, 1) for unit in units) or is_room_certain(margins.destinations(), units):
+        return []
+    placed = plan_restarts(margins.destinations(), [node], without=moving)
+    stranded = (guest for guest in running if guest.uuid not in placed and guest.uuid not in moving)
+    return sorted(f"{guest.name} (no other node can take it)" for guest in stranded)
+
+
+def _why_bound(census: Census, guest: Guest) -> str | None:
+    """Return why the guest could not restart even in an empty fleet."""
+    if census.origins[guest.home].lost_disks(guest):
         return "it has a local disk"
-    if any(is_device(holding) for holding in restart.guest.holdings):
+    if any(is_device(holding) for holding in guest.holdings):
         return "the data on its devices would stay behind"
-    return restart.why if restart.destination is None else None
+    return census.why_left(guest)
