@@ -25,6 +25,21 @@ mv *.deb /srv/packages
 apt-get update -qq
 DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends openipmi
 """
+# Further simulators stand in for the outlets of two power supplies.
+PORTS = {"bmc": 6230, "outlet-a": 6231, "outlet-b": 6232}
+OUTLETS = ("outlet-a", "outlet-b")
+LEVEL = [FENCE | {"options": FENCE["options"] | {"ipport": PORTS[outlet]}} for outlet in OUTLETS]
+ENTRY = FENCE | {"fallbacks": [LEVEL]}
+
+
+def start_device(host, name):
+    folder = f"/root/{name}"
+    host.path(folder).mkdir(exist_ok=True)
+    for file, content in BMC.items():
+        text = content.replace("/root/bmc", folder).replace("6230", str(PORTS[name]))
+        host.path(f"{folder}/{file}").write_text(text)
+    host.run(f"chmod +x {folder}/chassis")
+    host.run(f"systemd-run --unit={name} --collect ipmi_sim -n -c {folder}/lan.conf -f {folder}/commands -s {folder}")
 
 
 def install(site):
@@ -32,12 +47,9 @@ def install(site):
     shutil.copytree(images.further_packages(12, "fence-agents ipmitool openipmi"), host.path("/root/debs"))
     host.run("echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/fast")
     host.run(ADD_PACKAGES)
-    host.path("/root/bmc").mkdir()
-    for name, content in BMC.items():
-        host.path(f"/root/bmc/{name}").write_text(content)
-    host.run("chmod +x /root/bmc/chassis")
-    host.run("systemd-run --unit=bmc ipmi_sim -n -c /root/bmc/lan.conf -f /root/bmc/commands -s /root/bmc")
-    site.write_inventory(sf_fleet_wheel=str(images.build_wheel(site.folder)), sf_api_workers=1, sf_fence=FENCE)
+    for name in PORTS:
+        start_device(host, name)
+    site.write_inventory(sf_fleet_wheel=str(images.build_wheel(site.folder)), sf_api_workers=1, sf_fence=ENTRY)
     with (site.inventory / "hosts.yml").open("a") as hosts:
         yaml.safe_dump({"database_nodes": {"hosts": {"c1": {}}}}, hosts)  # which makes it a node
     done = site.play("site.yml", "--diff")
@@ -57,7 +69,7 @@ def fleet(host, command):
 
 
 def test_only_the_reconciler_can_read_the_file(host):
-    assert json.loads(host.path("/etc/sf/fence.json").read_text()) == {"nodes": {"c1": FENCE | {"manual": True}}}
+    assert json.loads(host.path("/etc/sf/fence.json").read_text()) == {"nodes": {"c1": ENTRY | {"manual": True}}}
     assert host.run("stat -c '%U %G %a' /etc/sf/fence.json") == "root sf-fence 640"
     assert "sf-fence" not in host.run("id sf")
     units = ("sf-api", "sf-reconciler", "sf-resources")
@@ -73,6 +85,18 @@ def test_agent_reads_and_cuts_the_power(host):
     assert (fencing["state"], fencing["power"]) == ("done", "off"), fencing
     assert host.path("/root/bmc/power").read_text() == "0\n"
     assert "reads as off" in fleet(host, "node fence c1 --check")["reason"]  # the host itself lives on
+
+
+def test_fallback_cuts_both_outlets_when_the_bmc_is_dead(host):
+    assert [host.path(f"/root/{outlet}/power").read_text() for outlet in OUTLETS] == ["1\n", "1\n"]
+    host.run("systemctl stop bmc")
+    try:
+        fencing = fleet(host, "node fence c1")
+    finally:
+        start_device(host, "bmc")
+
+    assert (fencing["state"], fencing["power"]) == ("done", "off"), fencing
+    assert [host.path(f"/root/{outlet}/power").read_text() for outlet in OUTLETS] == ["0\n", "0\n"]
 
 
 def use_options(host, **instead_of_password):
