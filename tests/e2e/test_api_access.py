@@ -126,6 +126,7 @@ ADMIN_VERBS = (
     ("GET", "/nodes/access/events"),
     ("GET", "/nodes/access/load"),
     ("GET", "/admin/load"),
+    ("GET", "/placements/recovery"),
     ("GET", "/placements/survival"),
     ("PUT", "/nodes/access/metrics"),
     ("POST", "/nodes/access/cordon"),

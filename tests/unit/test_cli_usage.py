@@ -40,7 +40,7 @@ ASKED = ("instance", "create", "x", "--memory", "64M")
         (("node", "drian", "a"), "no such command 'drian'; did you mean drain?", "node"),
         ((*ASKED, "--nothing-like-it"), "there is no option --nothing-like-it", "instance create"),
         (("namespace", "events", "ci", "--limit", "0"), "--limit: 0 is below 1, the minimum", "namespace events"),
-        (("capacity",), "missing: --shape or --survive", "capacity"),
+        (("capacity", "--gpus", "1"), "missing: --shape or --survive", "capacity"),
     ],
 )
 def test_usage_error_is_one_sentence(

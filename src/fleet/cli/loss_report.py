@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from fleet.cli.output import Output
+from fleet.cli.recovery_forecast import print_obstacles
 from fleet.cli.session import CliContext
 from fleet.model.disks import ROOT
 from fleet.model.resources import COLUMNS
@@ -40,17 +41,7 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
 
 def _print_recovery(output: Output, report: Mapping[str, Any], *, everything: bool) -> None:
     rows = [{"node": loss["loss"], **loss["not_recovered"]} for loss in report["items"] if loss["not_recovered"]]
-    age_seconds = report["recovery_age_seconds"]
-    if age_seconds is not None:
-        count = f"{len(rows)} of {len(report['items'])}"
-        output.text(f"Nodes that would not be recovered automatically: {count}, as of {age_seconds:.0f} s ago.")
-        shown = rows if everything else rows[:ROWS_MAX]
-        for row in shown:
-            output.text(f"  {row['node']}: {row['detail']}")
-        if len(rows) > len(shown):
-            output.text(f"… and {len(rows) - len(shown)} more nodes; --all shows them")
-    elif rows:
-        output.text(f"Automatic recovery: {rows[0]['detail']}.")
+    print_obstacles(output, rows, len(report["items"]), report["recovery_age_seconds"], everything=everything)
     output.text()
 
 

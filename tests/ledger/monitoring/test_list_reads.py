@@ -28,7 +28,7 @@ READS_MAX = ROWS // 5  # a tenant's running instances alone are more
 CALLERS = {"admin": ADMIN, "tenant": Caller(namespace=TENANT, key="test")}
 OLD_POSITION = f"100.{INSTANCE}"
 # These have pages, but compute their answer from the whole fleet.
-REPORTS = {"/placements/capacity", "/placements/survival", "/rules/check"}
+REPORTS = {"/placements/capacity", "/placements/recovery", "/placements/survival", "/rules/check"}
 EVENTS: dict[str, list[Any]] = {
     "cursor": [100],
     "newest_first": [False],

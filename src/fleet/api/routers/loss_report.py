@@ -1,4 +1,4 @@
-"""`/placements/survival`. Admin only."""
+"""`/placements/survival` and `/placements/recovery`. Admin only."""
 
 from typing import Annotated, Final, Literal
 
@@ -9,7 +9,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, ContextDep
-from fleet.api.paging import Page, Paging
+from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
@@ -58,6 +58,23 @@ class SurvivalAnswer(Page[LossAnswer]):
     enforced: bool = Field(description="whether SURVIVE is `node`")
     recovery_age_seconds: float | None = Field(description="the age of the forecast in `not_recovered`")
     headroom: dict[str, int] = Field(description="what SURVIVE=node would still admit; unlimited resources are absent")
+
+
+class UnrecoveredNode(RecoveryObstacle):
+    node: str
+
+
+class RecoveryAnswer(Page[UnrecoveredNode]):
+    auto_evacuate: bool = Field(description="if false, all nodes are listed with the reason `disabled`")
+    age_seconds: float | None = Field(description="the age of the forecast; null if there is none")
+    nodes: int = Field(description="the number of all nodes, also those that would be recovered")
+
+
+@router.get("/recovery", operation_id="placement_recovery", response_model=RecoveryAnswer)
+@reads_only
+def recovery_report(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Response:
+    """List the nodes that AUTO_EVACUATE would not recover if they hung now, each with its reason."""
+    return json_response(loss_report.recovery_report(ctx, paging.limit, paging.last_name()))
 
 
 @router.get("/survival", operation_id="placement_survival", response_model=SurvivalAnswer, responses=errors(404, 409))

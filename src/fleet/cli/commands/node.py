@@ -426,9 +426,9 @@ def fence(
     elif check:
         cli.output.text(f"the agent works: {name} is {fencing['power']}")
     else:
-        cli.output.text(
-            f"{name} is off; unless AUTO_EVACUATE acts, once it is missing: fleet node evacuate {name} --fenced"
-        )
+        cli.output.text(f"{name} is off. Its instances keep their last state until it is evacuated.")
+        cli.output.text(f"With AUTO_EVACUATE, fleet does that after its usual wait; see: fleet node events {name}")
+        cli.output.text(f"Otherwise, once the node is missing: fleet node evacuate {name} --fenced")
     if fencing["state"] != "done":
         raise Exit(REFUSED)
 

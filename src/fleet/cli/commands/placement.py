@@ -17,6 +17,7 @@ from fleet.cli.loss_report import show_survival
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
+from fleet.cli.recovery_forecast import print_obstacles, read_forecast, show_forecast
 from fleet.cli.resize_text import target_size
 from fleet.cli.resource_option import resized_resources, resource_fields, resource_option
 from fleet.cli.session import CliContext
@@ -33,6 +34,7 @@ from fleet.cli.sizes import (
     parse_sizes,
 )
 from fleet.client import NotFound
+from fleet.client.credentials import SYSTEM
 from fleet.client.routes import segment, without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
@@ -270,8 +272,8 @@ def capacity(
 ) -> None:
     """Show how many more instances of one size fit, per node and in total, and what limits the number.
 
-    With --survive, show where each instance could restart after the loss of any one node or rack, and which nodes
-    would not be recovered automatically.
+    The admin also sees which nodes AUTO_EVACUATE would not recover, and why; without options, only that.
+    With --survive, show where each instance could restart after the loss of any one node or rack.
     """
     if survive is not None:
         if survive not in {"node", "rack"}:
@@ -280,6 +282,11 @@ def capacity(
             raise Misused("--survive checks the existing instances, so it takes no shape or constraints")
         show_survival(cli, survive, node, everything=all_nodes)
         return
+    if shape is None and node is None and constraints == ConstraintOptions() and cli.namespace == SYSTEM:
+        forecast = read_forecast(cli)
+        if forecast is not None:
+            show_forecast(cli.output, forecast, everything=all_nodes)
+            return
     if shape is None or node is not None:
         problem = "--node requires --survive" if node else "missing: --shape or --survive"
         raise Misused(problem, "fleet capacity --help")
@@ -319,3 +326,14 @@ def capacity(
         output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
     if result["next_cursor"] is not None:
         output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")
+    if output.is_human and cli.namespace == SYSTEM:
+        _print_recovery(cli, everything=all_nodes)
+
+
+def _print_recovery(cli: CliContext, *, everything: bool) -> None:
+    forecast = read_forecast(cli)
+    if forecast is not None and forecast["auto_evacuate"]:
+        cli.output.text()
+        print_obstacles(
+            cli.output, forecast["items"], forecast["nodes"], forecast["age_seconds"], everything=everything
+        )
