@@ -3,7 +3,7 @@
 import time
 
 from fleet import bootstrap
-from fleet.config import Settings
+from fleet.config import load_settings
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.model.fence_devices import FenceDevice
@@ -26,10 +26,9 @@ def measure(server: MariaDBServer) -> list[Figure]:
             cluster_config.store(built.database, key, value)
         namespaces.ensure(built.database, "shop")
         built.grow(NODES)
-        _publish(built)
         fill_up(built, 0.7, 0.1)
         guests = len(rows(built.database, "SELECT 1 FROM charges"))
-        context = bootstrap.with_parts(Settings(), built.database, lambda _wake_up: None, {})
+        context = bootstrap.with_parts(load_settings(None, {}), built.database, lambda _wake_up: None, {})
         forecaster = Forecaster(context, {name: FenceDevice("unused", {}) for name in built.names})
         first_seconds = _processor_seconds(built, forecaster)
         seconds = _processor_seconds(built, forecaster)
