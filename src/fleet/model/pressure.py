@@ -8,12 +8,12 @@
 Such a sample adds the time since the previous one to a count, and any other takes it off. A gap clears the count.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import whole_or_none
-from fleet.model.load import NodeLoad
+from fleet.model.load import GuestLoad, NodeLoad
 
 CAUSES: Final = ("cpu", "memory")
 FLAGS: Final = {cause: f"under_{cause}_pressure" for cause in CAUSES}
@@ -22,17 +22,28 @@ STATE_METRICS: Final = frozenset({*FLAGS.values(), *COUNTS.values()})
 ENDING_LEVEL: Final = 0.5
 ENDING_SHARE: Final = 0.4
 GAP_SECONDS: Final = 180
-LONE_VCPU_THREADS: Final = 1.25  # what one busy vCPU and its emulator can want; it waits only for the host's daemons
+RIVAL_THREADS: Final = 0.25  # if the other guests together want no more, the most starved one is alone on its node
 
 
-def short_of_cpu(load: NodeLoad, config: ClusterConfig, level: float = 1.0) -> bool | None:
-    """Whether guests wait while their CPUs are busy; None if unknown. `level` scales the threshold of the wait."""
+def short_of_cpu(
+    load: NodeLoad, config: ClusterConfig, level: float = 1.0, guests: Iterable[GuestLoad] = ()
+) -> bool | None:
+    """Whether guests wait for each other while their CPUs are busy; None if unknown.
+
+    `level` scales the threshold of the wait. `guests` are read only if the node's own figures show a shortage.
+    """
     if load.guests_cpu_use is None or load.guests_cpu_wait is None or load.cpu_busy is None or not load.cpu_capacity:
         return None
     wanted = load.guests_cpu_use + load.guests_cpu_wait
     is_busy = 100 * load.cpu_busy >= config.pressure_cpu_busy_percent * load.cpu_capacity
     guests_wait = 100 * load.guests_cpu_wait >= level * config.pressure_cpu_wait_percent * wanted
-    return is_busy and guests_wait and wanted > LONE_VCPU_THREADS
+    return is_busy and guests_wait and wanted - _wanted_by_most_starved(guests) > RIVAL_THREADS
+
+
+def _wanted_by_most_starved(guests: Iterable[GuestLoad]) -> float:
+    """One busy vCPU is assumed at least, which also serves if the guests have no figures."""
+    guest = max(guests, key=lambda guest: guest.cpu_wait or 0.0, default=GuestLoad())
+    return max(1.0, (guest.cpu_use or 0.0) + (guest.cpu_wait or 0.0))
 
 
 def short_of_memory(load: NodeLoad, config: ClusterConfig, level: float = 1.0) -> bool | None:
@@ -50,13 +61,21 @@ def causes_of(metrics: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(cause for cause, flag in FLAGS.items() if metrics.get(flag) is True)
 
 
-def advance(old: Mapping[str, Any], load: NodeLoad, elapsed_seconds: float, config: ClusterConfig) -> dict[str, Any]:
+def advance(
+    old: Mapping[str, Any],
+    load: NodeLoad,
+    elapsed_seconds: float,
+    config: ClusterConfig,
+    guests: Iterable[GuestLoad] = (),
+) -> dict[str, Any]:
     """Return the `STATE_METRICS` after a sample. A calm node has none."""
     state: dict[str, Any] = {}
     step_ms = round(1000 * max(elapsed_seconds, 0))
-    for cause, is_short in (("cpu", short_of_cpu), ("memory", short_of_memory)):
+    for cause in CAUSES:
         is_pressed = old.get(FLAGS[cause]) is True
-        looks_pressed = bool(is_short(load, config, ENDING_LEVEL if is_pressed else 1.0))
+        level = ENDING_LEVEL if is_pressed else 1.0
+        is_short = short_of_cpu(load, config, level, guests) if cause == "cpu" else short_of_memory(load, config, level)
+        looks_pressed = bool(is_short)
         count_ms = whole_or_none(old.get(COUNTS[cause])) or 0
         if elapsed_seconds > GAP_SECONDS:
             count_ms = 0

@@ -58,11 +58,17 @@ class LoadedGuest(NamedTuple):
 
 
 def with_pressure(
-    conn: Connection, sample: SampleIn, old_metrics: Mapping[str, Any], elapsed_seconds: float, config: ClusterConfig
+    conn: Connection,
+    sample: SampleIn,
+    old_metrics: Mapping[str, Any],
+    elapsed_seconds: float,
+    config: ClusterConfig,
+    *,
+    guest_loads: bytes | None,
 ) -> SampleIn:
     """Return the sample with the detector's state in place of any that the node claims, and record a change."""
     load = NodeLoad.of(sample.metrics)
-    state = pressure.advance(old_metrics, load, elapsed_seconds, config)
+    state = pressure.advance(old_metrics, load, elapsed_seconds, config, _unpacked(guest_loads))
     before = pressure.causes_of(old_metrics)
     now = pressure.causes_of(state)
     for cause in sorted({*before} ^ {*now}):
@@ -81,6 +87,12 @@ def pack(guest_loads: object) -> bytes | None:
         return None
     text = json.dumps(guest_loads, separators=(",", ":"))
     return zlib.compress(text.encode(), 1) if len(text) <= GUEST_LOADS_BYTES_MAX else None
+
+
+def _unpacked(guest_loads: bytes | None) -> Iterator[GuestLoad]:
+    """A generator, so that the sample of a calm node is never unpacked."""
+    if guest_loads is not None:
+        yield from map(guest_load_of, json.loads(zlib.decompress(guest_loads)).values())
 
 
 def guest_load_of(reported: object) -> GuestLoad:

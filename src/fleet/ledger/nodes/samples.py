@@ -156,7 +156,7 @@ def _store(
     _record_new_problems(conn, node, sample, old_metrics)
     age_us = int(sample.age_seconds * 1_000_000)
     elapsed_us = 0 if row is None or row["age_us"] is None else row["age_us"] - age_us
-    sample = loads.with_pressure(conn, sample, old_metrics, elapsed_us / 1_000_000, config)
+    sample = loads.with_pressure(conn, sample, old_metrics, elapsed_us / 1_000_000, config, guest_loads=guest_loads)
     state, good_probes = _next_state(node, sample, config)
     is_closed = node["state"] in {NodeState.CREATED, NodeState.ERROR}
     if is_closed and state is NodeState.ACTIVE and returning.awaits_comparison(conn, node["id"]):
