@@ -7,10 +7,11 @@ import pytest
 from fleet.cli.app import run
 from fleet.client import Client, Response
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config, events, instances, rebalancing, tasks
+from fleet.ledger.records import cluster_config, events, instances, leases, rebalancing, tasks
 from fleet.measure.simulated_load import share_cpus
 from fleet.model.sample import SampleIn
 from fleet.model.task import Task, TaskKind
+from fleet.services.access.authentication import Caller
 from fleet.services.tasks import planned_moves, relief, steps
 from tests.faults.planned_cluster import Cluster
 from tests.faults.rig import METRICS
@@ -28,7 +29,7 @@ def fleet(tmp_path, mariadb_ledger_url, redis_url):
     made.close()
 
 
-def measure(fleet, minutes, demand=16):
+def measure(fleet, minutes, demand=16, threads=32):
     """Let minutes pass in which each guest of 16 vCPUs wants `demand` threads. Other guests are idle."""
     guests = instances.listing(fleet.db, None, 99)
     for _ in range(minutes):
@@ -36,7 +37,7 @@ def measure(fleet, minutes, demand=16):
         execute(fleet.db, "UPDATE operations SET created_at = created_at - 60000000")
         for node in ("n1", "n2", "n3"):
             demands = {guest.uuid: demand if guest.cpus == 16 else 0 for guest in guests if guest.node == node}
-            load, of_guests = share_cpus(32, demands)
+            load, of_guests = share_cpus(threads, demands)
             sample = SampleIn(node, {**METRICS, **load.as_metrics()}, healthy=True)
             samples.publish(fleet.db, [sample], fleet.context.configuration(), guest_loads={node: of_guests})
 
@@ -90,6 +91,102 @@ def test_a_maintenance_pauses_the_timer_and_its_run(fleet):
     fleet.db.unit(lambda conn: tasks.insert(conn, Task(kind=TaskKind.DRAIN, id=fleet.context.new_uuid()), 60))
     assert states(fleet.finish(task.id)) == ["skipped"]
     assert tick(fleet) is None
+
+
+def test_one_busy_guest_is_no_pressure_even_if_it_wants_more_than_its_node_has(fleet):
+    fleet.fill(n2=[16, 1])
+    measure(fleet, 6, threads=8)
+    assert [fleet.api.get(f"/nodes/{node}").json()["pressed_for"] for node in ("n1", "n2")] == [["cpu"], []]
+
+
+def test_a_missing_node_is_not_shown_as_pressed(fleet):
+    measure(fleet, 6)
+    for table in ("node_metrics", "scheduler_node_capacity"):
+        execute(fleet.db, f"UPDATE {table} SET sample_at = sample_at - 1000000000")
+    node = fleet.api.get("/nodes/n1").json()
+    assert (node["state"], node["pressed_for"]) == ("missing", [])
+
+
+def delete_the_guest(fleet, move):
+    assert fleet.api.delete(f"/instances/{move.instance_uuid}").status_code == 202
+
+
+def press_the_destination(fleet, move):
+    fleet.fill(**{move.destination: [16] * 3})
+    measure(fleet, 6)
+
+
+def outdate_the_samples(fleet, _move):
+    execute(fleet.db, "UPDATE node_metrics SET sample_at = sample_at - 1000000000")
+
+
+def outdate_the_figures_of_guests(fleet, _move):
+    execute(fleet.db, "UPDATE node_metrics SET guest_loads_at = guest_loads_at - 1000000000")
+
+
+def drain_the_source(fleet, move):
+    fleet.post(f"/nodes/{move.source}/drain", 202)
+
+
+def drain_the_destination(fleet, move):
+    fleet.post(f"/nodes/{move.destination}/drain", 202)
+
+
+def calm_down(fleet, _move):
+    measure(fleet, 1, demand=1)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        delete_the_guest,
+        press_the_destination,
+        outdate_the_samples,
+        outdate_the_figures_of_guests,
+        drain_the_source,
+        drain_the_destination,
+        calm_down,
+    ],
+)
+def test_a_move_is_skipped_after_a_change_since_its_plan(fleet, change):
+    measure(fleet, 6)
+    task = tick(fleet)
+    change(fleet, task.moves[0])
+    ended = fleet.finish(task.id)
+    assert (ended["state"], states(ended)) == ("done", ["skipped"])
+
+
+def test_a_new_leader_continues_the_run_and_waits_for_figures_before_the_next(fleet):
+    measure(fleet, 6)
+    task = tick(fleet)
+    fleet.post("/rebalance", 409)
+    assert states(fleet.step(task.id)) == ["moving"]
+    execute(fleet.db, "UPDATE leases SET expires_at = 0")
+    fleet.lease = leases.acquire(fleet.db, "reconciler", "next", 600)
+    assert states(fleet.finish(task.id)) == ["done"]
+    assert tick(fleet) is None
+
+
+def test_a_tenant_learns_no_other_node_from_pressure(fleet):
+    measure(fleet, 6)
+    fleet.post("/nodes/n3/cordon", 200)
+    task = tick(fleet)
+    fleet.finish(task.id)
+    fleet.post("/namespaces", 201, name="shop")
+    fleet.caller = Caller(namespace="shop", key="test")
+    body = {"cpus": 1, "memory_mb": 64, "affinity": {"prefer_without_tag": ["web"]}}
+    guest = fleet.post("/instances", 201, **body)
+    assert guest["node"] == "n2"
+
+    own = f"/instances/{guest['uuid']}"
+    decision = f"/decisions/{fleet.instance(guest['uuid']).decision_id}"
+    for path in (f"{own}/events", f"{own}/why", decision, f"{decision}/events", "/events", "/top"):
+        response = fleet.api.get(path)
+        assert response.status_code == 200, path
+        assert "n1" not in response.text, path
+    assert "n1" not in fleet.api.post("/explain", json=body).text
+    assert fleet.api.get(f"/tasks/{task.id}").status_code == 403
+    fleet.post("/rebalance", 403, relieve=True, dry_run=True)
 
 
 def test_the_cause_is_recorded_once_for_each_period_of_pressure(fleet):

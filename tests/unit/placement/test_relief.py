@@ -98,12 +98,22 @@ def test_an_idle_guest_does_not_move_in_place_of_pinned_ones():
     assert fleet.plan() == ([], {"n0": Obstacle.MUST_STAY})
 
 
-def test_memory_pressure_moves_the_guest_that_is_least_swapped_out():
+def swapping(memory_mb):
+    """`n0` has three guests of this size."""
     fleet = Measured(10, 10)
     fleet.change("n0", pressure=["memory"], load=NodeLoad(pressure_memory=0.6, swap_in_bytes_per_second=1e8))
     for resident_mb in (1000, 4000, 2000):
-        fleet.add("n0", 1, 0, memory_mb=4096, resident_mb=resident_mb)
-    assert fleet.plan() == ([("i1", "n1")], {})
+        fleet.add("n0", 1, 0, memory_mb=memory_mb, resident_mb=resident_mb)
+    return fleet
+
+
+def test_memory_pressure_moves_the_guest_that_is_least_swapped_out():
+    assert swapping(30_000).plan() == ([("i1", "n1")], {})
+
+
+def test_a_node_that_stalls_with_ample_memory_is_not_emptied():
+    moves, obstacles = swapping(4096).plan()
+    assert (moves, obstacles["n0"].code) == ([], "ample_memory")
 
 
 def test_a_guest_rests_longer_after_each_move():

@@ -28,6 +28,7 @@ SETTLE_SECONDS: Final = 75  # rates are means over about a minute
 CHECK_SECONDS: Final = 30  # between two automatic plans
 AUTOMATIC_MOVES_MAX: Final = 8
 SPARE_MEMORY: Final = 0.05  # of a node's memory, beyond its reservation
+AMPLE_MEMORY: Final = 0.25  # with so much available, stalls have another cause, and moves would only empty the node
 WORTHWHILE: Final = 0.1  # of the excess. Each move costs minutes, so guests that free less come last.
 REMEMBERED_SECONDS: Final = 7 * 86_400
 LONG_REST_FACTOR: Final = 24  # with the default rest of an hour, no guest moves more than twice a day
@@ -39,6 +40,7 @@ class Obstacle(Enum):
     NOT_SCHEDULABLE = "it is not schedulable, or cannot migrate guests; see `fleet node show`"
     SETTLING = "a guest is leaving or has just left, and its figures do not show that yet"
     EASING = "its latest figures need no move, so the pressure should end by itself"
+    AMPLE_MEMORY = "it stalls although it has ample memory; look for a process at its memory limit, or a full NUMA cell"
     NO_FIGURES = "it reports no figures of its guests; see `fleet node check`"
     NO_RIVALS = "its guests do not compete with each other; look for other processes, or a guest that is too large"
     MUST_STAY = "the guests whose move would help must stay"
@@ -80,6 +82,7 @@ class ReliefPlanner:
         self._relieved: set[int] = set()  # the nodes that have given up a guest
         frame = layout.start
         self._spare_mb = frame.measured_memory - SPARE_MEMORY * frame.offered_memory
+        self._has_ample_memory = self._spare_mb > (AMPLE_MEMORY - SPARE_MEMORY) * frame.offered_memory
         self._resident_mb = np.array([load.memory_mb or 0 for load in self._appetites.guest_loads])
         loads = [reading.load for reading in self._appetites.readings]
         self._lacks_memory = np.array(
@@ -122,7 +125,8 @@ class ReliefPlanner:
         else:
             excess = appetites.of_nodes[source] - appetites.busy_from[source]
             if "cpu" not in reading.pressure or excess <= 0:
-                return Obstacle.EASING
+                is_unexplained = self._stalls(source) and self._has_ample_memory[source]
+                return Obstacle.AMPLE_MEMORY if is_unexplained else Obstacle.EASING
             guests = guests[appetites.of_guests[guests] >= IDLE_THREADS]
             if len(guests) < 2:
                 return Obstacle.NO_RIVALS
@@ -144,8 +148,11 @@ class ReliefPlanner:
             obstacles.append(obstacle)
         return max(obstacles, key=list(Obstacle).index)
 
+    def _stalls(self, at: int) -> bool:
+        return "memory" in self._appetites.readings[at].pressure and bool(self._lacks_memory[at])
+
     def _needs_memory(self, at: int) -> bool:
-        if "memory" not in self._appetites.readings[at].pressure or not self._lacks_memory[at]:
+        if not self._stalls(at) or self._has_ample_memory[at]:
             return False
         return at not in self._relieved or bool(self._spare_mb[at] < 0)
 
