@@ -7,7 +7,7 @@ import { go } from "../lib/route.js";
 import { FLAG, INTEGER, NAMES, NUMBER, PAIRS, TIME } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followFencing } from "../ui/fencing.js";
-import { balanceChange, brokenChange, plannedMoves, taskTitle } from "../ui/task.js";
+import { balanceChange, brokenChange, plannedMoves, taskTitle, unrelievedNodes } from "../ui/task.js";
 import { button, notice } from "../ui/widgets.js";
 
 const DEADLINE = {
@@ -45,6 +45,7 @@ function planPreview(plan) {
       notice("warn", `${counted(ages.length, "instance")} will go back by up to ${duration(Math.max(...ages))}.`),
     rebuilt > 0 && notice("bad", `${counted(rebuilt, "instance")} will lose all data.`),
     emptied.length > 0 && notice("bad", `${counted(emptied.length, "disk")} will lose all data.`),
+    unrelievedNodes(plan),
     plannedMoves(moves),
   ];
 }
@@ -155,6 +156,7 @@ export function rebalanceButton() {
     intro: "Instances migrate to repair broken rules and to even out the load. Running guests keep running.",
     confirm: "Rebalance",
     fields: [
+      { name: "relieve", label: "Only relieve nodes under pressure", type: FLAG, hint: "Takes no minimum gain." },
       { name: "max_moves", label: "Maximum moves", type: INTEGER, placeholder: "10000" },
       {
         name: "min_gain",

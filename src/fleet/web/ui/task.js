@@ -3,13 +3,18 @@
 import { el } from "../lib/dom.js";
 import { counted, duration, heading, percent } from "../lib/format.js";
 import { operationStatus, workBadge } from "./operation.js";
-import { badge, instanceLink, link, table, when } from "./widgets.js";
+import { badge, instanceLink, link, nodeLink, notice, table, when } from "./widgets.js";
 
 export const MOVES_SHOWN = 50;
 const MOVES_FOLLOWED = 8;
 const URGENCY = ["moving", "failed", "waiting", "planned", "cancelled", "skipped", "done"];
 
-export const taskTitle = ({ kind, node }) => [heading(kind), node].filter(Boolean).join(" ");
+export const taskTitle = ({ kind, node, relieve }) =>
+  [heading(kind), relieve && "to relieve pressure", node].filter(Boolean).join(" ");
+
+/** The nodes that the plan of a relief leaves under pressure. */
+export const unrelievedNodes = ({ unrelieved = [] }) =>
+  unrelieved.map(({ node, detail }) => notice("warn", "The plan does not relieve ", nodeLink(node), `: ${detail}.`));
 
 /** What a rebalance expects of `imbalance`, `cpu_spread` or `memory_spread`, and what it has reached. */
 export function balanceChange(task, name) {

@@ -23,8 +23,9 @@ export async function findNodes(cursor, test) {
   return { items, next_cursor: cursor };
 }
 
-export const nodeBadges = ({ state, scheduling, worker, storage_pools: pools }) => [
+export const nodeBadges = ({ state, scheduling, worker, storage_pools: pools, pressed_for: causes }) => [
   badge(state),
+  causes.map((cause) => badge(`${cause} pressure`, "warn")),
   scheduling !== "enabled" && badge(scheduling),
   worker?.emulated && badge("emulated", "warn"),
   Object.values(pools).some((pool) => pool.offline) && badge("pool offline", "bad"),
@@ -89,6 +90,7 @@ function matches(node, search) {
     node.state,
     node.scheduling,
     node.ranks_last_until && "creates failing",
+    ...node.pressed_for.map((cause) => `${cause} pressure`),
     node.worker?.emulated && "emulated",
     node.region,
   ];

@@ -17,6 +17,7 @@ import {
   taskProgress,
   taskTable,
   taskTitle,
+  unrelievedNodes,
 } from "../ui/task.js";
 import { copyable, facts, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
 
@@ -64,6 +65,7 @@ export const taskView = (id) =>
     return [
       pageHeader(taskTitle(task), workBadge(task.state), cancelTaskButton(task)),
       el("div.card.stack", el("div.stack", { role: "status" }, reason, taskProgress(task), cordoned), details(task)),
+      unrelievedNodes(task),
       task.moves.length > 0 && section("Moves", pageOfMoves(task.moves)),
     ];
   });
