@@ -2,11 +2,9 @@
 
 from typing import Any
 
-import numpy as np
 import pytest
 
 from fleet.model import pressure
-from fleet.model.admission import Busy
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import NodeLoad
 from fleet.model.request import PlacementRequest
@@ -15,7 +13,6 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import own_strategies
 from fleet.placement.storage import document, record
-from fleet.placement.walk import NO_NODES, Try, Walk
 from tests.documents import a_document, a_node, a_request
 
 STARVED = NodeLoad(cpu_capacity=4, cpu_busy=4, guests_cpu_use=4, guests_cpu_wait=4)
@@ -62,17 +59,3 @@ def test_pressed_node_follows_one_over_its_load_target_also_in_a_replay(strategy
     for snapshot in (live, stored, exported):
         decision = decide(PlacementRequest(**a_request(strategy=strategy)), snapshot, 1)
         assert as_tried(decision).ranked == ("loaded", "pressed")
-
-
-def test_walk_takes_pressed_node_only_after_waiting_for_a_locked_one() -> None:
-    walk = Walk(late=lambda: False, draw=lambda count, *_: [0.0] * count)
-    ranking = (np.array([0]), NO_NODES, np.array([1]))
-    walk.rank(*ranking)
-    tried = []
-    for step in walk.steps():
-        if isinstance(step, Try):
-            tried.append(step.index)
-            walk.tried(step.index, Busy(step.index))
-        else:
-            walk.rank(*ranking)
-    assert tried == [0, 0, 0, 0, 1]

@@ -101,11 +101,12 @@ def walk_stages(
     emptied: NamedStage | None = None
     winners: Mask | None = None  # of the scorer; the losers stay in `left` until load shedding is done
     optional: str | None = None  # the latest filter that could be overridden, and is not
+    yields_to_pressure = False  # whether that filter does
     for named in stages:
         stage = named.stage
         if isinstance(stage, Scorer):
             if (scores := stage.score(query, frame)) is not None and left.any():
-                lost: Mask = (scores < scores[left].max()) & movable
+                lost: Mask = (scores < scores[_calm_if_any(left, query, frame)].max()) & movable
                 winners = left & ~lost
                 steps.append(StageStep(named, left, [(stage.reasons[0], lost)], winners, left))
             continue
@@ -123,6 +124,7 @@ def walk_stages(
         if drops and not emptied and stage.may_yield(query, frame):
             if named.name not in relaxed and left.any():
                 optional = named.name
+                yields_to_pressure = stage.yields_to_pressure
             else:  # override it now: it left no node, or this is the relaxed pass
                 step.overridden = True
                 step.after = before
@@ -136,7 +138,30 @@ def walk_stages(
         again = walk_stages(stages, query, frame, explain=explain, among=among, relaxed={*relaxed, optional})
         if not again.emptied:
             return again
-    return FilterResult(steps, left if emptied or winners is None else _keep_winners(winners, left, shedding), emptied)
+    # Nor must a preference send a guest to a node under pressure.
+    elif optional and yields_to_pressure and not _calm(left, query, frame).any():
+        again = walk_stages(stages, query, frame, explain=explain, among=among, relaxed={*relaxed, optional})
+        if _calm(again.left, query, frame).any():
+            return again
+    if emptied or winners is None:
+        return FilterResult(steps, left, emptied)
+    return FilterResult(steps, _keep_winners(winners, left, shedding, _calm_if_any(left, query, frame)))
+
+
+def _calm(nodes: Mask, query: PlacementQuery, frame: FleetColumns) -> Mask:
+    """Leave out the nodes under pressure. A resize in place chooses no node, so its own counts as calm."""
+    pressed = frame.nodes.pressed
+    if pressed is None:
+        return nodes
+    calm = nodes & ~pressed
+    if query.resize_home >= 0:
+        calm[query.resize_home] = nodes[query.resize_home]
+    return calm
+
+
+def _calm_if_any(nodes: Mask, query: PlacementQuery, frame: FleetColumns) -> Mask:
+    calm = _calm(nodes, query, frame)
+    return calm if calm.any() else nodes
 
 
 def _without(drops: Drops, nodes: Mask) -> Mask:
@@ -145,9 +170,9 @@ def _without(drops: Drops, nodes: Mask) -> Mask:
     return nodes
 
 
-def _keep_winners(winners: Mask, left: Mask, shedding: Sequence[StageStep]) -> Mask:
-    """Load shedding may narrow the scorer's winners. It is overridden if it drops all of them."""
-    if (winners & left).any():
+def _keep_winners(winners: Mask, left: Mask, shedding: Sequence[StageStep], calm: Mask) -> Mask:
+    """Load shedding may narrow the scorer's winners. It is overridden if it leaves none of them among the `calm`."""
+    if (winners & calm).any():
         return winners & left
     for step in shedding:
         step.before = step.after = step.scope = winners

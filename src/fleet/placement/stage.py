@@ -67,12 +67,14 @@ class Filter(_StageBase):
     """A stage that drops nodes. `drops` works on whole columns, and returns None if the stage does not apply.
 
     `flags` marks kept nodes in explanations. If `may_yield` is true, the stage is ignored rather than cause a refusal.
+    With `yields_to_pressure`, it is then also ignored rather than leave only nodes under pressure.
     `warnings` go to the caller whatever the outcome.
     """
 
     drops: Callable[[PlacementQuery, FleetColumns], Drops | None]
     flags: Callable[[PlacementQuery, FleetColumns], Mapping[str, Mask]] = lambda *_: {}
     may_yield: Callable[[PlacementQuery, FleetColumns], bool] = lambda *_: False
+    yields_to_pressure: bool = False
     warnings: Callable[[PlacementQuery, FleetColumns], Sequence[str]] = lambda *_: ()
     capacity: bool = False  # its refusal means "no capacity now"
     sheds_load: bool = False  # it never moves a placement away from the scorer's winners

@@ -2,7 +2,7 @@
 
 There are at most `ROUNDS_MAX` rounds, each on a fresh view. A round tries each node once. Nodes that were only
 over their load target are then tried with the demand guard waived. The last round waits for one locked node.
-Nodes under pressure are tried only when all others have refused, or as the last try of all.
+Nodes under pressure are tried only when all others have refused, and on a fresh view unless the deadline has passed.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -73,6 +73,7 @@ class Walk:
         self.busy: set[int] = set()
         self.broken: set[int] = set()
         self._demand_only: list[int] = []
+        self._has_untried = False
 
     def tried(self, index: int, outcome: AdmissionOutcome) -> None:
         self.busy.discard(index)
@@ -111,9 +112,11 @@ class Walk:
                 break
             yield Refresh(BACKOFF_SECONDS * 2**self._round)
         # Load alone never fails a placement, so one such node is tried even after the deadline.
-        over_target = [*self._demand_only, *self._left_out[:1], *self._pressed[:1]]
+        over_target = [*self._demand_only, *self._left_out[:1]]
         if over_target:
             yield Try(int(over_target[0]), waived=True, wait=True)
+        elif self._only_pressed_remain:
+            yield Try(int(self._pressed[0]), waived=True, wait=True)
 
     @property
     def fleet_is_full(self) -> bool:
@@ -126,6 +129,12 @@ class Walk:
     def _is_last(self) -> bool:
         return self._round == ROUNDS_MAX - 1
 
+    @property
+    def _only_pressed_remain(self) -> bool:
+        """A node that is locked, or that was not tried, may still fit."""
+        others_may_fit = self.busy or self._demand_only or len(self._left_out) or self._has_untried
+        return len(self._pressed) > 0 and not others_may_fit and not self._ended
+
     def _one_round(self) -> Iterator[Try]:
         yield from self._try_nodes(self._nodes, waived=False)
         if self._ended or (self._is_last and self._late()):
@@ -135,17 +144,14 @@ class Walk:
             self._left_out = over_target[:0]
             self._demand_only = []
             yield from self._try_nodes(over_target, waived=True)
-        if self._is_last and self.busy and not self._late() and not self._ended:
-            (draw,) = self._draw(1, "wait")
-            yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
-        yield from self._try_pressed()
-
-    def _try_pressed(self) -> Iterator[Try]:
-        others_may_fit = self.busy or self._demand_only
-        if len(self._pressed) and not (self._ended or others_may_fit or self._limit_reached()):
+        # The first view may lack a calm node that fits, or rule it out for a preference.
+        if self._round > 0 and self._only_pressed_remain and not self._limit_reached():
             pressed = self._pressed
             self._pressed = NO_NODES
             yield from self._try_nodes(pressed, waived=True)
+        if self._is_last and self.busy and not self._late() and not self._ended:
+            (draw,) = self._draw(1, "wait")
+            yield Try(sorted(self.busy)[_below(len(self.busy), draw)], wait=True)
 
     def _try_nodes(self, nodes: Indexes, *, waived: bool) -> Iterator[Try]:
         """Try the nodes in order. After the first contention, shuffle as many of the rest as can still be tried.
@@ -168,6 +174,7 @@ class Walk:
                     other = position + _below(min(rest, self._window or rest), draw)
                     nodes[position], nodes[other] = nodes[other], nodes[position]
             if self._limit_reached():
+                self._has_untried |= len(nodes) > 0
                 return
 
     def _limit_reached(self) -> bool:

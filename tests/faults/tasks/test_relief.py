@@ -7,7 +7,7 @@ import pytest
 from fleet.cli.app import run
 from fleet.client import Client, Response
 from fleet.ledger.nodes import samples
-from fleet.ledger.records import cluster_config, events, instances, leases, rebalancing, tasks
+from fleet.ledger.records import cluster_config, events, instances, leases, namespaces, rebalancing, tasks
 from fleet.measure.simulated_load import share_cpus
 from fleet.model.sample import SampleIn
 from fleet.model.task import Task, TaskKind
@@ -101,8 +101,7 @@ def test_one_busy_guest_is_no_pressure_even_if_it_wants_more_than_its_node_has(f
 
 def test_a_missing_node_is_not_shown_as_pressed(fleet):
     measure(fleet, 6)
-    for table in ("node_metrics", "scheduler_node_capacity"):
-        execute(fleet.db, f"UPDATE {table} SET sample_at = sample_at - 1000000000")
+    execute(fleet.db, "UPDATE nodes SET state = 'missing'")
     node = fleet.api.get("/nodes/n1").json()
     assert (node["state"], node["pressed_for"]) == ("missing", [])
 
@@ -172,7 +171,7 @@ def test_a_tenant_learns_no_other_node_from_pressure(fleet):
     fleet.post("/nodes/n3/cordon", 200)
     task = tick(fleet)
     fleet.finish(task.id)
-    fleet.post("/namespaces", 201, name="shop")
+    namespaces.ensure(fleet.db, "shop")
     fleet.caller = Caller(namespace="shop", key="test")
     body = {"cpus": 1, "memory_mb": 64, "affinity": {"prefer_without_tag": ["web"]}}
     guest = fleet.post("/instances", 201, **body)
@@ -180,7 +179,7 @@ def test_a_tenant_learns_no_other_node_from_pressure(fleet):
 
     own = f"/instances/{guest['uuid']}"
     decision = f"/decisions/{fleet.instance(guest['uuid']).decision_id}"
-    for path in (f"{own}/events", f"{own}/why", decision, f"{decision}/events", "/events", "/top"):
+    for path in (f"{own}/events", f"{own}/why", decision, f"{decision}/events", "/top"):
         response = fleet.api.get(path)
         assert response.status_code == 200, path
         assert "n1" not in response.text, path

@@ -62,6 +62,23 @@ def test_equal_creates_take_the_ranked_nodes_in_turn_until_too_many_are_taken(db
     assert f"Better nodes went to concurrent creates, such as {rows[0].node}." in sentences
 
 
+def test_a_shared_ranking_passes_over_pressed_nodes(db):
+    ctx, _ = fleet(db)
+    for number in range(NODES):
+        placement_setup.node(db, ctx, f"hot{number}", cpus=8)
+    true = "JSON('true')" if db.is_sqlite else "TRUE"
+    fleet_setup.execute(
+        db,
+        f"""UPDATE node_metrics SET metrics = JSON_SET(metrics, '$.under_cpu_pressure', {true})
+        WHERE node_id IN (SELECT id FROM nodes WHERE name >= 'hot' AND name < 'n')""",
+    )
+
+    rows = [decisions.get(db, made.decision_id) for made in create_batch(ctx, [waiting()] * 20)]
+
+    assert any(map(taken_before, rows))
+    assert not [row.node for row in rows if row.node.startswith("hot")]
+
+
 @pytest.mark.parametrize("sizes", [(1, 16, 2, 16), (16, 1, 16, 2)])
 def test_unequal_creates_share_the_order_but_pass_their_own_stages(db, sizes):
     ctx, _ = fleet(db, count=8)

@@ -62,3 +62,12 @@ def test_staying_together_outweighs_a_preference():
     cache = InstanceRecord("cache", "ns", node="n1", tags={"cache": ""})
     assert plan({"n1": 2, "n2": 2}, bodies, others=[cache]) == {"a": "n1", "b": "n1"}
     assert plan({"n1": 1, "n2": 2}, bodies, others=[cache]) == {"a": "n2", "b": "n2"}
+
+
+def test_a_group_is_split_over_calm_nodes_before_it_takes_a_pressed_one():
+    rule = {"resource": "virtual_machine", "operator": "has", "tags": {"app": "a"}, "within": "rack"}
+    bodies = {uuid: {"tags": {"app": "a"}, "placement_rules": [rule]} for uuid in "ab"}
+    fields = {name: {"labels": {"rack": "r1"}} for name in ("n1", "n2", "hot")}
+    fields["hot"]["under_cpu_pressure"] = True
+    assert set(plan({"n1": 1, "n2": 1, "hot": 2}, bodies, fields).values()) == {"n1", "n2"}
+    assert set(plan({"n1": 0, "n2": 0, "hot": 2}, bodies, fields).values()) == {"hot"}

@@ -70,6 +70,9 @@ def affinity_facts(decision: Decision, chosen: str, expected: str | None = None)
     if scored:
         tiers = Counter(scores[scored.before].tolist())
         facts["highest"] = max(tiers)
+        # The node of a resize is kept whatever its score.
+        if trace.query.resize_home < 0 and scores[scored.after].min() < facts["highest"]:
+            facts["yielded_to_pressure"] = True
         facts["tiers"] = {str(score): tiers[score] for score in sorted(tiers, reverse=True)}
         facts["winners"] = [trace.names[at] for at in np.flatnonzero(scored.after)[:SHOWN_MAX]]
         losers = scored.before & ~scored.after
@@ -118,6 +121,8 @@ def affinity_sentences(facts: Facts) -> Iterator[str]:
         yield NO_PREFERENCE
     elif facts["verdict"] == "no_choice":
         yield f"There was no choice: only one node was left to score{names}, so affinity had no effect."
+    elif facts.get("yielded_to_pressure"):
+        yield f"Affinity yielded to pressure: only nodes under pressure had the highest score, {facts['highest']}."
     elif best == facts["scored"]:
         yield f"Affinity made no difference: all {scored} had the same score."
     else:

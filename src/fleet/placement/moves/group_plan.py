@@ -2,7 +2,8 @@
 
 The search places one member after another, each with an ordinary decision. A requirement that a later member could
 meet is left out of that decision, and checked at the end. Members go to one node if any has room for all. The search
-gives up after `DEAD_ENDS_MAX`, so it can miss a way to split a group over several nodes.
+gives up after `DEAD_ENDS_MAX`, so it can miss a way to split a group over several nodes. Nodes under
+pressure take part only in a second search.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -66,7 +67,19 @@ def plan_group(
 
     if deleted := next((member for member in leaving if not is_placed(member)), None):
         return Stuck(deleted.uuid)
-    return _Search(frame, leaving, list(filter(is_placed, fixed)), seed, failing).run()
+    fixed = list(filter(is_placed, fixed))
+    if frame.nodes.pressed is not None:
+        calm = {frame.nodes.names[at] for at in np.flatnonzero(~frame.nodes.pressed).tolist()}
+        places = _Search(frame, [_limited_to(member, calm) for member in leaving], fixed, seed, failing).run()
+        if not isinstance(places, Stuck):
+            return places
+    return _Search(frame, leaving, fixed, seed, failing).run()
+
+
+def _limited_to(member: Member, nodes: set[str]) -> Member:
+    named = member.request.destinations
+    destinations = sorted(nodes if named is None else nodes.intersection(named))
+    return replace(member, request=member.request.model_copy(update={"destinations": destinations}))
 
 
 def as_arrived(neighbours: InstanceIndex, places: Places) -> InstanceIndex:

@@ -151,13 +151,13 @@ class Layout:
         scores = affinity.score(query, frame)
         return nodes, np.zeros_like(nodes) if scores is None else scores[nodes] - scores[self.home[instance]]
 
-    def broken(self, instance: int) -> list[str]:
+    def broken(self, instance: int, *, with_rules: bool = True) -> list[str]:
         """Return the instance's constraints that do not hold after the moves so far."""
         resident = self.residents[instance]
         record = self._records[instance]
         pin = resident.broken_pin
         broken = [pin_constraint(pin)] if pin and pin not in record.nodes() else []
-        constraints = Constraints.of(resident.request, ())
+        constraints = Constraints.of(resident.request, () if with_rules else ("placement_rules",))
         if constraints is not None:
             broken += self.neighbourhood.violations(record, constraints, int(self.home[instance]))
         return broken

@@ -64,6 +64,11 @@ class Loss:
         self._nodes = destinations.frame.nodes
         hints = {uuid: self._nodes.index[node] for uuid, node in earlier if node in self._nodes.index}
         self._plan = dict(plan_restarts(destinations, lost, without=without, earlier=hints))
+        pressed = self._nodes.pressed
+        if pressed is not None and pressed[list(self._plan.values())].any():
+            calmer = plan_restarts(destinations, lost, without=without, earlier=hints, last_resort=pressed)
+            if calmer.keys() >= self._plan.keys():  # pressure must cost no guest its restart
+                self._plan = dict(calmer)
         self._units = {
             unit.guests[0].uuid: unit for node in lost for unit in census.units(node, without, grouped=False)
         }

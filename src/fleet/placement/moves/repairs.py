@@ -29,7 +29,7 @@ class Repairer:
     def __init__(self, layout: Layout, loads: Loads, pressed: Mask) -> None:
         self._layout = layout
         self._loads = loads
-        self._pressed = pressed  # these nodes are the last resort
+        self._pressed = pressed  # these nodes are the last resort, and none for a rule that is only preferred
 
     def repair(self, instance: int, moves_max: int) -> Repair | None:
         """Apply moves that repair at least one constraint of the instance, or change nothing and return None."""
@@ -37,9 +37,11 @@ class Repairer:
         broken = layout.broken(instance)
         if not broken:
             return None
-        ways: tuple[Callable[[int], list[tuple[int, int]]], ...] = (self._leave, self._send_away, self._fetch)
+        is_hard = bool(layout.broken(instance, with_rules=layout.start.config.enforces_rules))
+        usable = self._loads.counted if is_hard else self._loads.counted & ~self._pressed
+        ways: tuple[Callable[[int, Mask], list[tuple[int, int]]], ...] = (self._leave, self._send_away, self._fetch)
         for way in ways:
-            moves = way(instance)
+            moves = way(instance, usable)
             still_broken = layout.broken(instance) if moves else broken
             repaired = [constraint for constraint in broken if constraint not in still_broken]
             if repaired and len(moves) <= moves_max:
@@ -48,23 +50,23 @@ class Repairer:
                 self._undo(moved)
         return None
 
-    def _leave(self, instance: int) -> list[tuple[int, int]]:
-        return self._move_to_one_of(instance, np.flatnonzero(self._loads.counted))
+    def _leave(self, instance: int, usable: Mask) -> list[tuple[int, int]]:
+        return self._move_to_one_of(instance, np.flatnonzero(usable))
 
-    def _send_away(self, instance: int) -> list[tuple[int, int]]:
+    def _send_away(self, instance: int, usable: Mask) -> list[tuple[int, int]]:
         layout = self._layout
         intruders = layout.intruders(instance)
         if len(intruders) > NEIGHBOURS_TRIED_MAX:
             return []
         moves = []
         for intruder, reach in intruders.items():
-            moves += self._move_to_one_of(intruder, np.flatnonzero(self._loads.counted & ~reach))
+            moves += self._move_to_one_of(intruder, np.flatnonzero(usable & ~reach))
         return moves
 
-    def _fetch(self, instance: int) -> list[tuple[int, int]]:
+    def _fetch(self, instance: int, usable: Mask) -> list[tuple[int, int]]:
         layout = self._layout
         home = layout.home[instance : instance + 1].copy()
-        if not self._loads.counted[home].all():
+        if not usable[home].all():
             return []
         broken = set(layout.broken(instance))
         neighbours = sorted(layout.neighbours(layout.residents[instance].request) - {instance})

@@ -39,10 +39,12 @@ def plan_restarts(
     *,
     without: Collection[str] = (),
     earlier: Restarts = NO_RESTARTS,
+    last_resort: Mask | None = None,
 ) -> Restarts:
     """Return a destination for as many guests as possible, except those `without`.
 
-    The first passes follow an `earlier` plan where it still fits.
+    The first passes follow an `earlier` plan where it still fits. A guest goes to a node of `last_resort` only if no
+    other has room left in that pass.
     """
     census = destinations.census
     grouped = [unit for node in lost for unit in census.units(node, without)]
@@ -51,7 +53,7 @@ def plan_restarts(
     at_most = sum(bool((destinations.fitting(unit) & alive).any()) for unit in single)
     best = NO_RESTARTS
     for units, score, hints in _passes(destinations, grouped, single, earlier):
-        packing = Packing(destinations, lost)
+        packing = Packing(destinations, lost, last_resort)
         for unit in units:
             at = next(packing.candidates(unit, score, hints.get(unit.guests[0].uuid)), None)
             if at is not None:
@@ -61,7 +63,7 @@ def plan_restarts(
         if len(best) == at_most:
             return best
     hopeful = [unit for unit in grouped if (destinations.fitting(unit) & alive).any()]
-    found = _search(Packing(destinations, lost), sorted(hopeful, key=_by_memory))
+    found = _search(Packing(destinations, lost, last_resort), sorted(hopeful, key=_by_memory))
     return found if len(found) > len(best) else best
 
 
@@ -174,8 +176,9 @@ def _spread(_before: Floats, after: Floats) -> Floats:
 class Packing:
     """The fleet during one pass."""
 
-    def __init__(self, destinations: Destinations, lost: Sequence[str]) -> None:
+    def __init__(self, destinations: Destinations, lost: Sequence[str], last_resort: Mask | None = None) -> None:
         frame = destinations.frame
+        self._last_resort = last_resort
         self._destinations = destinations
         self._alive = ~frame.mask([frame.nodes.index[node] for node in lost])
         self._free = destinations.free.copy()
@@ -202,12 +205,19 @@ class Packing:
 
     def candidates(self, unit: Unit, score: Score, hint: int | None = None) -> Iterator[int]:
         """Yield the nodes that can take the unit: the hint first, and then the best."""
-        needed, taken = self._destinations.amounts(unit)
+        needed = self._destinations.amounts(unit)[0]
         has_room = self._untouched | (self._free >= needed[:, None]).all(axis=0)
         fits = self._destinations.allowed(unit, self.restarts) & self._alive & has_room
         if self._shared:  # spares the loop below from trying every node of a full pool
             frame = self._destinations.frame
             fits &= stocks.fitting(frame.with_supplies(frame.supplies.with_shared(self._shared)), unit.taken[0])
+        if self._last_resort is not None:
+            yield from self._best_first(unit, fits & ~self._last_resort, score, hint)
+            fits &= self._last_resort
+        yield from self._best_first(unit, fits, score, hint)
+
+    def _best_first(self, unit: Unit, fits: Mask, score: Score, hint: int | None) -> Iterator[int]:
+        taken = self._destinations.amounts(unit)[1]
         if hint is not None and fits[hint] and self._has_stock(unit, hint):
             yield hint
         nodes = np.flatnonzero(fits)

@@ -2,6 +2,8 @@
 
 Each neighbour adds one per preferred tag and subtracts one per avoided tag. Other namespaces, terminating instances
 and the instance itself do not count. Load shedding may narrow the winners but never replaces them.
+
+A node under pressure does not set the score to reach while a calm one fits. If it reaches it, it is tried last.
 """
 
 import numpy as np

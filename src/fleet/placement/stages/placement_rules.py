@@ -1,6 +1,7 @@
 """placement_rules: keep the nodes that satisfy the request's [rules](../operator/rules.md).
 
-With `AFFINITY_MATCHING=preferred`, the rules are ignored if every matching node is full or shed for load.
+With `AFFINITY_MATCHING=preferred`, the rules are ignored if every matching node is full or shed for load. They
+are also ignored if those nodes are under pressure, and a calm one fits.
 """
 
 from collections import defaultdict
@@ -79,6 +80,7 @@ STAGE = Filter(
     drops=drops,
     figures=figures,
     may_yield=lambda query, frame: frame.config.affinity_matching == "preferred",
+    yields_to_pressure=True,
     spares_resize_home=True,
     refusal="affinity_unsatisfied",
     examples=(

@@ -320,7 +320,7 @@ def _totals(payload: Document) -> Document:
 
 affinity_facts: Final = fields(
     *("verdict", "judged", "scored", "strategy", "ranked", "preferred", "required"),
-    *("winners_total", "highest", "less_busy", "yielded"),
+    *("winners_total", "highest", "less_busy", "yielded", "yielded_to_pressure"),
     before=whole,
     constraints=whole,
     tiers=whole,
