@@ -65,6 +65,12 @@ def test_the_second_guest_of_a_node_waits_for_new_figures(fleet, demand, second)
     assert states(fleet.finish(task_id)) == ["done", second]
 
 
+def test_the_expected_duration_includes_the_wait_between_two_guests_of_a_node(fleet):
+    measure(fleet, 6)
+    one, two = (relief.preview(fleet.context, max_moves=count).expected_seconds for count in (1, 2))
+    assert two == pytest.approx(2 * one + 75, abs=1)
+
+
 def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet, monkeypatch):
     measure(fleet, 2)
     with monkeypatch.context() as patch:

@@ -125,6 +125,8 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
 
 def _summary(task: Mapping[str, Any]) -> str:
     subject = f"{task['kind'].replace('_', ' ')} {task['node'] or ''}".strip()
+    if task.get("relieve"):
+        subject += " to relieve pressure"
     progress = task["progress"]
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"

@@ -16,6 +16,7 @@ from fleet.placement.moves.relief import (
     AUTOMATIC_MOVES_MAX,
     CHECK_SECONDS,
     REMEMBERED_SECONDS,
+    SETTLE_SECONDS,
     Obstacle,
     ReliefPlanner,
     rest_seconds,
@@ -57,10 +58,11 @@ def preview(ctx: Context, *, max_moves: int, rounds: int | None = None, by: str 
         reason = "no move helps now" if unrelieved else "no node is under pressure"
     # compat(0.2.0): its reconciler sees an ordinary rebalance. With this minimum gain, it skips every move.
     details = {"relieve": True, "unrelieved": unrelieved, "left_out": dict(survey.left_out), "min_gain": 100}
+    pauses = max(Counter(move.source for move in moves).values(), default=1) - 1  # between the guests of one node
     return Task(
         kind=TaskKind.REBALANCE,
         moves=moves,
-        expected_seconds=survey.expected_seconds(moves),
+        expected_seconds=survey.expected_seconds(moves) + pauses * SETTLE_SECONDS,
         details=details,
         params={**fingerprint, "max_moves": 0, "reason": reason},  # no moves are left for a further plan
         reason=reason,
