@@ -2,9 +2,12 @@
 
 import pytest
 
+from fleet.ledger.records import cluster_config
 from fleet.services.tasks import drain
 from fleet.services.tasks.maintenance_plan import Planner
+from tests.faults.operation_steps import running
 from tests.faults.sites import Site, site_on_emptied_ledger
+from tests.support import placement_setup
 from tests.support.rule_setup import apart
 
 __all__ = ["site_on_emptied_ledger"]
@@ -29,6 +32,18 @@ def test_drain_leaves_a_pinned_guest_and_its_dependant_and_follows_the_plan(site
     assert task.state == "done"
     assert {uuid: site.homes(uuid)[0] for uuid in movable} == wave.destinations
     assert [site.homes(uuid) for uuid in staying] == [["n1"], ["n1"]]
+
+
+def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: Site) -> None:
+    for _ in range(3):
+        running(site, **apart("web"))
+    assert Planner(site.context).next_wave(["n1"], 1).nodes == ["n1"]
+    cluster_config.store(site.db, "SURVIVE", "node")
+
+    wave = Planner(placement_setup.process(site.db)).next_wave(["n1"], 1)
+
+    assert wave.nodes == []
+    assert "would lack a node to restart" in wave.blocked["n1"]
 
 
 def test_guests_go_elsewhere_when_their_planned_node_closes(site: Site) -> None:

@@ -1,13 +1,17 @@
 """The waves of a maintenance. Each planned move is checked on a fleet that is built from scratch."""
 
 import random
+from collections.abc import Collection
+from dataclasses import replace
 
 import pytest
 
 from fleet.model.cluster_config import ClusterConfig
+from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.waves import Waves
 from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
 from tests.support.rule_setup import apart
+from tests.support.surviving import destinations_of
 
 
 def fleet_of(nodes: int, guests: int, survive: str = "none") -> World:
@@ -21,7 +25,16 @@ def fleet_of(nodes: int, guests: int, survive: str = "none") -> World:
 
 
 def planner(world: World) -> Waves:
-    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {})
+    census = destinations_of(world).census if world.config.survive == "node" else None
+    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {}, census=census)
+
+
+def stranded(world: World, closed: Collection[str] = ()) -> set[str]:
+    """Return the guests without a destination in the report of `fleet capacity --survive node`."""
+    nodes = [(node, limits) for node, limits in world.nodes if node.name not in closed]
+    destinations = destinations_of(replace(world, nodes=nodes))
+    restarts = [restart for node, _ in nodes for restart in foresee(destinations, [node.name])]
+    return {restart.guest.uuid for restart in restarts if restart.destination is None}
 
 
 def names(world: World) -> list[str]:
@@ -43,6 +56,50 @@ def test_lack_of_room_blocks_nodes_but_makes_no_guest_unmovable(guests: int, sur
     (wave,) = waves.all(names(world), 1)
     assert (wave.nodes, waves.unmovable("n0")) == ([], {})
     assert why in wave.blocked["n0"]
+
+
+def test_wave_leaves_a_spare_node_for_guests_that_avoid_each_other() -> None:
+    world = fleet_of(6, 0, "node")
+    for node in ("n3", "n4", "n5"):
+        world.add(node, request_for(1, 1024, **apart("db")))
+    wave = planner(world).next(names(world), 3)
+    assert wave.nodes == ["n0", "n1"]
+    assert "a node to restart i0 after the loss of n3" in wave.blocked["n2"]
+
+
+def test_guest_that_is_stranded_already_holds_back_no_wave() -> None:
+    world = fleet_of(3, 1, "node")
+    large = world.add(world.add_node(5, 65536), request_for(5, 1024))
+    world.add_node(4, 65536)
+    assert stranded(world) == {large}
+    assert planner(world).next(["n0"], 1).nodes == ["n0"]
+
+
+def test_guests_are_packed_if_spreading_takes_the_last_gap_for_a_large_one() -> None:
+    world = fleet_of(5, 0, "node")
+    small = world.add("n0", request_for(1, 1024))
+    world.add("n1", request_for(4, 4096))
+    world.add("n2", request_for(1, 1024))
+    world.add("n3", request_for(1, 1024))
+    assert planner(world).next(["n0"], 1).destinations == {small: "n2"}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_no_wave_strands_a_guest(seed: int) -> None:
+    draw = random.Random(seed)
+    world = World(config=ClusterConfig(survive="node"))
+    for _ in range(8):
+        world.add_node(8, 65536)
+    for number in range(12):
+        request = request_for(draw.choice([1, 1, 2, 5]), 1024, **(apart("db") if number < 3 else {}))
+        world.add(draw.choice(world.fitting(request)), request)
+    waves = list(planner(world).all(names(world), 4))
+    assert waves[0].nodes
+    for wave in waves:
+        before = stranded(world)
+        for uuid, node in wave.destinations.items():
+            world = world.after(uuid, node).rested(world)
+        assert stranded(world, wave.nodes) <= before
 
 
 def test_guests_prefer_a_finished_node_to_an_emptier_one() -> None:

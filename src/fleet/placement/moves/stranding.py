@@ -3,7 +3,7 @@
 Only the losses that the growth can affect are examined, and only those for which no bound proves room are planned.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -112,6 +112,25 @@ class Trial:
     @cached_property
     def _after(self) -> Destinations:
         return Destinations(_with_arrivals(self._present().frame, self._arrivals), self._census)
+
+
+def stranded_guests(
+    destinations: Destinations, is_tight: Callable[[Unit], bool], excused: Collection[str] = ()
+) -> Iterator[Guest]:
+    """Examine every loss, for a change that closes nodes. The `excused` guests neither count nor take room."""
+    census = destinations.census
+    tight: dict[str, list[Unit]] = {}
+    for units in census.kinds.values():
+        if is_tight(next(iter(units))):
+            for unit in units:
+                tight.setdefault(unit.home, []).append(unit)
+    for node in sorted(tight):
+        if is_room_certain(destinations, tight[node]):
+            continue
+        stranded = _stranded(destinations, node).difference(excused)
+        if stranded and any(guest.uuid in excused for guest in census.guests[node]):
+            stranded = _stranded(destinations, node, without=excused)
+        yield from (guest for guest in census.guests[node] if guest.uuid in stranded)
 
 
 def _stranded(destinations: Destinations, node: str, without: Collection[str] = ()) -> set[str]:

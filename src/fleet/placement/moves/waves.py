@@ -12,14 +12,14 @@ import numpy as np
 
 from fleet.model.node import Scheduling
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.columns import CORDONED, LEDGER_AT, SCHEDULINGS, Mask
-from fleet.placement.explain.explanation import amounts_text
+from fleet.placement.columns import SCHEDULINGS, Mask
+from fleet.placement.moves.census import Census
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
 from fleet.placement.moves.groups import find_groups
 from fleet.placement.moves.layout import Layout
+from fleet.placement.moves.wave_reserve import WaveReserve
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.stage import all_stages
-from fleet.placement.stages import failure_reserve
 from fleet.placement.trace import DecisionTrace
 
 REFUSALS_MAX: Final = 20  # a wave that has a node stops growing after so many others could not join
@@ -42,12 +42,22 @@ class Wave:
 
 
 class Waves:
-    """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid."""
+    """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid.
+
+    With a `census` of the same fleet, each wave keeps the failure reserve.
+    """
 
     def __init__(
-        self, layout: Layout, names: Mapping[str, str], staying: Mapping[str, str], *, ignore_pins: bool = False
+        self,
+        layout: Layout,
+        names: Mapping[str, str],
+        staying: Mapping[str, str],
+        *,
+        census: Census | None = None,
+        ignore_pins: bool = False,
     ) -> None:
         self._layout = layout
+        self._census = census
         self._nodes = layout.nodes
         self._names = names
         self._staying = dict(staying)
@@ -82,6 +92,7 @@ class Waves:
         later = ~frame.mask(order[:size])
         closed = frame.mask([])
         receiving = frame.mask([])
+        reserve = None if self._census is None else WaveReserve(self._census, frame)
         wave = Wave(preferred=self._named(finished))
         for at in order:
             if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):
@@ -93,16 +104,14 @@ class Waves:
             calm = ~closed & ~pressed
             # A node that receives a guest cannot join, so the wave's other candidates come late.
             tiers = [finished, (later | receiving) & calm, calm, ~closed]
-            why = self._why_not_now(at) or self._empty(at, tiers) or self._reserve_problem(closed)
-            moved = [guest for guest in guests if self._layout.home[guest] != at]
+            why = self._why_not_now(at) or self._join(at, tiers, reserve, closed)
             if why:
-                for guest in moved:
-                    self._layout.undo(guest)
                 closed[at] = False
                 wave.blocked[names[at]] = why
                 continue
+            moved = self._moved(guests)
             wave.nodes.append(names[at])
-            wave.destinations.update({self._uuids[guest]: names[self._layout.home[guest]] for guest in moved})
+            wave.destinations.update(self._destinations(moved))
             receiving[self._layout.home[moved]] = True
         self._layout.settle()
         return wave
@@ -150,18 +159,43 @@ class Waves:
                 return f"instance {self._names[self._uuids[guest]]} is migrating from or to it"
         return None
 
-    def _empty(self, at: int, tiers: Sequence[Mask]) -> str | None:
+    def _join(self, at: int, tiers: Sequence[Mask], reserve: WaveReserve | None, closed: Mask) -> str | None:
+        """Empty a node, or leave the layout as it is and return why.
+
+        Spreading evens out the nodes, but can leave no gap for a large guest. So packing gets a second try.
+        """
+        guests = self._guests(at)
+        for packs in (False, True):
+            why = self._empty(at, tiers, packs=packs)
+            moved = self._moved(guests)
+            if why is None and reserve:
+                why = reserve.join(self._nodes.names[at], self._destinations(moved), self._layout.frame, closed)
+            if why is None:
+                return None
+            for guest in moved:
+                self._layout.undo(guest)
+            if not moved:
+                break
+        return why
+
+    def _moved(self, guests: Sequence[int]) -> list[int]:
+        return [guest for guest in guests if self._layout.home[guest] != self._layout.origin[guest]]
+
+    def _destinations(self, guests: Sequence[int]) -> dict[str, str]:
+        return {self._uuids[guest]: self._nodes.names[self._layout.home[guest]] for guest in guests}
+
+    def _empty(self, at: int, tiers: Sequence[Mask], *, packs: bool) -> str | None:
         """Move each unit to the first tier of nodes that takes it, or return why one finds no place."""
         for unit in self._units(at):
-            places = self._plain_place(unit[0], tiers) or self._search(unit, tiers)
+            places = self._plain_place(unit[0], tiers, packs=packs) or self._search(unit, tiers)
             if isinstance(places, Stuck):
                 return self._in_words(places)
             for uuid, node in places.items():
                 self._layout.move(self._index[uuid], self._nodes.index[node])
         return None
 
-    def _plain_place(self, guest: int, tiers: Sequence[Mask]) -> Places | None:
-        """Take the node with the most free memory. Whole decisions for all guests of a fleet would take minutes."""
+    def _plain_place(self, guest: int, tiers: Sequence[Mask], *, packs: bool) -> Places | None:
+        """Choose by free memory alone. Whole decisions for all guests of a fleet would take minutes."""
         if not self._is_plain(guest):
             return None
         frame = self._layout.frame
@@ -169,7 +203,8 @@ class Waves:
         for tier in tiers:
             nodes = np.flatnonzero(fitting & tier)
             if len(nodes):
-                best = nodes[frame.headroom_memory[nodes].argmax()]
+                free_mb = frame.headroom_memory[nodes]
+                best = nodes[free_mb.argmin() if packs else free_mb.argmax()]
                 return {self._uuids[guest]: self._nodes.names[best]}
         return None
 
@@ -235,15 +270,3 @@ class Waves:
         if stuck.refusal is not None:
             return f"no other node can take {name}: {stuck.refusal.summary}"
         return f"no node with room for {name} keeps the constraints of {self._names[stuck.broken_for or stuck.uuid]}"
-
-    def _reserve_problem(self, closed: Mask) -> str | None:
-        """A reserve that is short already holds back only a node without which it would be shorter."""
-        if self._layout.start.config.survive != "node":
-            return None
-        frame = self._layout.frame
-        ledger = frame.ledger.copy()
-        ledger[LEDGER_AT["scheduling"], closed] = CORDONED
-        before = failure_reserve.headroom(self._layout.start)
-        after = failure_reserve.headroom(replace(frame, ledger=ledger))
-        lacking = {name: -left for name, left in after.items() if left < min(0, before.get(name, 0))}
-        return f"without it, the failure reserve (SURVIVE=node) would lack {amounts_text(lacking)}" if lacking else None

@@ -12,6 +12,7 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import PARALLEL, Task, TaskKind
 from fleet.placement.moves.waves import Wave, Waves
+from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.scheduling.reschedule import PLACEABLE
@@ -47,7 +48,12 @@ class Planner:
         reasons = {instance.uuid: self._why_unmovable(instance) for instance in self._read(doubtful)}
         staying = {uuid: why for uuid, why in reasons.items() if why}
         names = {uuid: fields["name"] for uuid, fields in survey.names.items()}
-        self._waves = Waves(layout, names, staying, ignore_pins=ignore_pins)
+        census = None
+        if layout.start.config.survive == "node":
+            reader = CensusReader(ctx.database, layout.start)
+            reader.read(self._nodes.node_ids)
+            census = reader.census
+        self._waves = Waves(layout, names, staying, census=census, ignore_pins=ignore_pins)
 
     def unmovable(self, nodes: Iterable[str]) -> list[Unmovable]:
         reasons = {uuid: why for node in self._known(nodes) for uuid, why in self._waves.unmovable(node).items()}
