@@ -125,6 +125,23 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     assert (made["name"], made["node"], made["memory_mb"]) == ("shop", node, 512)
 
 
+def test_maintenance_task_says_where_its_nodes_are_and_what_a_cancel_leaves(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    node = new_name("node")
+    served.node(node, labels={"only": node})
+    task = admin.post("/maintenance", {"labels": {"only": node}}).raise_for_status().json()["id"]
+    page.sign_in("system", served.admin_key)
+
+    page.visit(f"tasks/{task}")
+    page.sees("fleet maintenance show")
+    page.sees("Its drains have the moves")
+    page.activate("Cancel task")
+    page.sees("Ready nodes stay cordoned")
+    page.activate("Cancel task")
+    page.sees("cancelled")
+
+
 def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Page) -> None:
     page.sign_in("system", served.admin_key)
     module = "import(new URL('actions/instance.js', $('script[type=module]').src))"

@@ -173,11 +173,14 @@ export function rebalanceButton() {
 }
 
 export function cancelTaskButton(task) {
+  const effect = "No more moves start, and open migrations are cancelled. Moved instances do not return.";
+  const done = el("code", "fleet maintenance done NODE");
+  const readyNodes = el("p", "Ready nodes stay cordoned, and their stopped guests stay off, until ", done, ".");
   const dialog = {
     title: `Cancel: ${taskTitle(task)}`,
     confirm: "Cancel task",
     danger: true,
-    preview: () => el("p", "No more moves start, and open migrations are cancelled. Moved instances do not return."),
+    preview: () => [el("p", effect), task.kind === "maintenance" && readyNodes],
     run: () => post(`/tasks/${task.id}/cancel`),
   };
   const allowed = task.state === "running" && may("POST /tasks/{uuid}/cancel");

@@ -26,6 +26,7 @@ export function balanceChange(task, name) {
 export const brokenChange = ({ broken_before: before, broken_after: after }) => before > 0 && `${before} → ${after}`;
 
 export function taskProgress({ kind, progress: { total, done, ...others } }) {
+  if (kind === "maintenance") return el("small", "Its drains have the moves");
   const rest = Object.entries(others).map(([state, count]) => count > 0 && `, ${count} ${state}`);
   const bar = el("progress", { max: total, value: done, "aria-label": "Moves done" });
   // An evacuation can leave an instance lost, which is no move.

@@ -1,4 +1,4 @@
-// Drains, evacuations and rebalancing runs.
+// Drains, evacuations, rebalancing runs and maintenances.
 
 import { cancelTaskButton, rebalanceButton } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
@@ -31,7 +31,7 @@ export const tasksView = () => [
   pagedList({
     load: (cursor, { node, kind, state }) => get("/tasks", { limit: 15, cursor, node, kind, state }),
     draw: taskTable,
-    none: "No tasks found. Each drain, evacuation and rebalance appears here.",
+    none: "No tasks found. Each drain, evacuation, rebalance and maintenance appears here.",
   }),
 ];
 
@@ -46,6 +46,7 @@ const details = (task) =>
     "Spread of vCPU use": balanceChange(task, "cpu_spread"),
     "Spread of memory use": balanceChange(task, "memory_spread"),
     "Instances with a broken rule": brokenChange(task),
+    "Nodes at once": task.nodes_at_once,
     Plans: task.plans > 1 && task.plans,
     ID: copyable(task.id),
   });
@@ -57,14 +58,20 @@ function pageOfMoves(moves) {
   return [moveTable(byUrgency(moves).slice(start, end)), pager("after", start, end < moves.length && end)];
 }
 
+// A maintenance can wait for days for the operator's tool, which its task does not show.
+const maintenanceHint = () =>
+  el("p", el("code", "fleet maintenance show"), " lists its nodes, and those that are ready for your work.");
+
 export const taskView = (id) =>
   live(async () => {
     const task = await get(`/tasks/${id}`);
     const reason = task.reason && notice(task.state === "failed" ? "bad" : "warn", sentence(task.reason));
     const cordoned = task.node && task.state === "done" && el("p", `This task left ${task.node} cordoned.`);
+    const hint = task.kind === "maintenance" && task.state === "running" && maintenanceHint();
+    const status = el("div.stack", { role: "status" }, reason, taskProgress(task), cordoned, hint);
     return [
       pageHeader(taskTitle(task), workBadge(task.state), cancelTaskButton(task)),
-      el("div.card.stack", el("div.stack", { role: "status" }, reason, taskProgress(task), cordoned), details(task)),
+      el("div.card.stack", status, details(task)),
       unrelievedNodes(task),
       task.moves.length > 0 && section("Moves", pageOfMoves(task.moves)),
     ];
