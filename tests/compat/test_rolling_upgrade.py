@@ -355,6 +355,45 @@ def test_snapshots_of_either_release_are_restored_by_the_other(fleet: Installati
 
 
 @from_releases(THIRD)
+def test_old_release_reads_the_tasks_and_events_of_a_finished_maintenance(fleet: Installation) -> None:
+    rig = fleet.rig
+    fleet.add_nodes()
+    migrate.migrate(rig.db)
+    fleet.restart("reconciler", "api", *NODES)
+    pinned = fleet.create("pinned", "n1")
+    fleet.create("movable", "n1", placement={})
+    wait_until_all_is_done(rig)
+    task = fleet.call("POST", "/maintenance", stop_unmovable=True)["id"]
+    for _ in NODES:
+        fleet.wait_for_rows("SELECT 1 FROM maintenance_nodes WHERE state = 'ready'")
+        assert blockers(rig.db, THIRD.revision)
+        [ready] = [row["node"] for row in fleet.call("GET", "/maintenance")["nodes"] if row["state"] == "ready"]
+        fleet.call("POST", f"/maintenance/nodes/{ready}/done")
+        fleet.restart("resources")  # as after a reboot, it sends a sample at once
+    fleet.wait_for_rows("SELECT 1 FROM tasks WHERE state = 'done'", 1 + len(NODES))
+    fleet.wait_for_rows("SELECT 1 FROM instances WHERE state = 'running'", 2)
+    assert blockers(rig.db, THIRD.revision) == []
+
+    fleet.roll_back()
+
+    listed = fleet.call("GET", "/tasks")["items"]
+    assert [(one["kind"], one["state"]) for one in listed] == [("drain", "done")] * 3
+    for one in listed:
+        fleet.call("GET", f"/tasks/{one['id']}")
+    for path in ("/admin/events", "/nodes/n1/events"):
+        assert "node maintenance changed" in {event["message"] for event in fleet.call("GET", path)["items"]}
+    for path in (f"/instances/{pinned}/events", "/operations", "/decisions", "/metrics"):
+        fleet.call("GET", path)
+    key = (rig.folder / "admin.key").read_text()
+    fleet.old |= {"FLEET_URL": f"http://{HOST}:{fleet.api.port}", "FLEET_KEY": key}
+    assert task in fleet.run_old("fleet.cli.app", "task", "list")
+    assert "2 of 2 nodes finished" in fleet.run_old("fleet.cli.app", "task", "show", task)
+    fleet.call("POST", "/nodes/n2/drain")
+    fleet.wait_for_rows("SELECT 1 FROM tasks WHERE state = 'done'", 4)
+    assert rig.differences() == []
+
+
+@from_releases(THIRD)
 def test_no_card_goes_to_two_instances_across_upgrade_and_rollback(fleet: Installation) -> None:
     """Each release creates until the cards run out, and deletes what the other has created."""
     rig = fleet.rig
