@@ -9,6 +9,7 @@ from fleet.cli import completion
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
+from fleet.client import NotFound
 from fleet.client.records import Maintenance
 
 app = CommandGroup()
@@ -60,7 +61,7 @@ def done(cli: CliContext, node: NodeName) -> None:
 def skip(cli: CliContext, node: NodeName) -> None:
     """Go on without a node. One that has been ready stays cordoned."""
     _print(cli.output, cli.api.maintenance.skip(node), only=node)
-    if cli.output.is_human and cli.api.nodes.get(node).scheduling == "cordoned":
+    if cli.output.is_human and _is_cordoned(cli, node):
         cli.output.text(f"{node} stays cordoned; to open it, and start the guests that the maintenance stopped:")
         cli.output.text(f"  fleet node uncordon {node}")
 
@@ -69,6 +70,13 @@ def skip(cli: CliContext, node: NodeName) -> None:
 def cancel(cli: CliContext) -> None:
     """End the maintenance and its drains. Ready nodes stay cordoned until `done`."""
     _print(cli.output, cli.api.maintenance.cancel())
+
+
+def _is_cordoned(cli: CliContext, node: str) -> bool:
+    try:
+        return cli.api.nodes.get(node).scheduling == "cordoned"
+    except NotFound:  # it was removed
+        return False
 
 
 def _print(output: Output, maintenance: Maintenance, only: str | None = None) -> None:
