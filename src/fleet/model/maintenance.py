@@ -33,6 +33,7 @@ class MaintenanceState(StrEnum):
 IN_MAINTENANCE: Final = (MaintenanceState.READY, MaintenanceState.RETURNING)
 IN_WAVE: Final = (MaintenanceState.DRAINING, *IN_MAINTENANCE)
 UNFINISHED: Final = (MaintenanceState.WAITING, *IN_WAVE)
+NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maintenance; try again later"
 
 
 @dataclass(frozen=True, kw_only=True)

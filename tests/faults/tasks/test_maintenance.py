@@ -1,7 +1,6 @@
 """Maintenances on simulated nodes. The tests run the reconciler's passes and the workers' attempts themselves."""
 
 from dataclasses import replace
-from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -10,61 +9,20 @@ from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records import tasks
 from fleet.model.errors import Conflict
-from fleet.model.maintenance import Member
 from fleet.model.node import Scheduling
-from fleet.model.task import Task, TaskKind
+from fleet.model.task import TaskKind
 from fleet.services.inventory import nodes
 from fleet.services.monitoring import node_metrics
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery.restore import discard_open_work
 from fleet.services.tasks import drain, maintenance, maintenance_wave, steps
 from tests.faults.domains import ADMIN
+from tests.faults.maintenance_steps import advance, bring_back, n1, site, standing, start_n1, stopped
 from tests.faults.operation_steps import domain_of, power, running
-from tests.faults.sites import OTHERS, REFUSES, Outage, site_on_emptied_ledger  # noqa: F401  # a fixture
+from tests.faults.sites import OTHERS, REFUSES, Outage, site_on_emptied_ledger
 from tests.support.fleet_setup import execute
 
-
-@pytest.fixture
-def site(request: pytest.FixtureRequest) -> Outage:
-    return request.getfixturevalue("site_on_emptied_ledger")
-
-
-def advance(site: Outage, rounds: int = 4) -> None:
-    for _ in range(rounds):
-        site.elect()  # each round has another reconciler
-        for task in tasks.activity(site.db):
-            site.step(steps.get(site.context, task.id))
-        maintenance_wave.advance(site.context)
-        for _ in ("prepare", "copy", "settle", "clean"):
-            site.work()
-
-
-def start_n1(site: Outage, **options: Any) -> Task:
-    return maintenance.start(site.context, exclude=OTHERS, **options).task
-
-
-def n1(site: Outage) -> Member:
-    return maintenance_nodes.listing(site.db)[0]
-
-
-def standing(site: Outage) -> tuple[str, str]:
-    return n1(site).state, nodes.get(site.db, "n1").scheduling
-
-
-def bring_back(site: Outage, name: str = "n1") -> None:
-    maintenance.done(site.context, name)
-    site.publish(name)
-    advance(site, 2)
-
-
-@pytest.fixture
-def stopped(site: Outage) -> str:
-    """A guest that the maintenance has stopped on n1, which is ready."""
-    uuid = running(site, "n1")
-    start_n1(site, stop_unmovable=True)
-    advance(site)
-    assert (*standing(site), site.instance(uuid).state) == ("ready", "cordoned", "stopped")
-    return uuid
+__all__ = ["site", "site_on_emptied_ledger", "stopped"]
 
 
 def test_a_wave_waits_for_the_last_one_and_a_cordoned_node_stays_so(site: Outage) -> None:

@@ -139,8 +139,9 @@ def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "
     return True
 
 
-def note_scheduling(conn: Connection, node: str, scheduling: Scheduling) -> None:
+def set_scheduling(conn: Connection, node: str, scheduling: Scheduling, by: str) -> None:
     """An operator's cordon outlasts the maintenance. Raise Conflict for an uncordon of a node that may go down."""
+    samples.write_scheduling(conn, node, scheduling, by)  # under its lock, the node cannot join a wave or become ready
     member = get(conn, node)
     if member is None:
         return

@@ -9,7 +9,7 @@ from typing import Any, Self
 from pydantic import Field, field_validator, model_validator
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import maintenance_nodes, node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records.idempotency import Keyed
@@ -205,7 +205,7 @@ def declare_gpus(db: Database, name: str, body: InventoryBody, caller: Caller) -
 def schedule(db: Database, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:
     """After this returns, no admission that ignores the new state can commit."""
     with _as_not_found(db, name):
-        samples.set_scheduling(db, name, scheduling, by=caller.by)
+        db.unit(lambda conn: maintenance_nodes.set_scheduling(conn, name, scheduling, caller.by))
     return get(db, name)
 
 

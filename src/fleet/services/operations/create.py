@@ -12,13 +12,14 @@ from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, gpus
 from fleet.ledger.plan import Outdated, Plan, RedirectCharge, ReleaseCharges, SettleCharge
-from fleet.ledger.records import decisions, instances, operations
+from fleet.ledger.records import decisions, instances, maintenance_guests, operations
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import OperationChange
 from fleet.model.errors import FencedOff, StrategyUnavailable
 from fleet.model.image import ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.queue.jobs import WakeUp
@@ -93,6 +94,8 @@ def begin(operation: HeldOperation) -> CreateJob | WorkResult:
     if instance.state is InstanceState.ERROR:  # an operator retries a failed create
         if operations.charged_node(db, uuid) != node_id:
             return operation.end(OperationState.FAILED, "its charge was given back; create a new instance")
+        if maintenance_guests.must_stay_off(db, uuid, instance.node):
+            return operation.end(OperationState.FAILED, NODE_IN_MAINTENANCE)
         apply(db, [Plan(changes=(operation.change(states={InstanceState.ERROR}, to_state=InstanceState.CREATING),))])
     operation.scope.require(instance.node_id)
     held = gpus.held_by(db, uuid, node_id) if instance.request.get("gpus") else {}

@@ -10,7 +10,7 @@ from fleet.ledger.capacity import disk_charges, guest_sizes
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, SettleCharge, Written
-from fleet.ledger.records import forks, images, instances, operations
+from fleet.ledger.records import forks, images, instances, maintenance_guests, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
@@ -19,6 +19,7 @@ from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import WorkResult
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
@@ -170,6 +171,8 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
         raise Conflict("an adopted guest cannot be forked, because fleet does not manage its disks")
     if names := hardware_moves.device_names(db, source):
         raise Conflict(f"a fork cannot copy the instance's devices ({', '.join(names)}); create one from a snapshot")
+    if maintenance_guests.must_stay_off(db, source.uuid, source.node):  # a forced fork ignores the cordon
+        raise Conflict("the instance cannot be forked while its node is in maintenance; try again later")
     if source.has_cores_or_pages:
         require_feature(db, source.node, Feature.HARDWARE)
     if source.custom_resources:  # a fork passes no stage, and its node may have been rolled back
@@ -195,10 +198,9 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
     if instance is None or instance.state not in {InstanceState.CREATING, InstanceState.DELETING}:
         return operation.end(OperationState.FAILED, "its charge was given back; fork the source again")
     operation.scope.require(instance.node_id)
-    if interruption := operation.interruption():
-        return Definition(None, interruption.reason)
-    if leased.attempts > leased.attempts_max:
-        return Definition(None, f"{leased.attempts_max} attempts ended without an answer")
+    why = _why_given_up(operation, instance)
+    if why is not None:
+        return Definition(None, why)
     is_source_busy = partial(forks.is_source_busy, operation.db, leased.params["source"], before=leased.uuid)
     if is_source_busy():
         return operation.wait_while(is_source_busy, "waits for another operation on its source")
@@ -222,6 +224,18 @@ def begin(operation: HeldOperation) -> Definition | WorkResult:
         if not guest_sizes.record(operation.db, instance, sizes, event):
             return operation.wait(CONTENDED)
     return operation.definition(instance, disk_of=source, machine=leased.params["machine"], **size._asdict())
+
+
+def _why_given_up(operation: HeldOperation, instance: InstanceView) -> str | None:
+    leased = operation.leased
+    interruption = operation.interruption()
+    if interruption:
+        return interruption.reason
+    if leased.attempts > leased.attempts_max:
+        return f"{leased.attempts_max} attempts ended without an answer"
+    if maintenance_guests.must_stay_off(operation.db, instance.uuid, instance.node):  # its request came just before
+        return NODE_IN_MAINTENANCE
+    return None
 
 
 def _disks_problem(db: Database, copy: InstanceView, source: InstanceView) -> str | None:

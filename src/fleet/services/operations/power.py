@@ -15,6 +15,7 @@ from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, RestartPolicy
+from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import FORCED, RESTART, STALE_MEMORY, OperationView, WorkResult
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
@@ -47,7 +48,6 @@ RESULTS: Final = {
     OperationKind.REBOOT: (InstanceState.RUNNING, "instance rebooted"),
 }
 HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # a node that returns hours later must not reboot the guest
-NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maintenance; try again later"
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from fleet.ledger.nodes import drains, maintenance_nodes, node_names, node_registry
+from fleet.ledger.nodes import drains, node_names, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
@@ -92,7 +92,6 @@ def start(ctx: Context, planned: Task, deadline_seconds: int = DEADLINE_SECONDS,
 
 def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Caller) -> NodeView:
     """Enable or cordon a node, and cancel its drain. After a crash in between, the next step cancels it."""
-    ctx.database.unit(lambda conn: maintenance_nodes.note_scheduling(conn, name, scheduling))
     task = tasks.running(ctx.database, TaskKind.DRAIN, name)
     node = nodes.schedule(ctx.database, name, scheduling, caller)
     if task is not None:

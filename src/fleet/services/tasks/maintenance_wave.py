@@ -28,9 +28,12 @@ _log = get_logger(__name__)
 
 def advance(ctx: Context) -> None:
     skip_abandoned(ctx)
-    for member in maintenance_nodes.listing(ctx.database, IN_WAVE):
+    members = maintenance_nodes.listing(ctx.database, IN_WAVE)
+    views = node_registry.named(ctx.database, [member.node for member in members]) if members else []
+    nodes = {view.name: view for view in views}
+    for member in members:
         with logged_errors(_log, "task.step_postponed", "task.step_broke", task=member.task_id, node=member.node):
-            _advance_node(ctx, member)
+            _advance_node(ctx, member, nodes.get(member.node))
     for uuid in maintenance_guests.due(ctx.database):
         instance = instances.get(ctx.database, uuid)
         with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
@@ -64,8 +67,7 @@ def needs_consent(names: Sequence[str]) -> str:
     return f"{steps.listed(names)} cannot move; --stop-unmovable stops such guests and starts them again"
 
 
-def _advance_node(ctx: Context, member: Member) -> None:
-    node = node_registry.get(ctx.database, member.node)
+def _advance_node(ctx: Context, member: Member, node: NodeView | None) -> None:
     drain = None if member.state in IN_MAINTENANCE else tasks.get(ctx.database, member.drain_id or "")
     why = None
     if node is None:
@@ -113,14 +115,28 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
 
 def _stop(ctx: Context, member: Member, uuid: str) -> None:
     """A guest that its owner is stopping is left alone, so that it stays off afterwards."""
+    if not _runs_on(ctx, member, uuid):
+        return
+    was_held = maintenance_guests.has(ctx.database, uuid)
+    if not _hold(ctx, member, uuid):
+        return
+    if not was_held and not _runs_on(ctx, member, uuid):  # its owner's stop came too early to delete the note
+        maintenance_guests.forget(ctx.database, uuid)
+        return
+    with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
+        queue_power_change(ctx, uuid, None, OperationKind.STOP, by=BY)
+
+
+def _runs_on(ctx: Context, member: Member, uuid: str) -> bool:
+    """Whether the guest runs on the node, and no stop is under way."""
     if any(operation.kind is OperationKind.STOP for operation in operations.unfinished(ctx.database, uuid)):
-        return
+        return False
     instance = instances.get(ctx.database, uuid)  # read second, to see the result of a stop that has just ended
-    if instance is None or instance.state is not InstanceState.RUNNING or instance.node != member.node:
-        return
-    if ctx.database.unit(lambda conn: maintenance_nodes.hold_guest(conn, member, uuid)):
-        with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
-            queue_power_change(ctx, uuid, None, OperationKind.STOP, by=BY)
+    return instance is not None and instance.state is InstanceState.RUNNING and instance.node == member.node
+
+
+def _hold(ctx: Context, member: Member, uuid: str) -> bool:
+    return ctx.database.unit(lambda conn: maintenance_nodes.hold_guest(conn, member, uuid))
 
 
 def _reopen(ctx: Context, member: Member, node: NodeView) -> str | None:
