@@ -25,7 +25,7 @@ from tests.faults.maintenance_steps import advance, bring_back, n1, site, standi
 from tests.faults.operation_steps import power, running
 from tests.faults.sites import Outage, site_on_emptied_ledger
 from tests.support import placement_setup
-from tests.support.fleet_setup import execute
+from tests.support.fleet_setup import execute, rows
 
 __all__ = ["site", "site_on_emptied_ledger", "stopped"]
 
@@ -246,9 +246,16 @@ def test_a_reconciler_that_dies_after_each_of_its_writes_still_finishes(site: Ou
     task = start_n1(site, stop_unmovable=True)
     unit = type(site.db).unit
 
-    def write_and_die(*arguments: Any, **options: Any) -> None:
-        unit(*arguments, **options)
-        raise SystemExit
+    def ledger() -> list[object]:
+        return rows(site.db, "CHECKSUM TABLE tasks, task_moves, maintenance_nodes, maintenance_guests, operations")
+
+    def write_and_die(*arguments: Any, **options: Any) -> Any:
+        """A transaction that only repeats an earlier write does not count, or no pass would ever get beyond it."""
+        before = ledger()
+        result = unit(*arguments, **options)
+        if ledger() != before:
+            raise SystemExit
+        return result
 
     for _ in range(30):
         passes = [lambda own=own: runner.advance(site.context, site.lease, own.id) for own in tasks.activity(site.db)]
