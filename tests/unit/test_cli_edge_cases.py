@@ -46,7 +46,8 @@ def test_empty_image_name_is_a_usage_error(responses, capsys):
     assert "the name is empty" in capsys.readouterr().err
 
 
-def test_capacity_does_not_report_hidden_nodes_as_missing(responses, capsys):
+def test_capacity_does_not_report_hidden_nodes_as_missing(responses, capsys, monkeypatch):
+    monkeypatch.setenv("FLEET_NAMESPACE", "acme")
     result = {"fits": 3, "nodes": 2, "nodes_with_room": 1, "binds": "cpus", "charged_to": {"fits": None}}
     responses.append(redaction.capacity(result | {"items": [{"node": "n1"}], "next_cursor": "1"}))
     assert run(["capacity", "--shape", "1x1Gx1"]) == 0
