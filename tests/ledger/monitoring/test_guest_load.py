@@ -11,7 +11,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import GuestLoad
 from fleet.model.sample import SampleIn
 from fleet.services.access.authentication import Caller
-from fleet.services.monitoring import node_metrics
+from fleet.services.monitoring import guest_load, node_metrics
 from tests.documents import a_node
 from tests.support import fleet_setup, placement_setup
 from tests.support.api_client import client_for
@@ -55,6 +55,13 @@ def test_pressed_node_is_filled_last_whatever_the_nodes_claim(db):
     assert 'node_under_pressure{cause="memory",node="n1"} 1.0' in exposed
     assert 'node_pressure_memory{node="n1"} 0.5' in exposed
     assert 'node_pressure_memory{node="n2"}' not in exposed
+
+
+def test_the_slight_wait_of_an_idle_guest_is_not_listed_as_starving():
+    idle = loads.LoadedGuest(uuid="a", name="idle", namespace="system", node="n1", cpus=1, load=GuestLoad(0.006, 0.003))
+    starved = idle._replace(name="starved", load=GuestLoad(0.5, 0.5))
+
+    assert guest_load.top([idle, starved], 10).most_starved == [starved]
 
 
 def test_top_shows_fresh_figures_of_own_guests_from_their_own_node(db):

@@ -54,7 +54,7 @@ class TopGuestAnswer(GuestFigures):
 
 class TopAnswer(ResponseModel):
     busiest: list[TopGuestAnswer] = Field(description="by CPU use")
-    most_starved: list[TopGuestAnswer] = Field(description="by the wait of each vCPU; only guests that wait")
+    most_starved: list[TopGuestAnswer] = Field(description="by the wait of each vCPU; only those with 0.01 or more")
     total: int = Field(description="the running guests that have fresh figures")
 
 

@@ -21,6 +21,7 @@ from fleet.services.operations.submit import require_machine
 
 GUESTS_AT_ONCE: Final = 5000
 POINTS_MAX: Final = 200
+WAIT_THREADS_MIN: Final = 0.01  # even an idle guest on an idle host waits a little
 UNIX_SECONDS_MAX: Final = 2**33
 
 
@@ -54,7 +55,7 @@ def top(guests: Iterable[LoadedGuest], limit: int) -> Top:
     while page := list(islice(remaining, GUESTS_AT_ONCE)):
         total += len(page)
         busiest = nlargest(limit, busiest + page, key=lambda guest: guest.load.cpu_use or 0)
-        waiting = [guest for guest in page if guest.load.cpu_wait]
+        waiting = [guest for guest in page if (guest.load.cpu_wait or 0) >= WAIT_THREADS_MIN]
         starved = nlargest(limit, starved + waiting, key=lambda guest: (guest.load.cpu_wait or 0) / max(guest.cpus, 1))
     return Top(busiest, starved, total)
 
