@@ -1,4 +1,4 @@
-# Watches the fleet of docs/operator/install.md; see docs/operator/monitoring.md. Paths are relative to this file.
+# Watches the fleet of docs/tutorials/install.md; see docs/operator/monitoring.md. Paths are relative to this file.
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: fleet

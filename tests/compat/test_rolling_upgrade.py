@@ -132,7 +132,7 @@ class Installation:
 
     def prepare_rollback(self, *releases: Release) -> None:
         """Run the statements that the rollback page has for these releases."""
-        page = (REPOSITORY / "docs/operator/rollback.md").read_text()
+        page = (REPOSITORY / "docs/operator/upgrade.md").read_text()
         for release in releases:
             [script] = re.findall(rf"(?s)## To {re.escape(release.name)}\n.*?```sql\n(.*?);\s*```", page)
             for statement in script.split(";"):

@@ -13,7 +13,7 @@ import pytest
 
 from tests.e2e.served import As, Fleet, Names, Served, assert_problem, clean_environment
 
-PAGE = Path(__file__).parents[2] / "docs/operator/placement-only.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/placement-only.md"
 
 
 @pytest.fixture

@@ -57,7 +57,7 @@ def environment(plane, monkeypatch, tmp_path):
 
 
 def test_examples_of_the_manual_run(environment, capsys):
-    *examples, refused = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/operator/python.md").read_text())
+    *examples, refused = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/reference/python.md").read_text())
 
     for example in examples:
         exec(example, {})

@@ -1,4 +1,4 @@
-"""The code blocks of the operator pages."""
+"""The code blocks of the manual's pages."""
 
 import re
 import textwrap
@@ -20,7 +20,8 @@ class Block:
 
 def section(page: str, heading: str) -> str:
     """Return the text from a heading, or from the page's title, to the next heading."""
-    text = (ROOT / "docs/operator" / page).read_text()
+    [path] = ROOT.glob(f"docs/*/{page}")
+    text = path.read_text()
     _, after = re.split(rf"(?m)^#+ {re.escape(heading)}\n", text)
     return after.partition("\n## ")[0]
 

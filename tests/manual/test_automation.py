@@ -1,4 +1,4 @@
-"""Follow docs/operator/automation.md and the pages of its tools, with a wheel's `fleet run` and real guests."""
+"""Follow docs/tutorials/automation.md and the pages of its tools, with a wheel's `fleet run` and real guests."""
 
 import os
 import re

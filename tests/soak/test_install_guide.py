@@ -1,4 +1,4 @@
-"""Run the commands of docs/operator/install.md on empty machines, and monitor them as monitoring.md says.
+"""Run the commands of docs/tutorials/install.md on empty machines, and monitor them as monitoring.md says.
 
 With -s, print how long each step took.
 """
@@ -22,7 +22,7 @@ from tests.soak.runbooks import blocks
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
 API_ADDRESS = "192.0.2.10:13000"
-GUIDE = (REPOSITORY / "docs/operator/install.md").read_text()
+GUIDE = (REPOSITORY / "docs/tutorials/install.md").read_text()
 *INSTALLATION, FIRST_GUEST = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
 
 pytestmark = pytest.mark.timeout(3600)

@@ -13,7 +13,7 @@ RELEASE_TABLE = "\n## Releases and ledger formats\n"
 CODE_BLOCK = re.compile(r"(?ms)^ *```.*?^ *```")
 HEADING = re.compile(r"(?m)^#+ (.+)$")
 LINK = re.compile(r"\]\((?![a-z]+:)([^)#\s]*)(?:#([^)\s]+))?\)")
-MENTION = re.compile(r"\b(docs/(?:operator|reference|adr)/[\w-]+\.md)(?:#([\w-]+))?")
+MENTION = re.compile(r"\b(docs/(?:tutorials|operator|explanation|reference|adr)/[\w/-]+\.md)(?:#([\w-]+))?")
 # Seven or eight hex digits, with a letter and a digit among them, that are no part of a uuid and no key type.
 COMMIT = re.compile(r"(?<![\w-])(?!ed25519)(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}(?![\w-])")
 COMPAT_MARK = re.compile(r"\bcompat\(([^)]*)\)")
@@ -46,9 +46,9 @@ def exists(target: Path, anchor: str) -> bool:
 
 def test_every_page_is_in_the_index() -> None:
     listed = {target for target, _ in links_of(INDEX)}
-    folders = {Path("docs"), Path("docs/operator"), Path("docs/reference")}
+    manual = [page for page in pages() if page.is_relative_to("docs") and not page.is_relative_to("docs/adr")]
 
-    refuse(f"{INDEX}: {page} is missing" for page in pages() if page.parent in folders and page not in {INDEX, *listed})
+    refuse(f"{INDEX}: {page} is missing" for page in manual if page not in {INDEX, *listed})
 
 
 def test_links_lead_to_files_and_headings() -> None:

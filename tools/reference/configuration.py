@@ -14,7 +14,7 @@ around `=` are errors. `FLEET_<KEY>` in the environment overrides the file. An u
 value stops the process from starting. `fleet config show` prints each value and its origin.
 
 Cluster-wide keys are stored in the database. Use `fleet ctl set-config`, `unset-config` and `get-config`; changes are
-[audited](../operator/audit.md) and apply within `SCHEDULER_CACHE_TIMEOUT` seconds. In a file, these keys have no effect
+[audited](../operator/monitoring.md#audit-log) and apply within `SCHEDULER_CACHE_TIMEOUT` seconds. In a file, these keys have no effect
 and cause a warning.
 
 Shaken Fist's names work too: any key may have the prefix `SHAKENFIST_`, and `CLEANER_DELAY` means

@@ -57,7 +57,7 @@ def check_pools(pools: PoolFolders, host: Host | None) -> Iterator[Finding]:
         try:
             pools.require_online(name)
         except StorageOffline as offline:
-            remedy = "see docs/operator/storage-pools.md; the pool is offline until then"
+            remedy = "see docs/operator/storage.md; the pool is offline until then"
             yield Finding("pool", Verdict.FAILED, str(offline), remedy)
             continue
         folder = pools.path_of(name)

@@ -1,4 +1,4 @@
-"""Carries one attached console between its WebSocket and Redis. docs/operator/attach.md has the protocol."""
+"""Carries one attached console between its WebSocket and Redis. docs/operator/console.md has the protocol."""
 
 import asyncio
 import json

@@ -13,7 +13,7 @@ This sf-client is another name for fleet. It is not the client of Shaken Fist:
   - With --simple, `instance list` has other columns, and `instance show` prints `name,web`, not `name:web`.
 
 The real client works with fleet too. Install shakenfist-client into a virtual environment of its own, and set
-SHAKENFIST_API_URL=https://HOST:13000/sf. See docs/operator/shakenfist.md.
+SHAKENFIST_API_URL=https://HOST:13000/sf. See docs/reference/shakenfist.md.
 """
 MISTAKEN: Final = "note: this sf-client is fleet's alias, and ignores SHAKENFIST_API_URL; see `sf-client --help`"
 

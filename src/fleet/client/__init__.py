@@ -1,4 +1,4 @@
-"""The Python client of fleet's API. See docs/operator/python.md. It imports nothing of the server."""
+"""The Python client of fleet's API. See docs/reference/python.md. It imports nothing of the server."""
 
 from importlib import import_module
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""The Redis ACL rules of a node's account (docs/operator/credentials.md)."""
+"""The Redis ACL rules of a node's account (docs/explanation/security.md)."""
 
 from rq.job import Job
 

@@ -20,7 +20,7 @@ from fleet.queue.connection import queue_errors
 from fleet.telemetry import get_logger
 
 WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
-REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/operator/versions.md
+REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/reference/versions.md
 NOTICE: Final = "00000000-0000-0000-0000-000000000000"
 """In place of an operation's uuid, this tells a worker to report now. A worker of 0.1.0 finds no such operation."""
 _JOB_ID: Final = re.compile(r"(?:\d+-)?([0-9a-f-]{36})-(?:0|[1-9]\d*)")  # compat(0.1.0-preview): it writes no node id

@@ -8,7 +8,7 @@ import pytest
 from tests.support.scripted_api import dead_host
 from tests.tidy.tree import ROOT
 
-PAGES = {page.name: page.read_text() for page in sorted([ROOT / "README.md", *ROOT.glob("docs/operator/*.md")])}
+PAGES = {page.name: page.read_text() for page in sorted([ROOT / "README.md", *ROOT.glob("docs/*/*.md")])}
 SCRIPTS = {
     f"{name}-{number}": textwrap.dedent(code)
     for name, text in PAGES.items()

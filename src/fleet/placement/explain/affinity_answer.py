@@ -1,4 +1,4 @@
-"""Answers "was affinity ignored, or was there no choice?". docs/operator/why.md defines the keys of the facts."""
+"""Answers "was affinity ignored, or was there no choice?". docs/operator/rules.md defines the keys of the facts."""
 
 import json
 from collections import Counter

@@ -41,22 +41,22 @@ sf_node_networks: >-
 sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_tokens | bool and sf_node_daemons else '' }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
-# Further folders for data disks, see docs/operator/storage-pools.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2}.
+# Further folders for data disks, see docs/operator/storage.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2}.
 sf_node_storage_pools: {}
 # The pools that are marked even on the root file system or, if shared, on one that looks local.
 sf_pools_on_any_file_system: []
-# The GPUs of a host whose driver does not report them, see docs/operator/gpus.md; written to /etc/sf/gpus.json.
+# The GPUs of a host whose driver does not report them, see docs/operator/hardware.md; written to /etc/sf/gpus.json.
 sf_gpu_inventory: {}
 sf_gpu_inventory_file: "{{ '/etc/sf/gpus.json' if sf_gpu_inventory else '' }}"
-# Whole cores for dedicated guests, such as "8-31"; see docs/operator/dedicated.md.
+# Whole cores for dedicated guests, such as "8-31"; see docs/operator/hardware.md.
 sf_node_dedicated_cpus: ""
 # Huge pages by size, in each NUMA cell or by cell: {2M: 1024, 1G: {0: 16, 1: 8}}.
 sf_node_huge_pages: {}
-# Named sets of PCI devices, see docs/operator/devices.md; written to /etc/sf/devices.json.
+# Named sets of PCI devices, see docs/operator/hardware.md; written to /etc/sf/devices.json.
 sf_node_devices: {}
 sf_node_devices_file: "{{ '/etc/sf/devices.json' if sf_node_devices else '' }}"
 
-# The host's fence agent and its options, see docs/operator/fencing.md; written to /etc/sf/fence.json on control hosts.
+# The host's fence agent and its options, see docs/operator/evacuate.md; written to /etc/sf/fence.json on control hosts.
 sf_fence: {}
 sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_fencing else '' }}"
 # What the agents need on the control hosts.

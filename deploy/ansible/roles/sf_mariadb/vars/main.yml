@@ -4,7 +4,7 @@ sf_mariadb_server: /usr/sbin/mariadbd
 sf_mariadb_replicated: "{{ groups.mariadb | length > 1 }}"
 sf_mariadb_state: "{{ sf_mariadb_probe.stdout | from_yaml }}"
 
-# The connections that the daemons' pools can hold; see docs/operator/sizing.md.
+# The connections that the daemons' pools can hold; see docs/reference/sizing.md.
 sf_mariadb_pools:
   api: >-
     {{ 40 * groups.get('control', []) | map('extract', hostvars)
