@@ -10,8 +10,11 @@ from fleet.ledger.nodes import returning
 from fleet.model.node import NodeState
 
 _CHARGED = "FROM charges c JOIN instances i ON i.uuid = c.instance_uuid WHERE c.node_id = n.id AND c.role = 'primary'"
-_IS_FENCED = """EXISTS (SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.state = 'done'
-    AND f.finished_at > (SELECT sample_at FROM scheduler_node_capacity WHERE node_id = n.id))"""
+# Inside JSON_ARRAY, MariaDB turns a bare EXISTS into the text "0" or "1".
+_IS_FENCED = """CASE WHEN EXISTS (
+    SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.state = 'done'
+        AND f.finished_at > (SELECT sample_at FROM scheduler_node_capacity WHERE node_id = n.id)
+) THEN 1 ELSE 0 END"""
 # The driver needs far longer for many rows or columns than for one long text.
 # Of the writes that change what a worker reads of an instance, only the return of its user data keeps `updated_at`.
 READ = Sql(
