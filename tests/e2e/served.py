@@ -20,10 +20,10 @@ import pytest
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config
 from tests.servers import free_port, fresh_database, wait_until
+from tests.support.quick_schema import migrate_quickly
 
 SECRET = "a-secret-that-only-tests-know-0123456789"
 START_SECONDS = 180
@@ -71,7 +71,7 @@ class Served:
 
     def __enter__(self) -> Self:
         database = Database(self.database_url)
-        migrate(database)
+        migrate_quickly(database)
         # On a busy machine, a module's nodes must stay fresh until its last test.
         cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         database.close()

@@ -14,7 +14,6 @@ from argon2.exceptions import VerifyMismatchError
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.model.errors import DatabaseUnavailable, FleetError, Unauthenticated
 from fleet.services.access import authentication
@@ -28,6 +27,7 @@ from fleet.services.access.authentication import (
     token_secret,
 )
 from tests.support.authenticator_setup import HERE, SECRET, Clock, Counted
+from tests.support.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
 
@@ -49,7 +49,7 @@ class Counting(PasswordHasher):
 @pytest.fixture
 def database(sqlite_url: str) -> Iterator[Database]:
     found = Database(sqlite_url)
-    migrate(found)
+    migrate_quickly(found)
     for name in ("tenant", "keyless"):
         namespaces.create(found, name)
     namespaces.create_key(found, "tenant", "k1", namespaces.KeySecret(hashed("k1.secret")))
@@ -210,7 +210,7 @@ def test_keys_are_stored_as_argon2id_hashes(database: Database) -> None:
 
 def test_token_secret_is_created_once_for_all_processes(ledger_url: str) -> None:
     database, other = Database(ledger_url), Database(ledger_url)
-    migrate(database)
+    migrate_quickly(database)
 
     first, second = token_secret(database, ""), token_secret(other, "")
     other.close()

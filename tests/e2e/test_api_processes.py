@@ -18,9 +18,9 @@ import pytest
 
 from fleet.api.server import listen
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from tests.e2e.served import As, Served, assert_problem, clean_environment
 from tests.servers import MariaDBServer, free_port, fresh_database, wait_until
+from tests.support.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
 
@@ -107,7 +107,7 @@ def test_two_servers_never_share_port(own: Served) -> None:
 
 def test_once_flag_starts_responds_and_stops(tmp_path: Path, redis_url: str) -> None:
     served = Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url)
-    migrate(Database(served.database_url))
+    migrate_quickly(Database(served.database_url))
 
     done = run(served, "--once")
 
@@ -183,7 +183,7 @@ def test_concurrent_first_starts_agree_on_admin_key(tmp_path: Path, redis_url: s
         served.key_file = tmp_path / "admin.key"
         text = served.config.read_text()
         served.config.write_text(text.replace(f"{served.folder}/admin.key", f"{tmp_path}/admin.key"))
-    migrate(Database(both[0].database_url))
+    migrate_quickly(Database(both[0].database_url))
     processes = [
         subprocess.Popen(
             served.command("--once"), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=clean_environment()

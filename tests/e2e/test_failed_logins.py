@@ -10,7 +10,6 @@ import pytest
 import redis
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import namespaces
 from fleet.model.errors import RateLimited
@@ -27,6 +26,7 @@ from fleet.services.access.failed_logins import (
     FailureCounter,
 )
 from tests.servers import RedisServer, free_port, wait_until
+from tests.support.quick_schema import migrate_quickly
 
 HERE, THERE = "192.0.2.1", "192.0.2.2"
 PAIR = "logins_to_one_namespace"
@@ -271,7 +271,7 @@ def test_burst_that_cannot_be_recorded_fails_no_login() -> None:
 
 def test_burst_on_unknown_namespace_is_cluster_event(ledger_url: str) -> None:
     database = Database(ledger_url)
-    migrate(database)
+    migrate_quickly(database)
     namespaces.create(database, "tenant")
     for budget, namespace in ((PAIR, "tenant"), (PAIR, "absent"), ("logins", "")):
         failed_logins.record_limit(database, FailureCounter(budget=budget, address=HERE, namespace=namespace))

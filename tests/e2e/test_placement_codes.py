@@ -11,10 +11,10 @@ import httpx
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import cluster_config
 from tests.e2e.served import METRICS, As, Served
 from tests.servers import MariaDBServer, RedisServer, fresh_database
+from tests.support.quick_schema import migrate_quickly
 
 SMALL = {"cpus": 1, "memory_mb": 64}
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
@@ -84,7 +84,7 @@ def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Pat
 def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path, redis_server: RedisServer) -> None:
     url = f"sqlite:///{tmp_path / 'ledger.db'}"
     database = Database(url)
-    migrate(database)
+    migrate_quickly(database)
     # As written by `fleet ctl set-config` on a machine that had the package.
     cluster_config.store(database, "PLACEMENT_STRATEGY", "by-rack")
     database.close()

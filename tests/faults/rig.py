@@ -23,7 +23,6 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.simulated import SimulatedHypervisor
 from fleet.hypervisor.simulated_faults import FaultPlan
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
@@ -41,6 +40,7 @@ from fleet.services.base.wake import Swept, sweep_once
 from fleet.services.operations.create import Created, create_instance
 from tests.servers import wait_until
 from tests.support.attempts import AsNode, worker_of
+from tests.support.quick_schema import migrate_quickly
 
 METRICS: Mapping[str, Any] = {
     "is_hypervisor": True,
@@ -110,7 +110,7 @@ class Rig:
         self.described_file.write_text(json.dumps(described))
         self.drivers: Callable[[str], Hypervisor] = simulated_drivers(settings, self.described)
         if not empty:
-            migrate(self.db)
+            migrate_quickly(self.db)
             namespaces.ensure(self.db, "system")
             for node in self.described:
                 node_registry.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))

@@ -14,7 +14,6 @@ import pytest
 
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import instances, operations
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
@@ -28,6 +27,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import RedisServer, wait_until
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node
+from tests.support.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
 
@@ -41,7 +41,7 @@ class Node:
 
     def __init__(self, packages: Path, folder: Path, redis_url: str) -> None:
         self.db = Database(f"sqlite:///{folder}/ledger.db")
-        migrate(self.db)
+        migrate_quickly(self.db)
         self.ctx = context(self.db, node_metrics_max_age_seconds="900")
         node(self.db, self.ctx, "n1")
         self.redis = connect(redis_url)

@@ -8,7 +8,6 @@ import psutil
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import events
@@ -18,6 +17,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import wait_until
 from tests.support import fleet_setup
 from tests.support.placement_setup import context, created, node
+from tests.support.quick_schema import migrate_quickly
 
 pytestmark = pytest.mark.system
 
@@ -35,7 +35,7 @@ FOREIGN = "6b7e0000-0000-4000-8000-000000000002"
 @pytest.fixture
 def database(hosts_folder: Path) -> Database:
     database = Database(f"sqlite:///{hosts_folder}/ledger.db")
-    migrate(database)
+    migrate_quickly(database)
     return database
 
 

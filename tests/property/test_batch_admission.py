@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
@@ -18,6 +17,7 @@ from fleet.placement.rules import Constraints
 from fleet.services.operations.new_instance import prepare
 from fleet.services.scheduling.decided import decide
 from tests.support import fleet_setup, placement_setup
+from tests.support.quick_schema import migrate_quickly
 from tests.support.sizes import sized
 
 NODES = {
@@ -81,7 +81,7 @@ def blind_plan(ctx, namespace, create, *, is_enforced):
 @pytest.fixture
 def db(sqlite_url):
     with closing(Database(sqlite_url)) as database:
-        migrate(database)
+        migrate_quickly(database)
         yield database
 
 

@@ -30,7 +30,6 @@ from fleet.ledger.capacity.release import NothingToRelease, Released
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted, AlreadyPlaced, Refused, Stage
@@ -38,6 +37,7 @@ from fleet.model.resources import Amounts
 from tests.property.clock import Clock
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, ask
+from tests.support.quick_schema import migrate_quickly
 from tests.support.sizes import SOAK, sized
 
 Three = tuple[int, int, int]
@@ -487,7 +487,7 @@ class LedgerMachine(RuleBasedStateMachine):
 def test_ledger_matches_model(tmp_path: Path) -> None:
     template = tmp_path / f"{uuid.uuid4()}.db"
     database = Database(f"sqlite:///{template}")
-    migrate(database)
+    migrate_quickly(database)
     database.close()
     LedgerMachine.template = template
     # Only a soak draws new examples each time. Its failures are printed and saved to run first next time.

@@ -11,12 +11,12 @@ from fleet import bootstrap
 from fleet.api.app import create_app
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.services.access.authentication import Authenticator, Caller, DatabaseClock
 from fleet.services.access.failed_logins import FailedLogins
 from fleet.services.base.context import Context
 from tests.e2e.served import SECRET, As
+from tests.support.quick_schema import migrate_quickly
 
 ADMIN = Caller(namespace="system", key="test")
 TOKEN = "needs-no-login"
@@ -33,7 +33,7 @@ def client_for(context: Context, caller: Callable[[], Caller] = lambda: ADMIN) -
 @contextmanager
 def admin_on_sqlite(folder: Path) -> Iterator[As]:
     with closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
-        migrate(db)
+        migrate_quickly(db)
         namespaces.ensure(db, "system")
         settings = load_settings(None, {"FLEET_BLOBS_PATH": str(folder), "FLEET_SNAPSHOTS_PATH": f"{folder}/snapshots"})
         with client_for(bootstrap.with_parts(settings, db, lambda _wake: None, {})) as client:

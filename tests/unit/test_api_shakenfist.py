@@ -19,13 +19,13 @@ from fleet.api.shakenfist import deletes, errors, guests, instances, lists
 from fleet.api.shakenfist.routes import router
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.services.access.authentication import Caller, hashed
 from fleet.services.operations import node_queries
 from tests.e2e.served import METRICS
 from tests.support.api_client import ADMIN, client_for
 from tests.support.fleet_setup import execute
+from tests.support.quick_schema import migrate_quickly
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 USER_DATA = base64.encodebytes(b"#cloud-config\npassword: hunter2\n" + b"# filler\n" * 9).decode()  # with line breaks
@@ -85,7 +85,7 @@ class Api:
 def new_ledger(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ledger")
     with closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
-        migrate(db)
+        migrate_quickly(db)
         for name in ("system", "one", "two"):
             namespaces.ensure(db, name)
     return folder

@@ -11,11 +11,11 @@ from starlette.testclient import TestClient
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.model.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support.api_client import ADMIN, client_for
+from tests.support.quick_schema import migrate_quickly
 
 END_SECONDS = 4_000_000_000
 END_US = END_SECONDS * 1_000_000
@@ -30,7 +30,7 @@ def callers() -> list[Caller]:
 @pytest.fixture
 def client(ledger_url: str, tmp_path: Path, callers: list[Caller]) -> Iterator[TestClient]:
     with closing(Database(ledger_url)) as db:
-        migrate(db)
+        migrate_quickly(db)
         namespaces.ensure(db, "system")
         settings = load_settings(None, {"FLEET_BLOBS_PATH": str(tmp_path)})
         with client_for(bootstrap.with_parts(settings, db, lambda _wake: None, {}), lambda: callers[-1]) as api:

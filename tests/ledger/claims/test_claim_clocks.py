@@ -24,7 +24,6 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import Granted
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
 from fleet.model.timestamps import iso
@@ -35,6 +34,7 @@ from tests.servers import MariaDBServer, wait_until
 from tests.support import claim_setup, fleet_setup
 from tests.support.fleet_setup import ask
 from tests.support.ledgers import empty
+from tests.support.quick_schema import migrate_quickly
 from tests.tidy.tree import ROOT
 
 # Spells out the rules of Europe/Berlin, so no zoneinfo file is needed.
@@ -72,7 +72,7 @@ def abroad() -> Iterator[MariaDBServer]:
 def migrated(abroad: MariaDBServer) -> str:
     found = abroad.url(abroad.create_database())
     database = Database(found)
-    migrate(database)
+    migrate_quickly(database)
     database.close()
     return found
 

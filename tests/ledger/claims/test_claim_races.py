@@ -14,13 +14,13 @@ import pytest
 from fleet.ledger.claims import claim_charges, claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import namespaces
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.admission import Admitted
 from tests.support import claim_setup, fleet_setup, race_runner
 from tests.support.claim_setup import code
 from tests.support.fleet_setup import ask
+from tests.support.quick_schema import migrate_quickly
 from tests.support.race_runner import Crew, Pause, Processes, Threads
 
 EIGHT = 8
@@ -173,7 +173,7 @@ def test_claim_races_hold_across_eight_processes(maria: Database, mariadb_ledger
 def unconstrained(mariadb_url: str) -> str:
     """A ledger without the constraint of one active claim per namespace, as in a check-then-insert design."""
     database = Database(mariadb_url)
-    migrate(database)
+    migrate_quickly(database)
     with database.engine.begin() as conn:
         names = conn.exec_driver_sql("SHOW INDEX FROM namespace_claims WHERE Column_name = 'active_namespace'")
         [index] = [row.Key_name for row in names]

@@ -14,12 +14,12 @@ from fleet.ledger.checks.reconcile import needs_pass, reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db import schema
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import leases
 from fleet.model.admission import Admitted
 from fleet.model.errors import InvariantViolation
 from tests.support import claim_setup, fleet_setup
 from tests.support.fleet_setup import PLAIN, ask
+from tests.support.quick_schema import migrate_quickly
 
 COUNTERS = [
     *(("scheduler_node_capacity", name) for name in NODE_COLUMNS),
@@ -141,7 +141,7 @@ def test_missing_cluster_row_fails_verify_and_migrate_restores_it(db: Database) 
             with pytest.raises(InvariantViolation, match="migrate-db"):
                 look(db)
     finally:
-        migrate(db)
+        migrate_quickly(db)
 
     assert needs_pass(db)
     reconcile(db, lease, PLAIN)
