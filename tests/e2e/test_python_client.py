@@ -65,8 +65,7 @@ def test_examples_of_the_manual_run(environment, capsys):
         exec(refused, {})
 
     printed = capsys.readouterr().out
-    assert "web is running on n" in printed
-    assert "'stage': 'live'" in printed
+    assert "n2 is active" in printed
     assert "caller" in printed
 
 

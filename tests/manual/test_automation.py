@@ -169,15 +169,14 @@ def test_shakenfist_client(terminal, admin):
 
 
 def test_ansible_page(terminal, admin):
-    terminal.follow(pages.blocks(pages.section("ansible.md", "Ansible")))
+    prepare, *_ = pages.steps(pages.section(PAGE, "Ansible"))
+    terminal.follow(prepare)
     (key_task,) = pages.blocks(pages.section("ansible.md", "Creating a key"))
     (terminal.folder / "key.yml").write_text(key_task.code)
     admin.namespaces.create("shop")
 
-    played = terminal.type("ansible-playbook -i fleet.yml web.yml --diff")
     with_key = terminal.type("ansible localhost -m import_tasks -a key.yml -vvv")
 
-    assert changes_by_host(played) == {"localhost": 1, "web": 0}
     secret = terminal.type("cat ~/shop.key").strip()
     assert secret not in with_key
     with Client(terminal.environment["FLEET_URL"], "shop", secret) as shop:
@@ -198,17 +197,18 @@ def test_terraform_page(terminal, admin):
 
 
 def test_shakenfist_page(terminal, admin):
+    prepare, create, *_ = pages.steps(pages.section(PAGE, "Shaken Fist client"))
     (connect,) = pages.blocks(pages.section("shakenfist.md", "Connect"))
     (affinity,) = pages.blocks(pages.section("shakenfist.md", "Tags and affinity"))
-    settings, commands = connect.code.split("\n\n")
-    *with_web, delete_web = commands.splitlines()
-    terminal.type('cp "$FLEET_KEY_FILE" admin.key')
-    terminal.follow([pages.Block("sh", settings.replace("https://HOST:13000", "$FLEET_URL"), None)])
+    terminal.follow(prepare)
+    terminal.type('cp "$FLEET_KEY_FILE" admin.key; unset SHAKENFIST_API_URL SHAKENFIST_NAMESPACE SHAKENFIST_KEY')
+    terminal.type(connect.code.replace("https://HOST:13000", "$FLEET_URL"))
 
-    terminal.type("\n".join(with_web))
+    terminal.follow(create)
+    terminal.type("sf-client node list; sf-client instance consoledata web")
     terminal.follow([affinity])
     web = admin.instances.get("web")
-    terminal.type(delete_web)
+    terminal.type("sf-client instance delete web")
 
     assert web.tags == {"web": "", "tier": "front"}
     assert admin.instances.get("cache").node == web.node

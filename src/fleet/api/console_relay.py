@@ -1,4 +1,4 @@
-"""Carries one attached console between its WebSocket and Redis. docs/operator/console.md has the protocol."""
+"""Carries one attached console between its WebSocket and Redis. See docs/reference/console-protocol.md."""
 
 import asyncio
 import json

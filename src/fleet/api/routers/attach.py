@@ -1,4 +1,4 @@
-"""The WebSocket of an instance's console. OpenAPI cannot describe it; docs/operator/console.md does."""
+"""The WebSocket of an instance's console. OpenAPI cannot describe it; docs/reference/console-protocol.md does."""
 
 from contextlib import suppress
 from functools import partial
