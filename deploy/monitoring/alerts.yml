@@ -1,4 +1,4 @@
-# Alerts for fleet: `rule_files` of Prometheus. What each means and what to do: docs/operator/monitoring.md.
+# Alerts for fleet: `rule_files` of Prometheus. What each means and what to do: docs/reference/alerts.md.
 #
 # The job that scrapes sf-api is called `fleet`. What describes the fleet is the same from every sf-api, so it is
 # aggregated with max (or min); what the API's processes count for themselves is summed.
@@ -11,27 +11,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "sf-api on {{ $labels.instance }} does not respond."
-          runbook: docs/operator/monitoring.md#fleetapidown
+          runbook: docs/reference/alerts.md#fleetapidown
       - alert: FleetNotScraped
         expr: absent(up{job="fleet"})
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The job fleet has no targets, so no other fleet alert can fire."
-          runbook: docs/operator/monitoring.md#fleetnotscraped
+          runbook: docs/reference/alerts.md#fleetnotscraped
       - alert: FleetLedgerDown
         expr: fleet_ledger_up == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "sf-api on {{ $labels.instance }} cannot reach the database."
-          runbook: docs/operator/monitoring.md#fleetledgerdown
+          runbook: docs/reference/alerts.md#fleetledgerdown
       - alert: FleetInternalErrors
         expr: sum by (code) (increase(fleet_http_problems_total{code=~"internal_error|broken_promise"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} requests in 15 minutes failed with an internal error ({{ $labels.code }})."
-          runbook: docs/operator/monitoring.md#fleetinternalerrors
+          runbook: docs/reference/alerts.md#fleetinternalerrors
       - alert: FleetCreatesSlow
         expr: >-
           histogram_quantile(0.99, sum by (le)
@@ -40,20 +40,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One create in a hundred takes longer than {{ $value | humanizeDuration }}."
-          runbook: docs/operator/monitoring.md#fleetcreatesslow
+          runbook: docs/reference/alerts.md#fleetcreatesslow
       - alert: FleetApiOverloaded
         expr: sum(rate(fleet_http_problems_total{code="overloaded"}[2m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The API refuses {{ $value | humanize }} requests a second because it is overloaded."
-          runbook: docs/operator/monitoring.md#fleetapioverloaded
+          runbook: docs/reference/alerts.md#fleetapioverloaded
       - alert: FleetAuthenticationLimitHit
         expr: max(increase(scheduler_authentication_limit_hits_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "An address reached the limit on failed logins."
-          runbook: docs/operator/monitoring.md#fleetauthenticationlimithit
+          runbook: docs/reference/alerts.md#fleetauthenticationlimithit
       - alert: FleetCertificateExpiring
         expr: >-
           (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: >-
             A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
-          runbook: docs/operator/monitoring.md#fleetcertificateexpiring
+          runbook: docs/reference/alerts.md#fleetcertificateexpiring
       - alert: FleetCertificateExpiringSoon
         expr: >-
           (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: >-
             A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
-          runbook: docs/operator/monitoring.md#fleetcertificateexpiringsoon
+          runbook: docs/reference/alerts.md#fleetcertificateexpiringsoon
 
   - name: fleet-replication
     rules:
@@ -83,7 +83,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "MariaDB on {{ $labels.server }} is read-only and applies no changes: it cannot be promoted."
-          runbook: docs/operator/monitoring.md#fleetreplicanotapplying
+          runbook: docs/reference/alerts.md#fleetreplicanotapplying
       - alert: FleetReplicaDetached
         expr: >-
           min by (server) (fleet_database_server_up) == 0
@@ -92,14 +92,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "MariaDB on {{ $labels.server }} does not answer, or receives nothing from the primary."
-          runbook: docs/operator/monitoring.md#fleetreplicadetached
+          runbook: docs/reference/alerts.md#fleetreplicadetached
       - alert: FleetSemiSyncOff
         expr: min by (server) (fleet_database_semi_sync) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Commits on {{ $labels.server }} wait for no replica: a failover can lose acknowledged writes."
-          runbook: docs/operator/monitoring.md#fleetsemisyncoff
+          runbook: docs/reference/alerts.md#fleetsemisyncoff
 
   - name: fleet-ledger
     rules:
@@ -109,40 +109,40 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No reconcile pass has succeeded for {{ $value | humanizeDuration }}."
-          runbook: docs/operator/monitoring.md#fleetreconcilerstale
+          runbook: docs/reference/alerts.md#fleetreconcilerstale
       - alert: FleetReconcilerNeverRan
         expr: max(fleet_ledger_up) == 1 unless on () max(scheduler_capacity_last_success_age_seconds)
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: "No reconcile pass is recorded: sf-reconciler never ran, or cannot become the leader."
-          runbook: docs/operator/monitoring.md#fleetreconcilerneverran
+          runbook: docs/reference/alerts.md#fleetreconcilerneverran
       - alert: FleetReconcilePassFailed
         expr: max(increase(scheduler_capacity_pass_failures_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} reconcile passes failed in 15 minutes."
-          runbook: docs/operator/monitoring.md#fleetreconcilepassfailed
+          runbook: docs/reference/alerts.md#fleetreconcilepassfailed
       - alert: FleetLedgerDrift
         expr: max(increase(scheduler_capacity_corrections_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: >-
             The reconciler corrected {{ $value | humanize }} counters that had drifted.
-          runbook: docs/operator/monitoring.md#fleetledgerdrift
+          runbook: docs/reference/alerts.md#fleetledgerdrift
       - alert: FleetCounterClamped
         expr: max(increase(scheduler_capacity_clamps_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "More was released than a counter held: it was kept at zero, and was wrong before."
-          runbook: docs/operator/monitoring.md#fleetcounterclamped
+          runbook: docs/reference/alerts.md#fleetcounterclamped
       - alert: FleetUnguardedAdmission
         expr: max(increase(scheduler_capacity_unguarded_admissions_total[15m])) > 0
         labels: {severity: critical}
         annotations:
           summary: >-
             {{ $value | humanize }} instances were admitted on a node without a ledger row: nothing bounded them.
-          runbook: docs/operator/monitoring.md#fleetunguardedadmission
+          runbook: docs/reference/alerts.md#fleetunguardedadmission
       - alert: FleetForcedPlacement
         expr: max(increase(scheduler_capacity_forced_total[15m])) > 0
         labels: {severity: warning}
@@ -150,7 +150,7 @@ groups:
           summary: >-
             {{ $value | humanize }} placements were recorded although the guard would have refused them: a node may be
             oversold.
-          runbook: docs/operator/monitoring.md#fleetforcedplacement
+          runbook: docs/reference/alerts.md#fleetforcedplacement
       - alert: FleetDemandWaived
         expr: >-
           max(increase(scheduler_capacity_demand_waivers_total[30m]))
@@ -161,7 +161,7 @@ groups:
           summary: >-
             More than half of the placements waive the demand clause: the fleet is over its load target, or the demand
             settings do not fit it.
-          runbook: docs/operator/monitoring.md#fleetdemandwaived
+          runbook: docs/reference/alerts.md#fleetdemandwaived
 
   - name: fleet-nodes
     rules:
@@ -171,61 +171,61 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }} is in error: its write probes fail, and it takes no instances."
-          runbook: docs/operator/monitoring.md#fleetnodeinerror
+          runbook: docs/reference/alerts.md#fleetnodeinerror
       - alert: FleetNodeUnderPressure
         expr: max by (node, cause) (node_under_pressure) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is short of {{ $labels.cause }}, so its guests are slow."
-          runbook: docs/operator/monitoring.md#fleetnodeunderpressure
+          runbook: docs/reference/alerts.md#fleetnodeunderpressure
       - alert: FleetOomKill
         expr: max by (node) (increase(node_oom_kills[30m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "The kernel of {{ $labels.node }} has killed a guest or another process for memory."
-          runbook: docs/operator/monitoring.md#fleetoomkill
+          runbook: docs/reference/alerts.md#fleetoomkill
       - alert: FleetStorageOffline
         expr: max by (node) (node_storage_offline) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "The storage of {{ $labels.node }} hangs or is not mounted, so its guests cannot use their disks."
-          runbook: docs/operator/monitoring.md#fleetstorageoffline
+          runbook: docs/reference/alerts.md#fleetstorageoffline
       - alert: FleetStoragePoolOffline
         expr: max by (node, pool) (node_storage_pool_offline) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "The storage pool {{ $labels.pool }} of {{ $labels.node }} is offline, and takes no disks."
-          runbook: docs/operator/monitoring.md#fleetstoragepooloffline
+          runbook: docs/reference/alerts.md#fleetstoragepooloffline
       - alert: FleetNodeEmulated
         expr: max by (node) (node_emulated) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} has no KVM: its guests are emulated, and many times slower."
-          runbook: docs/operator/monitoring.md#fleetnodeemulated
+          runbook: docs/reference/alerts.md#fleetnodeemulated
       - alert: FleetNodeMissing
         expr: max by (node) (node_state{state="missing"}) == 1 unless on (node) node_in_maintenance == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is missing: it sent no fresh sample, and takes no instances."
-          runbook: docs/operator/monitoring.md#fleetnodemissing
+          runbook: docs/reference/alerts.md#fleetnodemissing
       - alert: FleetFencingFailed
         expr: max by (node) (node_fencing_failed) == 1
         labels: {severity: critical}
         annotations:
           summary: "The fencing of {{ $labels.node }} failed: it may still be on, and no guest was restarted."
-          runbook: docs/operator/monitoring.md#fleetfencingfailed
+          runbook: docs/reference/alerts.md#fleetfencingfailed
       - alert: FleetInstancesLost
         expr: max(scheduler_instances{state="lost"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} instances are down with their node, and have not restarted elsewhere."
-          runbook: docs/operator/monitoring.md#fleetinstanceslost
+          runbook: docs/reference/alerts.md#fleetinstanceslost
       - alert: FleetSampleOld
         expr: >-
           max by (node) (node_sample_age_seconds) > 900
@@ -236,14 +236,14 @@ groups:
           summary: >-
             {{ $labels.node }} sent no sample for {{ $value | humanizeDuration }}: it does not count in the cluster's
             totals.
-          runbook: docs/operator/monitoring.md#fleetsampleold
+          runbook: docs/reference/alerts.md#fleetsampleold
       - alert: FleetAllSamplesOld
         expr: min(node_sample_age_seconds) > 180
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No node sent a sample for {{ $value | humanizeDuration }}: nothing can be placed anywhere."
-          runbook: docs/operator/monitoring.md#fleetallsamplesold
+          runbook: docs/reference/alerts.md#fleetallsamplesold
       - alert: FleetNodeOverLimit
         expr: >-
           max by (node, dimension) (scheduler_capacity_node_used) > max by (node, dimension)
@@ -254,20 +254,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} holds {{ $value }} {{ $labels.dimension }}, more than its limit."
-          runbook: docs/operator/monitoring.md#fleetnodeoverlimit
+          runbook: docs/reference/alerts.md#fleetnodeoverlimit
       - alert: FleetDomainsDiffer
         expr: max by (node) (node_domain_differences) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} domains of {{ $labels.node }} differ from the ledger."
-          runbook: docs/operator/monitoring.md#fleetdomainsdiffer
+          runbook: docs/reference/alerts.md#fleetdomainsdiffer
       - alert: FleetReservationClamped
         expr: max(increase(scheduler_capacity_reservation_clamps_total[1h])) > 0
         labels: {severity: info}
         annotations:
           summary: "A node's reservation is too large and was reduced."
-          runbook: docs/operator/monitoring.md#fleetreservationclamped
+          runbook: docs/reference/alerts.md#fleetreservationclamped
 
   - name: fleet-work
     rules:
@@ -277,20 +277,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A {{ $labels.kind }} is due for {{ $value | humanizeDuration }} and no worker took it."
-          runbook: docs/operator/monitoring.md#fleetoperationsoverdue
+          runbook: docs/reference/alerts.md#fleetoperationsoverdue
       - alert: FleetOperationOld
         expr: max by (kind) (scheduler_operations_oldest_pending_age_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The oldest {{ $labels.kind }} has not ended for {{ $value | humanizeDuration }}."
-          runbook: docs/operator/monitoring.md#fleetoperationold
+          runbook: docs/reference/alerts.md#fleetoperationold
       - alert: FleetCreatesFailing
         expr: max(increase(scheduler_create_failures_total[15m])) >= 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} creates failed on their nodes in 15 minutes."
-          runbook: docs/operator/monitoring.md#fleetcreatesfailing
+          runbook: docs/reference/alerts.md#fleetcreatesfailing
 
   - name: fleet-capacity
     rules:
@@ -304,7 +304,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the cluster's {{ $labels.dimension }} is claimed or used."
-          runbook: docs/operator/monitoring.md#fleetnearlyfull
+          runbook: docs/reference/alerts.md#fleetnearlyfull
       - alert: FleetCreatesRefused
         expr: >-
           sum by (code)
@@ -313,21 +313,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} placements in 15 minutes were refused for {{ $labels.code }}."
-          runbook: docs/operator/monitoring.md#fleetcreatesrefused
+          runbook: docs/reference/alerts.md#fleetcreatesrefused
       - alert: FleetRulesBroken
         expr: max(scheduler_broken_constraints) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} constraints of instances do not hold."
-          runbook: docs/operator/monitoring.md#fleetrulesbroken
+          runbook: docs/reference/alerts.md#fleetrulesbroken
       - alert: FleetSnapshotsOverdue
         expr: max by (namespace) (scheduler_snapshots_overdue) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} instances of {{ $labels.namespace }} lack their scheduled snapshot."
-          runbook: docs/operator/monitoring.md#fleetsnapshotsoverdue
+          runbook: docs/reference/alerts.md#fleetsnapshotsoverdue
       - alert: FleetSnapshotStoreFilling
         expr: >-
           min(scheduler_snapshot_store_free_bytes / clamp_min(scheduler_snapshot_store_size_bytes, 1)) < 0.25
@@ -335,14 +335,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Only {{ $value | humanizePercentage }} of the snapshot store is free."
-          runbook: docs/operator/monitoring.md#fleetsnapshotstorefilling
+          runbook: docs/reference/alerts.md#fleetsnapshotstorefilling
       - alert: FleetBackupOverdue
         expr: min(fleet_backup_age_seconds) > 2 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "No backup of the ledger has succeeded for {{ $value | humanizeDuration }}."
-          runbook: docs/operator/monitoring.md#fleetbackupoverdue
+          runbook: docs/reference/alerts.md#fleetbackupoverdue
       - alert: FleetClaimExceeded
         expr: >-
           max by (namespace, dimension) (scheduler_capacity_claim_used) > max by (namespace, dimension)
@@ -352,7 +352,7 @@ groups:
         annotations:
           summary: >-
             Namespace {{ $labels.namespace }} uses {{ $value }} {{ $labels.dimension }}, more than its claim allows.
-          runbook: docs/operator/monitoring.md#fleetclaimexceeded
+          runbook: docs/reference/alerts.md#fleetclaimexceeded
       - alert: FleetClaimEnds
         expr: >-
           min by (namespace) (scheduler_capacity_claim_expires_seconds) < 86400 and min by (namespace)
@@ -360,4 +360,4 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The claim of {{ $labels.namespace }} ends in {{ $value | humanizeDuration }}."
-          runbook: docs/operator/monitoring.md#fleetclaimends
+          runbook: docs/reference/alerts.md#fleetclaimends

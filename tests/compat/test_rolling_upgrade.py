@@ -131,7 +131,7 @@ class Installation:
         self.restart(node)
 
     def prepare_rollback(self, *releases: Release) -> None:
-        """Run the statements that the rollback page has for these releases."""
+        """Run the statements that the upgrade page has for a rollback to these releases."""
         page = (REPOSITORY / "docs/operator/upgrade.md").read_text()
         for release in releases:
             [script] = re.findall(rf"(?s)## To {re.escape(release.name)}\n.*?```sql\n(.*?);\s*```", page)

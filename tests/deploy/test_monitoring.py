@@ -27,6 +27,7 @@ pytestmark = pytest.mark.system
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "deploy" / "monitoring"
 GUIDE = ROOT / "docs" / "operator" / "monitoring.md"
+RUNBOOK = ROOT / "docs" / "reference" / "alerts.md"
 METRIC = re.compile(r"\b(?:scheduler|fleet|node)_[a-z0-9_]+\b")
 STRING = re.compile(r'"[^"]*"')
 SEVERITIES = {"critical", "warning", "info"}
@@ -67,13 +68,15 @@ def test_alert_uses_existing_metrics_and_gives_meaning_and_action(rule: Mapping[
     assert named or "up{" in rule["expr"]
     assert rule["labels"]["severity"] in SEVERITIES
     assert rule["annotations"]["summary"].endswith(".")
-    assert rule["annotations"]["runbook"] == f"docs/operator/monitoring.md#{rule['alert'].lower()}"
+    assert rule["annotations"]["runbook"] == f"docs/reference/alerts.md#{rule['alert'].lower()}"
 
 
-def test_alerts_match_guide_sections() -> None:
-    sections = re.findall(r"^### (Fleet\w+)$", GUIDE.read_text(encoding="utf-8"), re.MULTILINE)
+def test_alerts_match_runbook_sections_and_index() -> None:
+    sections = re.findall(r"^### (Fleet\w+)$", RUNBOOK.read_text(encoding="utf-8"), re.MULTILINE)
+    indexed = re.findall(r"\[(Fleet\w+)\]", GUIDE.read_text(encoding="utf-8"))
 
     assert sections == [rule["alert"] for rule in rules()]
+    assert indexed == sections
 
 
 def test_codes_and_paths_in_alerts_exist() -> None:

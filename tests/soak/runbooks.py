@@ -10,11 +10,20 @@ from tests.servers import HOST, STATEMENT_SECONDS_MAX, MariaDBServer
 
 ROOT = Path(__file__).parents[2]
 ROLES = ROOT / "deploy/ansible/roles"
+# Pages are named from docs/operator.
+ALERTS = "../reference/alerts.md"
+RECOVERY = "../reference/limits/recovery.md"
 
 
 def blocks(page, heading):
     section = (ROOT / "docs/operator" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return [textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?) *```", section)]
+
+
+def restore_by_hand():
+    """Its last step refers to the commands of the rebuild."""
+    _, rebuild = blocks("backup.md", "Rebuild without a backup")
+    return [*blocks(RECOVERY, "Restore by hand"), rebuild]
 
 
 def mariadb_of_role(server_id, *more_options):

@@ -10,7 +10,7 @@ from tests.deploy.container_hosts import boot, has_room, qemu_pids
 from tests.deploy.images import build_wheel
 from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
-from tests.soak.runbooks import blocks
+from tests.soak.runbooks import RECOVERY, blocks, restore_by_hand
 
 GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3", "hypervisors": "c2 c3"}
 LOG_IN = """
@@ -102,7 +102,7 @@ def fail_over(c1, c2, c3):
         play(c2.site, "--limit", "!c1")
         assert_replicates(c2, c3)
         c2.run("systemctl restart mariadb")
-        page = (REPOSITORY / "docs/operator/failover.md").read_text()
+        page = (REPOSITORY / "docs/reference/limits/recovery.md").read_text()
         follow(c2, *re.findall(r"not rebuilt yet \| run `(.*?)`", page))
         assert_replicates(c2, c3)
     assert_works(c1, "c3")
@@ -113,10 +113,10 @@ def fail_over(c1, c2, c3):
 
 def restore(c1, c2, c3):
     create(c1, "deleted", "c2")
-    follow(c2, *blocks("backup.md", "Back up the database"))
+    follow(c2, *blocks(RECOVERY, "Dump by hand"))
     fleet(c1, "instance delete deleted --wait")
     create(c1, "new", "c2")
-    steps = blocks("backup.md", "Restore the database")
+    steps = restore_by_hand()
     shutil.copy(c2.path("/root/fleet.sql"), c1.path("/root"))
     with pytest.raises(AssertionError, match=r"(?m)^not the primary"):
         follow(c1, steps[1])
@@ -132,6 +132,7 @@ def lose_database(c1, c2, c3, packages):
     follow(c1, restart)
     add_image(c1, packages)
     follow(c1, rebuild)
+    fleet(c1, "ctl audit-domains")
     assert_works(c2, "c3")
     assert_replicates(c2, c1, c3)
 

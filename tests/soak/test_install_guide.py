@@ -16,7 +16,7 @@ from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
 from tests.provision import PROMETHEUS, required
 from tests.soak.debian_image import debian_image
-from tests.soak.runbooks import blocks
+from tests.soak.runbooks import ALERTS, blocks
 
 # The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
@@ -84,7 +84,7 @@ def test_prometheus_scrapes_the_api(site):
     folder = site.folder / "prometheus"
     folder.mkdir()
     [set_up] = blocks("monitoring.md", "Set it up")
-    [ask_api] = blocks("monitoring.md", "The service")
+    [ask_api] = blocks(ALERTS, "The service")
     shell(site, f"(cd {REPOSITORY}\n{set_up})".replace("/etc/prometheus", str(folder)))
     options = f"--config.file=prometheus.yml --web.listen-address={PROMETHEUS_ADDRESS} --storage.tsdb.path=data"
     shell(site, f"(cd {folder}; {required(PROMETHEUS).path} {options} &> log < /dev/null &)")

@@ -18,7 +18,7 @@ from tests.faults.rig import WAIT_SECONDS_MAX
 from tests.faults.scenarios import SMALL, Resize
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import HOST
-from tests.soak.runbooks import add_account, blocks, shell, sql
+from tests.soak.runbooks import RECOVERY, add_account, blocks, restore_by_hand, shell, sql
 from tests.support.fleet_setup import rows
 
 HELD = "worker_before_hypervisor_receive"
@@ -129,7 +129,7 @@ def back_up_during_drain(site):
     reached = site.hold(HELD)
     site.request("POST", "/nodes/n1/drain", {})
     site.wait(reached, "the drain begins its move")
-    [backup] = blocks("backup.md", "Back up the database")
+    [backup] = blocks(RECOVERY, "Dump by hand")
     shell(site.mariadb, backup.replace("--databases fleet", f"--databases {site.database}"))
     site.release(HELD)
     await_agreement(site)
@@ -149,7 +149,7 @@ def test_guests_survive_restore_and_database_loss(host_packages):
         (site.folder / "n1/token").write_text(site.request("POST", "/nodes/n1/token")["token"])
         before = site.guests()
 
-        site.follow(*blocks("backup.md", "Restore the database"))
+        site.follow(*restore_by_hand())
         [gone] = site.fleet("ctl audit-domains", status=1)["items"]
         assert (gone["name"], gone["difference"]) == ("deleted", "no_domain")
         site.do("DELETE", f"/instances/{gone['uuid']}")
@@ -161,6 +161,7 @@ def test_guests_survive_restore_and_database_loss(host_packages):
         site.follow(restart)
         site.request("POST", "/images", {"name": IMAGE, "path": str(site.folder / IMAGE)})
         site.follow(rebuild)
+        site.fleet("ctl audit-domains")
         assert site.guests() == before
 
         site.do("POST", f"{moved}/migrate", node="n1")

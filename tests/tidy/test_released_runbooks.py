@@ -1,0 +1,55 @@
+"""Installed alert rules outlive a release, so the runbook links of the released ones must keep leading to their alert."""
+
+from pathlib import Path
+
+from tests.tidy.tree import refuse, text_of
+
+# The rules of 0.1.0-preview, 0.1.0 and 0.2.0 link to this page, with the alert's name in lower case as the anchor.
+RELEASED_PAGE = Path("docs/operator/monitoring.md")
+RELEASED_ALERTS = (
+    "FleetApiDown",
+    "FleetNotScraped",
+    "FleetLedgerDown",
+    "FleetInternalErrors",
+    "FleetCreatesSlow",
+    "FleetApiOverloaded",
+    "FleetAuthenticationLimitHit",
+    "FleetCertificateExpiring",
+    "FleetCertificateExpiringSoon",
+    "FleetReconcilerStale",
+    "FleetReconcilerNeverRan",
+    "FleetReconcilePassFailed",
+    "FleetLedgerDrift",
+    "FleetCounterClamped",
+    "FleetUnguardedAdmission",
+    "FleetForcedPlacement",
+    "FleetDemandWaived",
+    "FleetNodeInError",
+    "FleetNodeEmulated",
+    "FleetNodeMissing",
+    "FleetFencingFailed",
+    "FleetSampleOld",
+    "FleetAllSamplesOld",
+    "FleetNodeOverLimit",
+    "FleetDomainsDiffer",
+    "FleetReservationClamped",
+    "FleetOperationsOverdue",
+    "FleetOperationOld",
+    "FleetCreatesFailing",
+    "FleetNearlyFull",
+    "FleetCreatesRefused",
+    "FleetRulesBroken",
+    "FleetSnapshotsOverdue",
+    "FleetClaimExceeded",
+    "FleetClaimEnds",
+)
+
+
+def test_released_anchors_lead_on_to_their_alerts() -> None:
+    page = text_of(RELEASED_PAGE)
+
+    refuse(
+        f"{RELEASED_PAGE}: the index lacks the anchor or the link of {alert}"
+        for alert in RELEASED_ALERTS
+        if f'<a id="{alert.lower()}"></a>[{alert}](../reference/alerts.md#{alert.lower()})' not in page
+    )
