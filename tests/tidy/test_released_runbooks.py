@@ -1,4 +1,4 @@
-"""Installed alert rules outlive a release, so the runbook links of the released ones must keep leading to their alert."""
+"""Installed alert rules outlive their release, so their runbook links must keep leading to the alert."""
 
 from pathlib import Path
 
