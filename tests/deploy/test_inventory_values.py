@@ -76,6 +76,7 @@ BAD: list[tuple[str, Any]] = [
     *(("sf_auth_secret", value) for value in ("", "too short to sign with")),
     ("sf_node_labels", {"rack": "a\nNODE_NAME=other"}),
     ("sf_fleet_wheel", "/nowhere/sf_fleet-1.whl"),
+    ("sf_extra_packages", ["by-rack"]),
 ]
 
 RENDER = f"""

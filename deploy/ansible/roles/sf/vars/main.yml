@@ -1,7 +1,7 @@
 ---
 # Internal: the keys of /etc/sf/config, and how the role validates and writes them.
 
-sf_release: "{{ [sf_fleet_wheel, sf_fleet_requirements] | sf_digest }}"
+sf_release: "{{ [sf_fleet_wheel, sf_fleet_requirements] | sf_digest(sf_extra_packages) }}"
 sf_wheel_dir: /opt/sf/wheels/{{ sf_release }}
 sf_unit_files: "{{ ['sf.target'] + sf_daemons | map('regex_replace', '$', '.service') }}"
 # An SQLite file must belong to the daemons' user.

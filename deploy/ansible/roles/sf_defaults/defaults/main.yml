@@ -5,6 +5,8 @@
 sf_fleet_find_links: ""
 # The pinned dependencies of sf_fleet_wheel; "" installs the newest versions.
 sf_fleet_requirements: "{{ sf_checkout }}/requirements/run.txt"
+# Further Python packages for every release, such as a strategy: paths of wheels on the controller, or NAME==VERSION.
+sf_extra_packages: []
 # Packages that provide `python3 -m venv`.
 sf_venv_packages: [python3-venv]
 sf_supported_releases: [Debian 12, Debian 13, Ubuntu 24.04]

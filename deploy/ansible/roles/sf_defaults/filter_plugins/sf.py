@@ -29,8 +29,13 @@ def url_host(address: str) -> str:
     return f"[{address}]" if ":" in address else address
 
 
-def digest(paths: Iterable[str]) -> str:
-    return hashlib.sha256(b"\0".join(Path(path).read_bytes() if path else b"" for path in paths)).hexdigest()[:16]
+def digest(paths: Iterable[str], extra_packages: Iterable[str] = ()) -> str:
+    """Name a release after all that its environment holds, so that any change gets a new environment."""
+    parts = [Path(path).read_bytes() if path else b"" for path in paths]
+    extras = [
+        Path(package).read_bytes() if package.endswith(".whl") else package.encode() for package in extra_packages
+    ]
+    return hashlib.sha256(b"\0".join([*parts, *sorted(extras)])).hexdigest()[:16]
 
 
 class FilterModule:

@@ -57,6 +57,8 @@ LISTS = (
     "sf_own_strategies",
     "sf_pools_on_any_file_system",
 )
+# Without a version, hosts would differ, and a new version would not make a new release.
+PINNED_PACKAGE = re.compile(r"[A-Za-z0-9][\w.-]*(\[[\w,.-]+\])?==[0-9][\w.!+-]*", re.ASCII)
 # The daemons' sandbox hides these folders, or makes them read-only.
 SANDBOXED = re.compile(r"/(boot|dev|efi|etc|home|opt/sf|root|run/user|tmp|usr|var/tmp)(?=/|$)")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
@@ -217,6 +219,12 @@ def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[st
     return [pair for pair in wanted if pair not in present]
 
 
+def label_options(labels: object, registered: Mapping[str, str]) -> list[str]:
+    """Return the options of `fleet node update` for the inventory's labels that the registered node lacks."""
+    wanted = MACHINE_KEYS["NODE_LABELS"].parse(plain(labels))
+    return [f"--label {name}={value}" for name, value in wanted.items() if registered.get(name) != value]
+
+
 def _spelling_faults(variables: Variables) -> Iterator[str]:
     known = {f"sf_{key.lower()}" for key in MACHINE_KEYS}
     known.update(_listed(variables["sf_own_variables"]), variables["sf_without_default"])
@@ -348,6 +356,24 @@ def _file_faults(variables: Variables) -> Iterator[str]:
     requirements = variables["sf_fleet_requirements"]
     if requirements and not Path(str(requirements)).is_file():
         yield _refusal("sf_fleet_requirements", requirements, 'the path of a file, or ""')
+    yield from _extra_package_faults(variables)
+
+
+def _extra_package_faults(variables: Variables) -> Iterator[str]:
+    packages = variables["sf_extra_packages"]
+    if not isinstance(packages, list):
+        yield _refusal("sf_extra_packages", packages, "a list")
+        return
+    for package in packages:
+        text = str(package)
+        is_valid = Path(text).is_file() if text.endswith(".whl") else PINNED_PACKAGE.fullmatch(text)
+        if not is_valid:
+            accepted = "NAME==VERSION, or the path of a wheel on the machine that runs the playbook"
+            yield f"sf_extra_packages has {_shown(package)}; accepted is {accepted}"
+    # A rollback finds the hosts of a roll-out by the name of their release, which depends on these packages.
+    first = (variables["groups"].get("control") or variables["ansible_play_hosts"])[0]
+    if packages != variables["hostvars"][first].get("sf_extra_packages", []):
+        yield f"sf_extra_packages differs from that of {first}; set it for the group all"
 
 
 def _group_faults(variables: Variables) -> Iterator[str]:
@@ -442,6 +468,7 @@ class FilterModule:
             server_faults,
             preflight_faults,
             changed_settings,
+            label_options,
             storages_by_pool,
             any_fenced,
             fence_document,
