@@ -22,6 +22,8 @@ from tests.deploy.roots import PLAYBOOKS, Run
 from tests.provision import IP, SSH, required
 
 CGROUPS = Path("/sys/fs/cgroup")
+# The control plane of docs/operator/checklist.md, which the soak test of high availability installs.
+FAILOVER_GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3"}
 
 CONTROLLER = """
 mount -t tmpfs tmpfs /run

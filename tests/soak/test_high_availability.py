@@ -9,10 +9,10 @@ import yaml
 from tests.deploy.container_hosts import boot, has_room, qemu_pids
 from tests.deploy.images import build_wheel
 from tests.deploy.roots import REPOSITORY
-from tests.deploy.site import wait_until
+from tests.deploy.site import FAILOVER_GROUPS, wait_until
 from tests.soak.runbooks import blocks
 
-GROUPS = {"control": "c1 c2", "mariadb": "c1 c2 c3", "redis": "c1 c2 c3", "hypervisors": "c2 c3"}
+GROUPS = FAILOVER_GROUPS | {"hypervisors": "c2 c3"}
 LOG_IN = """
 import json, ssl, urllib.request as http
 tls = ssl.create_default_context(cafile="/etc/sf/tls/ca.pem")

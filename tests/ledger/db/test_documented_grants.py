@@ -13,7 +13,7 @@ PAGE = Path(__file__).parents[3] / "docs/operator/database.md"
 
 
 def test_documented_grants_allow_migration_and_create(own_mariadb):
-    statements = re.search(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)[1].splitlines()
+    statements = re.search(r"```sql\n(.*?)```", PAGE.read_text(), re.DOTALL)[1].strip().splitlines()
     url = own_mariadb.url("fleet").replace("root@", "fleet:change-me@")
     with own_mariadb.connect() as root, root.cursor() as cursor:
         for statement in statements:
