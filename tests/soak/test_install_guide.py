@@ -1,4 +1,4 @@
-"""Run the commands of docs/tutorials/install.md on empty machines, and monitor them as monitoring.md says.
+"""Run the commands of docs/tutorials/install.md on empty machines, then those of monitoring.md and checklist.md.
 
 With -s, print how long each step took.
 """
@@ -21,6 +21,7 @@ from tests.soak.runbooks import ALERTS, blocks
 # The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
+RELEASES = {"c1": 12, "h1": 12, "h2": 13, "c2": 12, "c3": 12}  # in the order of their addresses
 API_ADDRESS = "192.0.2.10:13000"
 GUIDE = (REPOSITORY / "docs/tutorials/install.md").read_text()
 *INSTALLATION, FIRST_GUEST = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
@@ -43,7 +44,7 @@ def follow(site, step, enter=None):
 @pytest.fixture(scope="module")
 def site():
     """The fleet of the guide, before its first guest."""
-    with boot({"c1": 12, "h1": 12, "h2": 13}, empty=True) as site:
+    with boot(RELEASES, empty=True) as site:
         home = site.folder
         site.inventory = home / "fleet-site"
         (site.inventory / "group_vars").mkdir(parents=True)
@@ -56,7 +57,7 @@ def site():
         for step in INSTALLATION[1:]:
             if "site.yml" in step:
                 shell(site, "(" + step.replace("site.yml", "site.yml --check --diff") + ")")
-                assert [host.run("ls -d /etc/sf /etc/mysql", check=False) for host in site.hosts.values()] == [""] * 3
+                assert {host.run("ls -d /etc/sf /etc/mysql", check=False) for host in site.hosts.values()} == {""}
             if "node check" in step:
                 # Container hosts have no /dev/kvm, and the guide says that it works without.
                 report = shell(site, f"{step.rstrip()} || true")
@@ -76,7 +77,7 @@ def test_guide_leads_from_empty_machines_to_migrated_guest(site):
     wait_until(lambda: shell(site, f"{login} || true") == "web", "the guest accepts the SSH key", 900)
     again = site.play("site.yml")
     assert again.returncode == 0, again.output[-6000:]
-    assert [again.counts(name)["changed"] for name in site.hosts] == [0, 0, 0], again.output
+    assert [again.counts(name)["changed"] for name in ("c1", "h1", "h2")] == [0, 0, 0], again.output
 
 
 def test_prometheus_scrapes_the_api(site):
@@ -103,3 +104,21 @@ def test_prometheus_scrapes_the_api(site):
     assert "FleetApiDown" in [rule["name"] for group in ask("rules")["groups"] for rule in group["rules"]]
     ready = shell(site, ask_api.replace("/etc/prometheus", str(folder)).replace("INSTANCE", API_ADDRESS))
     assert json.loads(ready)["database"] == "ok"
+
+
+def test_checklist_adds_failover_to_the_fleet_of_the_guide(site):
+    [inventory] = blocks("checklist.md", "2. Write the inventory")
+    [apply] = blocks("checklist.md", "3. Apply it")
+    shell(site, "fleet namespace create from-before")
+    # As the page says for hypervisors without a spare interface.
+    follow(site, inventory.replace("    sf_bridges: {br0: eno2}\n", "").replace("lan=bridge:br0,", ""))
+
+    follow(site, apply)
+
+    position = site.hosts["c1"].run("mariadb -Ne 'SELECT @@gtid_binlog_pos'")
+    for replica in ("c2", "c3"):
+        caught_up = f"mariadb -Ne \"SELECT @@read_only, MASTER_GTID_WAIT('{position}', 100)\""
+        assert site.hosts[replica].run(caught_up) == "1\t0"
+    site.hosts["c1"].run("systemctl stop sf-api")
+    assert "from-before" in shell(site, "fleet namespace list")
+    assert [node["state"] for node in json.loads(shell(site, "fleet --json node list"))["items"]] == ["active"] * 2
