@@ -1,4 +1,4 @@
-"""The figures of `keep-room` in docs/explanation/placement.md. `-s` prints them. It was tuned on seeds 1 to 3."""
+"""The figures of `keep-room` in docs/benchmarks.md. `-s` prints them. It was tuned on seeds 1 to 3."""
 
 import os
 import statistics

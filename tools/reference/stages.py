@@ -13,7 +13,7 @@ STRATEGIES = """# Strategies
 
 `PLACEMENT_STRATEGY` sets the cluster's strategy; a request's `strategy` overrides it. Only `load-aware` uses the seed.
 Under the others, a node with an unknown figure ranks last and has the weight -1.
-[Strategies](../explanation/placement.md) defines projected use and shows how to add a strategy."""
+[Strategies](strategies.md) defines projected use and shows how to add a strategy."""
 
 
 def render() -> str:

@@ -1,7 +1,7 @@
-"""by-rack: the rack with the least committed memory first, in it the node with the least, then by name.
+"""by-rack: the rack with the least committed memory first, then its emptiest node, then by name.
 
-A rack is the value of the label `rack`; all its nodes count, also those that are full or cordoned. A node without the
-label, or whose commitment is unknown, comes last.
+A rack is a value of the label `rack`. All its nodes count, including full and cordoned ones. A node without the label,
+or whose committed memory is unknown, comes last.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from fleet.placement.stage import Figures, Ordering, Strategy
 
 
 def committed_in_rack(frame: FleetColumns) -> Ints:
-    """Return for every node what is committed in its rack, MiB; LAST where that cannot be said."""
+    """Return the MiB committed in each node's rack, or LAST if that is unknown."""
     racks = frame.nodes.labelled("rack")
     used = frame.used[1]
     known = used != UNKNOWN
-    # One place more for the nodes without a rack, whose code is -1.
+    # Nodes without a rack have the code -1, so they are summed in an extra last entry.
     totals = np.zeros(len(racks.values) + 1, dtype=np.int64)
     np.add.at(totals, racks.codes[known], used[known])
     return np.where(known & (racks.codes != NO_VALUE), totals[racks.codes], LAST)
 
 
 def order(query: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.intp], seed: int) -> Ordering:
-    """Return the candidates by rack, then by what is committed on them. Whole columns: no loop over nodes."""
+    """Rank the candidates. This works on whole columns, because a loop over nodes is slow in a large fleet."""
     in_rack = committed_in_rack(frame)
     keys = (in_rack[candidates], frame.used[1][candidates])
 
@@ -46,7 +46,7 @@ def order(query: PlacementQuery, frame: FleetColumns, candidates: NDArray[np.int
 
 
 def note(found: Figures) -> str:
-    """Return a node's place in words, for the decision's summary."""
+    """Describe a node's figures for the decision's summary."""
     if found["rack_committed_memory_mb"] is None:
         return "no rack known"
     return f"rack {found['rack']} with {found['rack_committed_memory_mb']} MiB committed"

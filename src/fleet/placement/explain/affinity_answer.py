@@ -1,4 +1,7 @@
-"""Answers "was affinity ignored, or was there no choice?". docs/operator/rules.md defines the keys of the facts."""
+"""Answers "was affinity ignored, or was there no choice?". The keys of the facts are in the reference:
+
+docs/reference/limits/placement.md#the-answer-of---why
+"""
 
 import json
 from collections import Counter

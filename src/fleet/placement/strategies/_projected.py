@@ -1,6 +1,6 @@
 """Projected use: how full each node would be with the request on it, as exact fractions.
 
-A dimension has a ledger term and, except for CPU, a measured term; the larger counts (docs/explanation/placement.md).
+A dimension has a ledger term and, except for CPU, a measured term; the larger counts (docs/reference/strategies.md).
 Terms are not clamped. A node with an unknown figure, or a total of zero or less, ranks last in that dimension.
 """
 

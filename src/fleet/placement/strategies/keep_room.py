@@ -1,7 +1,7 @@
 """keep-room: least loss of room for the recently requested shapes first, then the tightest fit, then by name.
 
-The snapshot's mix gives each shape m a weight w(m). places(m, n) is how many more of m fit on node n, and places(m) is
-the sum over all schedulable nodes. A request that takes lost(m, n) of these places on node n causes the loss
+The cluster view's mix gives each shape m a weight w(m). places(m, n) is how many more of m fit on node n, and places(m)
+is the sum over all schedulable nodes. A request that takes lost(m, n) of these places on node n causes the loss
 
     sum over m of w(m) * lost(m, n) / (places(m) + 1)^2
 
