@@ -14,8 +14,8 @@ around `=` are errors. `FLEET_<KEY>` in the environment overrides the file. An u
 value stops the process from starting. `fleet config show` prints each value and its origin.
 
 Cluster-wide keys are stored in the database. Use `fleet ctl set-config`, `unset-config` and `get-config`; changes are
-[audited](../operator/monitoring.md#audit-log) and apply within `SCHEDULER_CACHE_TIMEOUT` seconds. In a file, these
-keys have no effect and cause a warning.
+[audited](../operator/monitoring.md#find-out-who-changed-what) and apply within `SCHEDULER_CACHE_TIMEOUT` seconds.
+In a file, these keys have no effect and cause a warning.
 
 Shaken Fist's names work too: any key may have the prefix `SHAKENFIST_`, and `CLEANER_DELAY` means
 `CLEANER_DELAY_SECONDS`. `SLEEPY_VM_OVERCOMMIT_FACTOR` is another name for `SLEEPY_OVERCOMMIT_FACTOR`.

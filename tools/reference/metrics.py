@@ -71,8 +71,8 @@ If `DATABASE_URL` names several servers, each `sf-api` asks all of them, also wh
 
 ## Counted from events
 
-These count events of the [audit trail](../operator/monitoring.md#audit-log), including those that retention has
-deleted. They start at 0, survive restarts and are the same on every `sf-api`. Aggregate them with `max`.
+These count events of the [audit trail](../operator/monitoring.md#find-out-who-changed-what), including those that
+retention has deleted. They start at 0, survive restarts and are the same on every `sf-api`. Aggregate them with `max`.
 
 | counter | unit | meaning | event |
 |---|---|---|---|

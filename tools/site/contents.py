@@ -15,9 +15,10 @@ START_PAGE: Final = '<!doctype html><meta http-equiv="refresh" content="0; url=d
 def toctrees(index: str) -> str:
     """Return a hidden toctree for each section of an index. A page belongs to the first section that links to it."""
     _, *parts = HEADING.split(index)
+    titled, *sections = zip(parts[::2], parts[1::2], strict=True)
     listed: set[str] = set()
     trees = []
-    for heading, text in zip(parts[::2], parts[1::2], strict=True):
+    for heading, text in sections or [titled]:
         pages = [page for page in dict.fromkeys(PAGE_LINK.findall(text)) if page not in listed]
         listed.update(pages)
         if pages:

@@ -62,7 +62,7 @@ class SimulateOptions(WorkloadOptions):
     staleness: Annotated[float, Option(min=0, max=3600, help="Seconds between two reads of the counters")] = 0.01
     sample_period: Annotated[int, Option(min=1, max=900, help="Seconds between two samples of a node")] = 60
     concurrency: Annotated[int, Option(min=1, max=10_000, help="Requests placed at a time")] = 16
-    workers: Annotated[int, Option(min=1, max=256, help="API processes, each with its own snapshot")] = 2
+    workers: Annotated[int, Option(min=1, max=256, help="API processes, each with its own cluster view")] = 2
     settings: Annotated[
         list[str] | None, Option("--set", metavar="KEY=VALUE", help="A cluster setting or a NODE_*_RESERVATION*")
     ] = None

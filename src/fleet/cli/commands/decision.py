@@ -77,7 +77,7 @@ def decide(
     snapshot: Annotated[Path, Option(help="A file written by `fleet ctl snapshot`")],
     request: Annotated[Path, Option(help="A JSON file with the body of a create request")],
     seed: Annotated[int, Option(help="The random seed")] = 0,
-    strategy: Annotated[str, Option(help="Overrides the request and the snapshot", autocompletion=strategies)] = "",
+    strategy: Annotated[str, Option(help="Overrides both files", autocompletion=strategies)] = "",
     summary: Annotated[bool, Option("--summary", help="Print text, as `fleet decision show` does")] = False,
     as_json: Annotated[bool, Option("--json", help="Print JSON (the default)")] = False,
 ) -> None:
