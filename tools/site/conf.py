@@ -15,6 +15,7 @@ smartquotes = False  # it would turn the two hyphens of an option into a dash
 myst_heading_anchors = 4
 myst_fence_as_directive = ["mermaid"]
 mermaid_height = "auto"
+mermaid_fullscreen = False
 
 html_theme = "furo"
 html_title = f"fleet {release}"
