@@ -51,7 +51,7 @@ class ConsoleRelay:
         self._key_valid_until = 0.0
         self._ending: Ending | None = None
 
-    async def run(self) -> Ending:
+    async def run(self, subprotocol: str | None) -> Ending:
         """Accept the WebSocket and relay until the session ends. Then close the channel and the WebSocket."""
         try:
             async with anyio.create_task_group() as tasks:
@@ -63,7 +63,7 @@ class ConsoleRelay:
                         self._ending = self._ending or error.ending
                         tasks.cancel_scope.cancel()
 
-                await until_ended(lambda: self._send({"type": "websocket.accept"}))
+                await until_ended(lambda: self._accept(subprotocol))
                 if self._ending is None:
                     for work in (self._read_client, self._read_node, self._write_client, self._watch_key):
                         tasks.start_soon(until_ended, work)
@@ -76,6 +76,11 @@ class ConsoleRelay:
             with anyio.move_on_after(CLOSE_SECONDS_MAX), suppress(SessionEnded):
                 await self._send({"type": "websocket.close", "code": code, "reason": reason})
         return ending
+
+    async def _accept(self, subprotocol: str | None) -> None:
+        await self._send({"type": "websocket.accept", "subprotocol": subprotocol})
+        if subprotocol is not None:  # its refusals are accepted too, so the handshake says nothing
+            await self._send({"type": "websocket.send", "text": json.dumps({"type": "attached"})})
 
     async def _read_client(self) -> NoReturn:
         while True:

@@ -35,7 +35,7 @@ from fleet.model.errors import FleetError
 from fleet.queue.connection import connect, ping
 from fleet.trial import simulated_provider
 from fleet.trial.embedded_hosts import nodes, power_switch
-from fleet.trial.embedded_hosts.packages import LIBRARIES, CannotRunHosts, fetch
+from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_XTERM, CannotRunHosts, fetch
 from fleet.trial.processes import Processes, StartFailed
 
 HOST: Final = "127.0.0.1"
@@ -211,6 +211,8 @@ class LocalControlPlane:
         }
         if self.packages:
             own["FENCE_FILE"] = str(power_switch.write_fence_file(self.state))
+        if self.packages and (self.packages / UNPACKED_XTERM).is_dir():
+            own["XTERM_PATH"] = str(self.packages / UNPACKED_XTERM)
         write_shell_file(config, shared | own)
         self.progress("database: " + ("as given" if self.database_url else f"SQLite in {self.state}"))
         with closing(Database(shared["DATABASE_URL"])) as database:

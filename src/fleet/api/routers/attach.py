@@ -1,10 +1,12 @@
 """The WebSocket of an instance's console. OpenAPI cannot describe it; docs/operator/console.md does."""
 
+import json
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 from anyio.to_thread import run_sync
-from fastapi import APIRouter, WebSocket
+from fastapi import APIRouter, WebSocket, WebSocketDisconnect
 from fastapi.security.utils import get_authorization_scheme_param
 
 from fleet.api import problems
@@ -20,28 +22,56 @@ from fleet.services.base.context import Context
 from fleet.services.operations.attach import attach, detach
 from fleet.telemetry import get_logger
 
+# A browser cannot set a header on a WebSocket, so it offers two subprotocols: this one, and one that holds its token.
+# No cookie is accepted, so a page of another origin has nothing to gain, and `Origin` is not checked.
+BROWSER_PROTOCOL: Final = "fleet.console"
+TOKEN_PROTOCOL_PREFIX: Final = "fleet.token."  # noqa: S105 - no secret
+REFUSED_CLOSE_CODE: Final = 4000
+
 router = APIRouter()
 _log = get_logger(__name__)
 
 
 @router.websocket("/instances/{uuid}/console")
 async def attach_console(websocket: WebSocket, uuid: str) -> None:
-    """A refusal is a problem document in place of the handshake."""
+    subprotocol = BROWSER_PROTOCOL if BROWSER_PROTOCOL in websocket.scope["subprotocols"] else None
     try:
-        await _serve(websocket, uuid)
+        await _serve(websocket, uuid, subprotocol)
     except FleetError as error:
         PROBLEMS.labels(error.code).inc()
-        with suppress(OSError):  # the client has left
-            await websocket.send_denial_response(problems.of_error(error))
+        with suppress(OSError, WebSocketDisconnect):  # the client has left
+            await _refuse(websocket, error, subprotocol)
 
 
-async def _serve(websocket: WebSocket, reference: str) -> None:
+async def _refuse(websocket: WebSocket, error: FleetError, subprotocol: str | None) -> None:
+    """Send a problem document in place of the handshake. A browser would hide that, so it gets a message."""
+    response = problems.of_error(error)
+    if subprotocol is None:
+        await websocket.send_denial_response(response)
+        return
+    await websocket.accept(subprotocol)
+    await websocket.send_json({"type": "refused", "problem": json.loads(bytes(response.body))})
+    await websocket.close(REFUSED_CLOSE_CODE)
+
+
+def _token_of(websocket: WebSocket) -> str:
+    scheme, token = get_authorization_scheme_param(websocket.headers.get("authorization"))
+    if scheme.lower() == "bearer":
+        return token
+    offered: list[str] = websocket.scope["subprotocols"]
+    for name in offered:
+        if name.startswith(TOKEN_PROTOCOL_PREFIX):
+            return name.removeprefix(TOKEN_PROTOCOL_PREFIX)
+    return ""
+
+
+async def _serve(websocket: WebSocket, reference: str, subprotocol: str | None) -> None:
     state = websocket.app.state
     ctx: Context = state.context
     threads: ConsoleThreads = state.console_threads
     consoles: AttachedConsoles = state.attached_consoles
-    scheme, token = get_authorization_scheme_param(websocket.headers.get("authorization"))
-    caller = await authenticate(websocket, token if scheme.lower() == "bearer" else None)
+    token = _token_of(websocket)
+    caller = await authenticate(websocket, token)
     if caller.node:
         raise Forbidden(NODES_ONLY)
     with consoles.hold(caller):
@@ -52,7 +82,7 @@ async def _serve(websocket: WebSocket, reference: str) -> None:
         # Tenants read their instances' events, so the address of an admin is only logged.
         _log.info("console.client", session=attachment.session, address=client_address(websocket))
         relay = ConsoleRelay(websocket, attachment.channel, partial(state.authenticator.key_is_valid, token))
-        ending = await relay.run()
+        ending = await relay.run(subprotocol)
         await run_sync(detach, ctx, attachment, ending)
 
 

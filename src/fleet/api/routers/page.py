@@ -3,16 +3,19 @@
 from pathlib import Path
 from typing import Final
 
+from anyio.to_thread import run_sync
 from fastapi import Request
 from fastapi.routing import APIRoute
 from pydantic import Field
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from fleet.api import xterm
 from fleet.api.dependencies import CallerDep, refuses_tenants
 from fleet.api.read_only import access_to, reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
+from fleet.model.errors import NoSuch
 from fleet.services.access.authentication import Caller
 
 router = make_router("namespaces", "")
@@ -21,11 +24,18 @@ MEDIA_TYPES: Final = {".html": "text/html", ".js": "text/javascript", ".css": "t
 HEADERS: Final = {
     # Text that escapes HTML quoting still cannot run as a script.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
-    "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'",
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-cache",
+}
+TERMINAL_PAGE: Final = "/terminal/"
+TERMINAL_HEADERS: Final = HEADERS | {
+    # xterm.js needs inline styles, and it parses what a guest prints. The sandbox gives it an origin of its own, so it
+    # cannot read the token, and it may open no connection.
+    "Content-Security-Policy": "sandbox allow-scripts; default-src 'none'; script-src 'self'; "
+    "style-src 'self' 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'",
 }
 
 
@@ -62,8 +72,28 @@ def _may_use(caller: Caller, route: APIRoute) -> bool:
     return caller.is_admin or not refuses_tenants(route.dependant)
 
 
+async def _read_xterm(request: Request) -> xterm.Files | None:
+    return await run_sync(xterm.read, Path(request.app.state.context.settings.xterm_path))
+
+
+async def _terminal_status(request: Request) -> Response:
+    return JSONResponse({"installed": await _read_xterm(request) is not None}, headers=HEADERS)
+
+
+async def _xterm_file(request: Request) -> Response:
+    files = await _read_xterm(request)
+    if files is None:
+        raise NoSuch("file")
+    suffix = Path(request.url.path).suffix
+    return Response(files.script if suffix == ".js" else files.style, 200, HEADERS, MEDIA_TYPES[suffix])
+
+
+router.routes.append(Route(f"{TERMINAL_PAGE}status", _terminal_status))
+router.routes.append(Route(f"{TERMINAL_PAGE}xterm.js", _xterm_file))
+router.routes.append(Route(f"{TERMINAL_PAGE}xterm.css", _xterm_file))
 for _file in sorted(ROOT.rglob("*")):
     if _file.suffix in MEDIA_TYPES:
         _path = f"/{_file.relative_to(ROOT)}".removesuffix("index.html")
-        _response = Response(_file.read_bytes(), 200, HEADERS, MEDIA_TYPES[_file.suffix])
+        _headers = TERMINAL_HEADERS if _path == TERMINAL_PAGE else HEADERS
+        _response = Response(_file.read_bytes(), 200, _headers, MEDIA_TYPES[_file.suffix])
         router.routes.append(Route(_path, _response, methods=["GET"]))

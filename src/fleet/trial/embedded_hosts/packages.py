@@ -1,4 +1,4 @@
-"""The distribution's packages with libvirt, QEMU and a kernel, unpacked into a folder and not installed."""
+"""The distribution's packages with libvirt, QEMU, a kernel and xterm.js, unpacked into a folder and not installed."""
 
 import contextlib
 import hashlib
@@ -38,6 +38,8 @@ COMMANDS: Final = (
 )
 LIBRARIES: Final = "usr/lib/x86_64-linux-gnu"
 BINDING: Final = "python3-libvirt"
+XTERM: Final = "node-xterm"
+UNPACKED_XTERM: Final = "root/usr/share/nodejs/xterm"
 KERNEL: Final = "linux-image-cloud-amd64"
 PYTHONS: Final = {"12": "3.11", "13": "3.13"}  # by Debian release; the binding needs exactly this version
 
@@ -143,6 +145,12 @@ def fill(folder: Path, progress: Callable[[str], None]) -> None:
     names = [*re.findall(r"^Inst (\S+)", simulated, re.MULTILINE), BINDING, kernel]
     progress(f"downloading {len(names)} packages, once")
     output(["apt-get", *flags, "download", "-qq", *names], DOWNLOAD_SECONDS_MAX, folder / "downloads")
+    try:
+        output(["apt-get", *flags, "download", "-qq", XTERM], STEP_SECONDS_MAX, folder / "downloads")
+    except CannotRunHosts as error:  # the hosts run without it
+        progress(f"the web console has no terminal until you install {XTERM}: {error}")
+        for partial in (folder / "downloads").glob(f"{XTERM}_*"):
+            partial.unlink()
     progress("unpacking them")
     for package in (folder / "downloads").iterdir():
         target = "kernel" if package.name.startswith(kernel) else "root"

@@ -1,35 +1,105 @@
-// The end of a guest's serial console.
+// A guest's serial console: the end of its log, or a terminal once the user asks for one.
 
-import { get } from "../lib/api.js";
+import { get, session } from "../lib/api.js";
 import { el, isSelected } from "../lib/dom.js";
+import { sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { copyable } from "./widgets.js";
+import { Terminal } from "./terminal.js";
+import { button, copyable, notice } from "./widgets.js";
 
 const TAIL_BYTES = 65536;
-const CONTROL = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*\x07|[ -/]*[0-~])|[\x00-\x08\x0b-\x1f\x7f]/g;
+const CONTROL = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*\x07|[ -/]*[0-~])|[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
 
-const attachHint = (uuid) =>
+const installHint = (uuid) =>
   el(
     "p.soft",
-    "To type while the guest runs, use ",
+    "To type here, an operator must install the package ",
+    copyable("node-xterm"),
+    " on the control hosts. Until then, use ",
     copyable(`fleet instance console ${uuid} --attach`),
-    " in a terminal. Ctrl-] ends it.",
+    ".",
   );
 
-export function serialConsole(uuid) {
+const connectOffer = (connect) =>
+  el(
+    "div.row",
+    button("Connect", connect, "primary"),
+    el("p.soft", "Opens a terminal to type in. Anybody else who is connected is disconnected."),
+  );
+
+/** `connect` gets the text that is shown. */
+function logView(uuid, connect) {
   const screen = el("pre.serial", { tabindex: 0, role: "region", "aria-label": "Console output" });
   screen.drawsItself = true;
-  let [log, offset] = ["", -TAIL_BYTES];
+  let log = "";
+  let offset = -TAIL_BYTES;
+  let hasTerminal = null;
+  const plainLog = () => log.replace(CONTROL, "");
   return live(async () => {
+    hasTerminal ??= (await get("/terminal/status")).installed;
     const from = offset;
     const part = await get(`/instances/${uuid}/console`, { offset, limit: TAIL_BYTES });
-    if (from === offset) [log, offset] = [(log + part.content).slice(-TAIL_BYTES), part.next_offset];
-    const text = log.replace(CONTROL, "") || "No output yet.";
+    if (from === offset) {
+      log = (log + part.content).slice(-TAIL_BYTES);
+      offset = part.next_offset;
+    }
     const follows = screen.scrollHeight - screen.scrollTop - screen.clientHeight < 8;
     if (follows && !isSelected(screen)) {
-      screen.textContent = text;
+      screen.textContent = plainLog() || "No output yet.";
       requestAnimationFrame(() => (screen.scrollTop = screen.scrollHeight));
     }
-    return [screen, attachHint(uuid)];
+    return [screen, hasTerminal ? connectOffer(() => connect(plainLog())) : installHint(uuid)];
   });
 }
+
+/** It never connects by itself, because a guest has one console, and the newest connection takes it. */
+class SerialConsole extends HTMLElement {
+  drawsItself = true;
+  #terminal = null;
+  #listeners = null;
+
+  connectedCallback() {
+    this.#listeners = new AbortController();
+    const { signal } = this.#listeners;
+    // The API keeps a connection whose token has expired, but whoever signs in next may be somebody else.
+    addEventListener("sessionchange", () => !session && this.#disconnect("your session has ended"), { signal });
+    addEventListener("pagehide", () => this.#disconnect(), { signal });
+    this.#showLog();
+  }
+
+  disconnectedCallback() {
+    this.#listeners.abort();
+    this.#terminal?.close();
+    this.#terminal = null;
+  }
+
+  #showLog(reason) {
+    const log = logView(this.uuid, (history) => this.#connect(history));
+    this.replaceChildren(log);
+    if (!reason) return;
+    const message = notice("warn", sentence(`Not connected: ${reason}`));
+    message.role = "alert";
+    this.prepend(message);
+  }
+
+  #connect(history) {
+    this.#terminal = new Terminal(this.uuid, history, (reason) => this.#disconnect(reason));
+    const { element } = this.#terminal;
+    this.replaceChildren(element);
+    element.focus({ preventScroll: true });
+    element.scrollIntoView({ block: "nearest" });
+  }
+
+  #disconnect(reason) {
+    if (!this.#terminal) return;
+    const hadFocus = this.contains(document.activeElement);
+    this.#terminal.close();
+    this.#terminal = null;
+    this.#showLog(reason);
+    // Not on Connect: the Enter of somebody who is still typing would take the console back.
+    if (hadFocus) this.focus({ preventScroll: true });
+  }
+}
+customElements.define("serial-console", SerialConsole);
+
+export const serialConsole = (uuid) => Object.assign(el("serial-console", { key: uuid, tabindex: -1 }), { uuid });

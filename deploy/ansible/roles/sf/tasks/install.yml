@@ -9,6 +9,12 @@
   # An empty machine has no package lists for --check to read.
   when: "'venv' not in sf_found.stdout_lines and not ansible_check_mode"
 
+- name: Install xterm.js
+  ansible.builtin.import_tasks: xterm.yml
+  when:
+    - "'control' in group_names and sf_install_xterm | bool"
+    - "'xterm' not in sf_found.stdout_lines and not ansible_check_mode"
+
 # A new id would lock the running daemons out of their files.
 - name: Keep the ids of an existing user
   when: sf_user_id is defined

@@ -21,6 +21,7 @@
     grep -qs -e '://sf_schema:.*/etc/sf/tls' -e '://api:.*/etc/sf/tls' /etc/sf/secrets/ctl && echo generated-passwords
     grep -qs /etc/sf/secrets /etc/systemd/system/sf-*.service.d/10-paths.conf && echo secret-files
     grep -qs -e DATABASE_URL -e REDIS_URL -e AUTH_SECRET -e METRICS_TOKEN /etc/sf/config && echo secret-in-config
+    test -e /usr/share/nodejs/xterm/lib/xterm.js && echo xterm
     python3 -c 'import ensurepip, venv' && echo venv
   register: sf_found
   changed_when: false

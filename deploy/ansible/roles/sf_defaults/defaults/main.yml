@@ -7,6 +7,8 @@ sf_fleet_find_links: ""
 sf_fleet_requirements: "{{ sf_checkout }}/requirements/run.txt"
 # Packages that provide `python3 -m venv`.
 sf_venv_packages: [python3-venv]
+# Install the package node-xterm on the control hosts, for the web console's terminal.
+sf_install_xterm: true
 sf_supported_releases: [Debian 12, Debian 13, Ubuntu 24.04]
 # false in a root without a running systemd, such as an image being built: installed and enabled, not started.
 sf_manage_services: true
