@@ -77,6 +77,8 @@ class Need:
     unpacks: bool = True
     # The package of conda-forge, for a program that Debian lacks.
     conda_package: str | None = None
+    # For a package without a command: one of its files, relative to the root.
+    file: str | None = None
 
 
 MARIADB = Need(
@@ -196,6 +198,14 @@ CHROMIUM = Need(
     serves="tests of the web console",
     unpacks=False,
 )
+XTERM = Need(
+    name="xterm.js",
+    commands=(),
+    packages=("node-xterm",),
+    override="FLEET_TEST_XTERM",
+    serves="the test of the web console's terminal",
+    file="usr/share/nodejs/xterm/lib/xterm.js",
+)
 OPENTOFU = Need(
     name="OpenTofu",
     commands=("tofu",),
@@ -220,6 +230,7 @@ SYSTEM_NEEDS = (
     IPTABLES,
     SWTPM,
     CHROMIUM,
+    XTERM,
     OPENTOFU,
 )
 LAB_NEEDS = (MMDEBSTRAP, SYSTEMD_NSPAWN, IP, SSH, DNSMASQ)
@@ -237,6 +248,9 @@ def find(need: Need) -> Program | Missing:
         installed = shutil.which(command) or shutil.which(command, path=os.pathsep.join(map(str, SYSTEM_FOLDERS)))
         if installed:
             return Program(path=Path(installed), source="installed")
+    for source, root in (("installed", Path("/")), ("unpacked", UNPACKED / "root")):
+        if need.file and (root / need.file).is_file():
+            return Program(path=root / need.file, source=source)
     for path in _unpacked(need):
         return Program(path=path, source="unpacked", library_path=_libraries_beside(path))
     if need is REDIS and (wheel := _valkey_of_wheel()):
@@ -247,7 +261,7 @@ def find(need: Need) -> Program | Missing:
         remedy = f"put it on PATH, or install micromamba, with which {command} gets it"
     return Missing(
         what=need.name,
-        why=f"no {' or '.join(need.commands)} on this machine",
+        why=f"no {need.file or ' or '.join(need.commands)} on this machine",
         remedy=remedy,
     )
 

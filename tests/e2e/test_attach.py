@@ -50,6 +50,11 @@ class Rig:
         headers = {"Authorization": f"Bearer {token}"}
         return connect(url, additional_headers=headers, proxy=None, open_timeout=SECONDS_MAX, legacy=True, **options)
 
+    def attach_as_browser(self, token, uuid):
+        url = f"ws://127.0.0.1:{self.api.port}/instances/{uuid}/console"
+        offered = ["fleet.console", f"fleet.token.{token}"]
+        return connect(url, subprotocols=offered, proxy=None, open_timeout=SECONDS_MAX, legacy=True)
+
     def refusal(self, token, uuid):
         with pytest.raises(InvalidStatus) as refused:
             self.attach(token, uuid)
@@ -153,6 +158,25 @@ def test_refusal_says_why(rig, node, state, status, words):
 
     assert found == status
     assert words in detail
+
+
+def test_browser_sends_its_token_as_a_subprotocol_and_gets_refusals_as_messages(rig, tenant, namespace):
+    uuid = rig.guest(tenant)
+    key = rig.admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "wall", "read_only": True}).json()["key"]
+    with As.login(rig.api.url, namespace, key) as reader:
+        cases = [("", uuid, 401), ("wrong", uuid, 401), (reader.token, uuid, 403), (tenant.token, "absent", 404)]
+    for token, target, status in [*cases, (tenant.token, rig.guest(tenant, state="stopped"), 409)]:
+        with rig.attach_as_browser(token, target) as refused:
+            message = json.loads(refused.recv(SECONDS_MAX))
+            assert (message["type"], message["problem"]["status"]) == ("refused", status)
+            assert close_frame(refused).code == 4000
+    assert not rig.driver.ports[uuid].is_open
+
+    with rig.attach_as_browser(tenant.token, uuid) as websocket:
+        assert websocket.subprotocol == "fleet.console"
+        assert json.loads(websocket.recv(SECONDS_MAX)) == {"type": "attached"}
+        assert echo(websocket, b"a") == b"A"
+    assert tenant.token not in rig.api.log.read_text()
 
 
 @pytest.mark.parametrize(("withdrawn", "words"), [("output", "fleet ctl redis-acl"), ("subscribe", "+subscribe")])

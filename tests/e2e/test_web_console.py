@@ -3,17 +3,26 @@
 import inspect
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from websockets.sync.client import connect
 
 from fleet.api.routers.page import ROOT
 from fleet.cli.commands.instance import create
 from fleet.cli.commands.placement import API_NAMES
 from fleet.cli.flags import spread
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry
 from tests.e2e.served import As, Names, Served
 from tests.hypervisor.image_files import digest, qcow2
-from tests.support.browser import Page, open_page
+from tests.provision import XTERM, required
+from tests.servers import wait_until
+from tests.support import fleet_setup
+from tests.support.browser import WAIT_SECONDS, Page, open_page
+from tests.support.serial_ports import serving_consoles
+from tests.support.web_terminal import WebTerminal
 
 pytestmark = pytest.mark.system
 MARKUP = "<b>bold</b>"
@@ -460,3 +469,68 @@ def test_load_average_is_no_percentage(page: Page) -> None:
 
     assert "Load average per thread 10.5" in legend
     assert "Memory 50 %" in legend
+
+
+def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, page: Page, new_name: Names) -> None:
+    xterm = required(XTERM).folder
+    node = new_name("node")
+    served.node(node, worker={"version": "libvirt 9.0", "networks": ["lan"], "features": ["attach"]})
+    uuid = admin.post("/instances", {"cpus": 1, "memory_mb": 64, "placement": {"node": node}}).json()["uuid"]
+    page.send("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
+    with (
+        closing(Database(served.database_url)) as db,
+        serving_consoles(served.redis_url, node_registry.get(db, node).node_id) as driver,
+    ):
+        port = driver.ports[uuid]
+
+        def set_state(state: str) -> None:
+            fleet_setup.execute(db, f"UPDATE instances SET state = '{state}' WHERE uuid = '{uuid}'")
+
+        def receives(text: str) -> None:
+            wait_until(lambda: port.received.endswith(text.encode()), seconds=WAIT_SECONDS, what=text[-20:])
+
+        set_state("running")
+        page.sign_in("system", served.admin_key)
+        page.visit(f"instances/{uuid}")
+        page.sees("must install the package node-xterm")
+        assert page.texts(".serial") == ["booted\nlogin: "]
+
+        (served.folder / "xterm").symlink_to(xterm)
+        page.visit("images")
+        page.visit(f"instances/{uuid}")
+        terminal = WebTerminal(page)
+        terminal.type("root ü\r")
+        terminal.shows("login: ROOT ü")
+        assert port.received == "root ü\r".encode()  # and no answer to the query in the log
+        assert terminal.run("origin") == "null"  # so the page's storage is closed to it
+        assert page.fits()
+
+        pasted = "日本語 line\n" * 400  # more than may be under way at once
+        page.run(f"$('.terminal').focus(); navigator.clipboard.writeText({pasted!r})")
+        terminal.click("Paste")
+        receives(pasted.replace("\n", "\r"))
+        terminal.click("Type stty")
+        wait_until(lambda: re.search(rb"stty.*\r", port.received), seconds=WAIT_SECONDS, what="stty")
+        rows, columns = map(int, re.findall(rb"stty rows (\d+) cols (\d+)\r", port.received)[0])
+        terminal.type("x" * (columns + 1))
+        terminal.shows("X" * columns)
+        assert len(terminal.lines()) == rows
+        assert max(map(len, terminal.lines())) == columns
+        assert terminal.run("document.querySelector('.xterm-rows').getBoundingClientRect().right <= innerWidth")
+
+        set_state("stopped")
+        port.has_stopped = True
+        page.sees("Waiting to connect: the guest is stopped")
+        port.has_stopped = False
+        set_state("running")
+        page.sees("Connected.")
+        assert terminal.has_focus()
+        terminal.type("again")
+        receives("again")
+
+        url = f"ws://127.0.0.1:{served.port}/instances/{uuid}/console"
+        with connect(url, additional_headers=admin.headers, proxy=None, open_timeout=WAIT_SECONDS):
+            page.sees("another connection has taken the console over")
+        WebTerminal(page)
+        page.visit("images")
+        wait_until(lambda: not port.is_open, seconds=WAIT_SECONDS, what="leaving the view frees the port")

@@ -7,12 +7,15 @@ from contextlib import contextmanager
 from functools import partial
 
 from fleet.agent.attach import Consoles
+from fleet.agent.questions import answer_question
+from fleet.hypervisor.contract import ConsolePart
 from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.questions import answer_questions
 from tests.servers import wait_until
 
 FLOOD = b"y\n" * 128 * 1024  # as much as one read of libvirt returns
+LOG = b"booted\x1b[6n\r\nlogin: "  # with a query that a terminal answers
 
 
 class EchoPort:
@@ -49,14 +52,18 @@ class EchoDriver:
         self.ports[uuid].is_open = True
         return self.ports[uuid]
 
+    def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
+        return ConsolePart(LOG[max(0, offset) :], len(LOG))
+
 
 @contextmanager
 def serving_consoles(redis_url: str, node_id: int) -> Iterator[EchoDriver]:
     driver = EchoDriver()
     consoles = Consoles(driver, partial(ConsoleChannel.of_worker, redis_url))
+    answer = partial(answer_question, lambda _node: driver, "", consoles=consoles)
     stop = threading.Event()
     with connect(redis_url, blocking=True) as client:
-        thread = threading.Thread(target=answer_questions, args=(client, lambda: [node_id], consoles.attach, stop))
+        thread = threading.Thread(target=answer_questions, args=(client, lambda: [node_id], answer, stop))
         thread.start()
         try:
             channel = f"node:{node_id}:questions"
