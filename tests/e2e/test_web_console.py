@@ -505,10 +505,13 @@ def test_terminal_types_pastes_and_follows_its_guest(served: Served, admin: As, 
         assert terminal.run("origin") == "null"  # so the page's storage is closed to it
         assert page.fits()
 
-        pasted = "日本語 line\n" * 400  # more than may be under way at once
+        pasted = "日本語 line\n" * 200  # more than may be under way at once
         page.run(f"$('.terminal').focus(); navigator.clipboard.writeText({pasted!r})")
         terminal.click("Paste")
         receives(pasted.replace("\n", "\r"))
+        wait_until(terminal.has_focus, seconds=WAIT_SECONDS, what="the button returns the focus")
+        terminal.press_control("v")
+        receives(2 * pasted.replace("\n", "\r"))
         terminal.click("Type stty")
         wait_until(lambda: re.search(rb"stty.*\r", port.received), seconds=WAIT_SECONDS, what="stty")
         rows, columns = map(int, re.findall(rb"stty rows (\d+) cols (\d+)\r", port.received)[0])

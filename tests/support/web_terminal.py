@@ -38,7 +38,8 @@ class WebTerminal:
         return reply["result"].get("value")
 
     def has_focus(self) -> bool:
-        return bool(self.run("document.hasFocus() && document.activeElement.matches('textarea')"))
+        is_in_frame = self.page.run("document.activeElement.matches('iframe')")
+        return bool(is_in_frame and self.run("document.activeElement.matches('textarea')"))
 
     def lines(self) -> list[str]:
         return [line.replace("\xa0", " ").rstrip() for line in self.run(f"{ROWS}.map((row) => row.textContent)")]

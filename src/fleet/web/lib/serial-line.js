@@ -8,6 +8,7 @@ const UNWRITTEN_BYTES_MAX = 2048;
 const QUEUED_BYTES_MAX = 1024 ** 2;
 const RETRY_MS = 1000;
 const WAIT_MS_MAX = 120_000;
+const STABLE_MS = 5000; // A shorter connection does not renew the time to wait.
 // The close codes after which a new connection may work. Never 4001: two windows would take the console in turns.
 const TRANSIENT_CLOSINGS = [1000, 1001, 1006, 1012, 4004, 4005, 4006, 4007];
 const STATES_BEFORE_RUNNING = ["creating", "stopped", "sleeping"];
@@ -15,8 +16,8 @@ const CTRL_C = 3;
 const PASTE_END = "\x1b[201~";
 
 /**
- * `listener` gets `output(text)`, `changed()` when `isOpen`, `obstacle` or `queuedBytes` may have changed, `warn(text)`,
- * and `ended(reason)` unless `close` ended it.
+ * `listener` gets `output(text)` and `warn(text)`. It gets `changed()` when `isOpen`, `obstacle` or `queuedBytes` may
+ * have changed, and `ended(reason)` unless `close` ended it.
  */
 export class SerialLine {
   isOpen = false;
@@ -26,7 +27,7 @@ export class SerialLine {
   #socket = null;
   #retry = null;
   #waitsUntil = performance.now() + WAIT_MS_MAX;
-  #wasOpen = false;
+  #openedAt = null;
   #queue = new Uint8Array();
   #sentBytes = 0;
   #writtenBytes = 0;
@@ -101,7 +102,7 @@ export class SerialLine {
   #take({ type, bytes }) {
     if (type === "attached") {
       this.isOpen = true;
-      this.#wasOpen = true;
+      this.#openedAt = performance.now();
       this.obstacle = "";
       this.#listener.changed();
     } else if (type === "written") {
@@ -116,17 +117,18 @@ export class SerialLine {
     const { status, state } = problem;
     if (STATES_BEFORE_RUNNING.includes(state)) return this.#wait(`the guest is ${state}`);
     // During a migration, the ledger names the old node for a moment longer than the guest is there.
-    const isTransient = this.#wasOpen && (status === 503 || state === "running");
+    const isTransient = this.#openedAt !== null && (status === 503 || state === "running");
     if (isTransient) return this.#wait(problem.detail);
     this.#listener.ended(refusal(status, problem, token).message);
   }
 
   #closed({ code, reason }) {
-    if (this.isOpen) this.#waitsUntil = performance.now() + WAIT_MS_MAX;
+    const now = performance.now();
+    if (this.isOpen && now - this.#openedAt > STABLE_MS) this.#waitsUntil = now + WAIT_MS_MAX;
     this.isOpen = false;
     if (this.#queue.length) this.#listener.warn("The rest of the paste was dropped.");
     this.#queue = new Uint8Array();
-    if (!this.#wasOpen) {
+    if (this.#openedAt === null) {
       this.#listener.ended("the API does not answer, or its proxy does not pass WebSockets on");
     } else if (TRANSIENT_CLOSINGS.includes(code)) {
       this.#wait(reason || "the connection to the API was lost");
