@@ -78,6 +78,17 @@ def test_node_finds_primary_but_cannot_command_sentinel(own_redis, control):
             assert take(node) == wake_up.operation_uuid
             with pytest.raises(redis.exceptions.NoPermissionError):
                 lookup.execute_command("SENTINEL", "FAILOVER", "sf")
+        mistakes = {
+            (
+                "password=up",
+                "password=wrong",
+            ): f"Sentinel at 127.0.0.1:{sentinel.port} refused the login; check sentinel_",
+            ("n1:pw", "n1:wrong"): "the queue's server refused the login; check the user and the password",
+            ("/sf/", "/fleet/"): "the queue's server did not answer .* knows only these services: sf",
+        }
+        for mistake, cause in mistakes.items():
+            with connect(url.replace(*mistake)) as client, pytest.raises(QueueUnavailable, match=f"^{cause}"):
+                ping(client)
 
 
 def test_node_is_refused_everything_else(node):

@@ -10,11 +10,11 @@ import redis
 from redis.backoff import ExponentialWithJitterBackoff, NoBackoff
 from redis.connection import parse_url
 from redis.retry import Retry
-from redis.sentinel import Sentinel
 from redis.utils import str_if_bytes
 
 from fleet.model.errors import InvalidRequest, QueueUnavailable
 from fleet.queue.primary import PrimaryPool
+from fleet.queue.sentinels import LoginRefused, Sentinels
 
 CONNECT_SECONDS: Final = 1.0
 PRODUCER_SECONDS: Final = 1.0  # short, because the sweeper repeats a lost wake-up
@@ -69,7 +69,7 @@ def _sentinel_pool(url: str, options: dict[str, Any]) -> redis.ConnectionPool:
         **{name: value for name, value in options.items() if name.startswith("ssl_")},
     }
     addresses = [(host[1].strip("[]"), int(host[2] or SENTINEL_PORT)) for host in found if host]
-    sentinel = Sentinel(addresses, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
+    sentinel = Sentinels(addresses, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
     return redis.SentinelConnectionPool(service, sentinel, ssl=use_tls, **options)  # type: ignore[no-untyped-call]
 
 
@@ -107,4 +107,8 @@ def unavailable(error: Exception) -> QueueUnavailable:
     if match := re.fullmatch(r"Error -?\d+ connecting to (\S+)\. (.*?)\.?", cause):
         cause = f"{match[1]} cannot be reached: {match[2].lower()}"
     message = "the queue's server did not answer{}; accepted work is kept and will be woken later".format
+    if isinstance(error, redis.AuthenticationError):
+        if not isinstance(error, LoginRefused):
+            cause = f"the queue's server refused the login; check the user and the password in REDIS_URL ({cause})"
+        return QueueUnavailable(cause, public_message=message(""), operator_message=cause)
     return QueueUnavailable(message(f" ({error})"), public_message=message(""), operator_message=message(f" ({cause})"))
