@@ -167,6 +167,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
     warnings = created.warnings
     if body.ssh_keys or body.user_data:
         warnings += await run_sync(guest_warnings, body)
+    if (body.placement_rules or body.affinity_spec) and misspellings.may_misspell_tags(body):
+        warnings += await run_sync(misspellings.tag_warnings, state.context, namespace, body)
     content = _with_warnings(content, warnings)
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
 

@@ -93,7 +93,7 @@ def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: Retr
     if isinstance(created, Refusal):
         nearest = misspellings.of_refusal(ctx, created.code, [body.placed_on], request.image, is_admin=caller.is_admin)
         return refusal_response(ctx, created, nearest=nearest)
-    warnings = [*created.warnings, *guest_warnings(request)]
+    warnings = [*created.warnings, *guest_warnings(request), *misspellings.tag_warnings(ctx, namespace, request)]
     return instance_response(ctx, caller, visible_instance(ctx, caller, created.uuid), warnings=warnings)
 
 

@@ -7,6 +7,7 @@ respect the watchers of the instance's tags, it also gets these, and what their 
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import islice
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
@@ -24,6 +25,7 @@ from fleet.services.base.snapshots import RELOAD_SECONDS, Cursor, View
 NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted
 INSTANCES_MAX = 200_000
 CHEAP_ROWS_MAX = 1000
+COMPARED_TAGS_MAX = 2000
 CHEAP_WAIT_SECONDS = 0.05  # for another thread's read
 UNCOMPARED_CHARACTERS_MAX = 65_536  # per decision, for tag values that are only displayed
 
@@ -169,6 +171,22 @@ class TaggedInstances:
             return None if len(uuids) > limit else [self.by_uuid[uuid] for uuid in sorted(uuids)]
         finally:
             self._lock.release()
+
+    def tags_unless_used(self, wanted: Iterable[Tag], *, refresh: bool) -> list[tuple[str, str]]:
+        """Return tags that are in use, for a comparison with `wanted`; none if all of `wanted` are in use.
+
+        Without `refresh`, the last read will do. Of a huge number, only the first and the wanted ones are returned.
+        """
+        called_at = self._elapsed()
+        with self._lock:
+            if refresh:
+                self._update(called_at, None)
+            holders = {tag: self._by_tag.get(tag) for tag in wanted}
+            if all(holders.values()):
+                return []
+            used = [(key, self.by_uuid[next(iter(uuids))].tags[key]) for (key, _), uuids in holders.items() if uuids]
+            others = ((key, value) for (key, value), uuids in self._by_tag.items() if uuids and value is not None)
+            return [*used, *islice(others, COMPARED_TAGS_MAX)]
 
     def _matching(self, searches: Searches) -> set[str]:
         return set.union(*(set.intersection(*(self._by_tag.get(tag, set()) for tag in tags)) for tags in searches))

@@ -191,6 +191,11 @@ class SnapshotCache:
             frame = self._snapshot.frame
         return Snapshot(self.with_mix(frame, [""]))
 
+    def last_frame(self) -> FleetColumns:
+        """Return the nodes as they were last read."""
+        with self._lock:
+            return self._snapshot.frame
+
     def export(self) -> Snapshot:
         """Return a fresh snapshot on which every strategy can decide."""
         frame = self.peek().frame

@@ -67,7 +67,8 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
     addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
     explanation = explain_request(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
-    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request)))
+    of_tags = misspellings.tag_warnings(ctx, namespace, request)
+    return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_tags))
 
 
 def explain_again(

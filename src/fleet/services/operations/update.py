@@ -13,6 +13,7 @@ from fleet.model.errors import ConstraintsBroken, NodeNotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
@@ -68,6 +69,9 @@ def update_instance(
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
     if not RESTART_FIELDS.isdisjoint(result.changed):
         warnings += survival_proof.warnings_of_update(ctx, result.before, result.after)
+    if not wanted.model_fields_set.isdisjoint({"placement_rules", "affinity"}):
+        request = parse_stored_request(result.after.request)
+        warnings += misspellings.tag_warnings(ctx, instance.namespace, request, refresh=True)
     if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
         warnings.append(NO_PANIC_DEVICE)
     if "name" in result.changed and (namesake := instance_names.holder(db, instance.namespace, wanted.name, uuid)):

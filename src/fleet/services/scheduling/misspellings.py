@@ -1,11 +1,13 @@
-"""The nodes and images that a request with an unknown name may have meant."""
+"""The nodes, images and tags that a request with an unknown name may have meant."""
 
 from collections.abc import Sequence
 
 from fleet.model.input_errors import shown
-from fleet.model.request import PlacementRequest, Reason
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.model.similar_tags import labels_named, similar_tag_warnings, tags_named
 from fleet.model.spelling import did_you_mean
 from fleet.placement.fleet_columns import NodeIndex
+from fleet.services.access.authentication import SYSTEM
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_images, similar_nodes
 
@@ -28,3 +30,25 @@ def image_warnings(ctx: Context, request: PlacementRequest, nodes: NodeIndex) ->
     if not similar:
         return ()
     return (f"no image is called {shown(request.image)}, so no real node can boot it{did_you_mean(similar)}",)
+
+
+def may_misspell_tags(request: InstanceRequest) -> bool:
+    """A cheap test for the path of a create. Most constraints keep an instance from those with its own tags."""
+    named = tags_named(request.placement_rules, request.affinity_spec)
+    return not all(tag.matches(request.tags) for tag in named) or bool(labels_named(request.placement_rules))
+
+
+def tag_warnings(ctx: Context, namespace: str, request: InstanceRequest, *, refresh: bool = False) -> tuple[str, ...]:
+    """Without `refresh`, call it after a decision on the request, which has read the tags and the nodes."""
+    warnings = []
+    named = [tag for tag in tags_named(request.placement_rules, request.affinity_spec) if not tag.matches(request.tags)]
+    if named:
+        in_use = ctx.neighbours.of(namespace).tags_unless_used([(tag.key, tag.value) for tag in named], refresh=refresh)
+        if in_use:
+            warnings += similar_tag_warnings(named, in_use, "no instance has the tag")
+    labels = labels_named(request.placement_rules)
+    if labels and (namespace == SYSTEM or ctx.configuration().show_nodes_to_tenants):
+        frame = ctx.snapshots.peek().frame if refresh else ctx.snapshots.last_frame()
+        of_nodes = (label for node in frame.nodes.attributes for label in node.labels.items())
+        warnings += similar_tag_warnings(labels, of_nodes, "no node has the label")
+    return tuple(warnings)
