@@ -1,10 +1,11 @@
-"""How a play's `node` compares with the pin of an instance."""
+"""How the options of a play are read, and compare with an instance."""
 
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from ansible.parsing.dataloader import DataLoader
 
 from fleet.client import Instance
 
@@ -24,3 +25,20 @@ def test_play_replaces_another_pin_unless_it_has_moved_with_its_instance(monkeyp
     instance = Instance.of(stored | {"node": node, "placement": {"node": pin, "labels": {}}})
 
     assert options.update_body(run, instance).get("placement") == placement
+
+
+def test_text_options_get_the_text_of_the_play(monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend(COLLECTIONS)
+    typed_text = import_module("ansible_collections.fleet.cloud.plugins.plugin_utils.typed_text")
+    spec = {"image": {"type": "str"}, "cpus": {"type": "int"}}
+    (tmp_path / "task.yml").write_text("image: 24.10\ncpus: 2\ntags: {version: 1.10, rack: 010, country: no, 07: a}")
+    arguments = DataLoader().load_from_file(str(tmp_path / "task.yml"))
+
+    assert typed_text.with_typed_text(arguments, spec) == {
+        "image": "24.10",
+        "cpus": 2,
+        "tags": {"version": "1.10", "rack": "010", "country": "no", "07": "a"},
+    }
+    assert typed_text.with_typed_text({"tags": {"a": 7, "b": True}}, spec) == {"tags": {"a": "7", "b": "true"}}
+    with pytest.raises(typed_text.CannotApply, match="put it in quotes"):
+        typed_text.with_typed_text({"tags": {"computed": 1.1}}, spec)

@@ -103,10 +103,12 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         "arch": "x86_64",
         "max_cpus": 4,
         "networks": ["lan"],
-        "fixed_addresses": {"lan": {"addresses": ["2001:DB8:0::50/64"], "mac": "52:54:00:AB:CD:EF"}},
+        "fixed_addresses": {
+            "lan": {"addresses": ["2001:DB8:0::50/64"], "mac": "52:54:00:AB:CD:EF", "search": ["A.org"]}
+        },
         "ssh_keys": [f" {SSH_KEY}\tme\n"],
         "user_data": USER_DATA,
-        "tags": {"role": " web ", "version": 7, "public": True},
+        "tags": {"role": " web ", "version": 7, "public": True, "release": 1.5},
         "metadata": {"owner": {"team": "shop"}},
         "placement_rules": [rule],
         "restart": False,  # as YAML reads `no`
@@ -143,7 +145,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     assert_outcomes(played)
     created = played["changed: create"]["instance"]
     assert (created["state"], created["protected"]) == ("running", True)
-    assert created["tags"] == {"role": "web", "version": "7", "public": "true"}
+    assert created["tags"] == {"role": "web", "version": "7", "public": "true", "release": "1.5"}
     checked = played["changed: check changes"]["instance"]
     assert {name: checked[name] for name in changes} == {name: created[name] for name in changes}
     assert played["changed: change"]["diff"] == played["changed: check changes"]["diff"]

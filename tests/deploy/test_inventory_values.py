@@ -75,6 +75,7 @@ BAD: list[tuple[str, Any]] = [
     ("sf_redis_url", None),
     *(("sf_auth_secret", value) for value in ("", "too short to sign with")),
     ("sf_node_labels", {"rack": "a\nNODE_NAME=other"}),
+    ("sf_node_labels", {"firmware": 1.10}),
     ("sf_fleet_wheel", "/nowhere/sf_fleet-1.whl"),
 ]
 

@@ -269,13 +269,17 @@ def test_terminal_is_raw_and_is_restored(rig, number, exit_code):
         assert terminal.is_restored
 
 
-def test_paused_guest_is_attached_with_the_reason_for_its_silence(rig):
+def test_paused_guest_is_attached_with_the_reason_for_its_silence_and_another_escape_key(rig):
     uuid = rig.guest(rig.admin)
     fleet_setup.execute(rig.db, f"UPDATE instances SET pause_reason = 'user' WHERE uuid = '{uuid}'")
 
-    with Terminal(*rig.command(uuid)) as terminal:
-        terminal.expect(b"which is paused (user); Ctrl-] ends the connection\r\nResume it: fleet instance start")
-        terminal.press(ESCAPE)
+    command, *rest = rig.command(uuid)
+
+    with Terminal([*command, "--escape", "ctrl-x"], *rest) as terminal:
+        terminal.expect(b"which is paused (user); Ctrl-X ends the connection\r\nResume it: fleet instance start")
+        terminal.press(ESCAPE + b"a")
+        terminal.expect(ESCAPE + b"A")
+        terminal.press(b"\x18")
 
         assert terminal.exit_code() == 0
 

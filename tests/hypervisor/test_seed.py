@@ -121,7 +121,7 @@ def test_new_guest_asks_dhcp_by_its_mac_and_prefers_its_first_network(tmp_path: 
 
 def test_only_a_fixed_ipv4_address_replaces_dhcp(tmp_path: Path) -> None:
     lan = {"mac": "02:00:00:12:34:56", "addresses": ["192.0.2.50/32"], "gateways": ["192.0.2.1"], "dns": ["192.0.2.53"]}
-    dmz = {"addresses": ["2001:db8::50/64"], "gateways": ["2001:db8::1"]}
+    dmz = {"addresses": ["2001:db8::50/64"], "gateways": ["2001:db8::1"], "search": ["a.example", "example"]}
     interfaces = interfaces_of(UUID, {"networks": ["lan", "dmz"], "fixed_addresses": {"dmz": dmz, "lan": lan}})
 
     first, second = yaml.safe_load(read(written(tmp_path, interfaces=interfaces))["network-config"])[
@@ -138,6 +138,7 @@ def test_only_a_fixed_ipv4_address_replaces_dhcp(tmp_path: Path) -> None:
         "nameservers": {"addresses": ["192.0.2.53"]},
     }
     assert second["dhcp4"]
+    assert second["nameservers"] == {"search": ["a.example", "example"]}
     assert second["addresses"] == ["2001:db8::50/64"]
     assert second["routes"] == [{"to": "::/0", "via": "2001:db8::1", "metric": 200}]
 

@@ -113,6 +113,7 @@ def test_wait_prints_login_hint_for_guest_with_key(
 ) -> None:
     guest = {
         "uuid": UUID,
+        "name": "web",
         "operation_id": UUID,
         "node": "n1",
         "state": "running",
@@ -126,8 +127,9 @@ def test_wait_prints_login_hint_for_guest_with_key(
 
     assert app.run(["instance", *words, "--wait"]) == 0
 
-    last = capsys.readouterr().out.splitlines()[-1]
-    assert last.partition("Log in: ")[2] == login
+    out = capsys.readouterr().out
+    assert out.splitlines()[-1].partition("Log in: ")[2] == login
+    assert ("is booting" in out) == ("--ssh-key" in words)  # the start finds it running
 
 
 def test_progress_text_is_not_parsed_as_markup(monkeypatch):

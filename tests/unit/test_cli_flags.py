@@ -11,10 +11,10 @@ from fleet.cli.request_file import read_json_option
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ('[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "holds a value that cannot be read: the key 'tags' appears"),
+        ('[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "is not one YAML document: the key 'tags' appears"),
         pytest.param("[" * 100_000, "is nested too deeply", id="nested"),
-        ('{"a": NaN}', "holds a value that cannot be read: nan"),
-        ("{", "is not valid JSON: Expecting"),
+        ('{"a": .nan}', "holds a value that cannot be read: nan"),
+        ("{", "is not one YAML document: .*line 1, column 2"),
     ],
 )
 @pytest.mark.usefixtures("paused_collector")

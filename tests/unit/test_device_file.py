@@ -20,6 +20,7 @@ NVME = DeviceEntry(name="nvme", addresses=("0000:3b:00.0",))
             'vf: {virtual_functions_of: "18:00.0", count: "8", id: 8086:154C}',
             (DeviceEntry(name="vf", card="0000:18:00.0", count=8, kind="8086:154c"),),
         ),
+        ("no: [0000:18:00.0]", (DeviceEntry(name="no", addresses=("0000:18:00.0",)),)),
     ],
 )
 def test_accepted_forms(tmp_path, text, entries):
@@ -30,7 +31,6 @@ def test_accepted_forms(tmp_path, text, entries):
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("nvme: [0000:18:00.0]", "nvme: YAML reads an address as the number 1080.0; put it in quotes"),
         ("- 0000:3b:00.0", "must give each set of devices a name"),
         ("a: [3b:00.0]\na: [3c:00.0]", "appears twice"),
         ("a: [3b:00.0, 0000:3B:00.0]", "a: 0000:3b:00.0 is listed twice"),
@@ -41,7 +41,7 @@ def test_accepted_forms(tmp_path, text, entries):
         ("a: {addresses: [3b:00.0], count: 1}", "a: count goes only with"),
         ("a: {addresses: [3b:00.0], id: 8086}", "a: id must be"),
         ("a:", "a: must be either"),
-        ("no: [3b:00.0]", "YAML reads this name as"),
+        ("a:\n\t- 3b:00.0", "indent with spaces"),
     ],
 )
 def test_refusal_names_the_entry(tmp_path, text, problem):

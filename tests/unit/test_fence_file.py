@@ -67,7 +67,7 @@ def test_zero_is_sent_where_the_agent_reads_it(agent, options, expected):
         ('{agent: sh, options: {password: "s3cret\\naction=on"}}', "must be one line"),
         ("{agent: sh, options: {password: 's3cret '}}", "must be one line"),
         ("{agent: sh, options: {password: '\"s3cret\"'}}", "must be one line"),
-        ("{agent: sh, options: {port: 010}}", "put the value of `plug` in quotes"),
+        ("{agent: sh, options: {port: [1]}}", "put the value of `plug` in quotes"),
         ("{agent: sh, options: {plug: '1', port: '2'}}", "option 2 repeats"),
         ("{agent: sh, options: {action: reboot}}", "is set by fleet"),
         ("{agent: sh, options: {verbose-level: 2}}", "log its password"),

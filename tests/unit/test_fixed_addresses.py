@@ -82,7 +82,7 @@ def test_unusual_but_working_settings_are_accepted(settings):
         ("mac=00:00:00:00:00:00", "no interface's address"),
         ("mac=fe:00:00:00:00:01", "libvirt"),
         ("mac=02:00:00:00:00:01,mac=02:00:00:00:00:02", "only one mac"),
-        ("adress=192.0.2.50/24", "known: address, gateway, dns, mac"),
+        ("adress=192.0.2.50/24", "known: address, gateway, dns, search, mac"),
         ("dns=192.0.2.1,192.0.2.2", "repeat a key"),
     ],
 )
@@ -138,3 +138,27 @@ def test_address_of_no_host_is_refused_in_a_new_request_but_not_in_a_stored_one(
 )
 def test_host_that_only_looks_special_is_accepted(settings):
     assert InstanceRequest.model_validate(body_of(f"lan,{settings}")).fixed_addresses
+
+
+def test_search_domains_are_stored_in_order_and_need_a_worker_that_knows_them():
+    body = body_of("lan,search=Shop.Example.org.,search=example.org")
+
+    assert stored(network=["lan,search=Shop.Example.org.,search=example.org"])["fixed_addresses"] == {
+        "lan": {"search": ["shop.example.org", "example.org"]}
+    }
+    assert parse_placement_request(body).needed_features == {"addresses", "dns_search"}
+    assert parse_placement_request(body_of(FULL)).needed_features == {"addresses"}
+
+
+@pytest.mark.parametrize(
+    ("domain", "remedy"),
+    [
+        ("a.org b.org", "repeat search="),
+        ("büro.example", "xn--"),
+        ("192.0.2.1", "example.org"),
+        ("a..b", "example.org"),
+    ],
+)
+def test_invalid_search_domain_is_refused_with_its_form(domain, remedy):
+    with pytest.raises(InvalidRequest, match=remedy):
+        stored(network=[f"lan,search={domain}"])

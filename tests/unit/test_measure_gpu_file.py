@@ -105,7 +105,6 @@ def test_all_errors_are_reported_with_file_and_path(tmp_path: Path) -> None:
             "mig_profiles.1G.5gb",
             "gpus[0].uuid",
             "gpus[1].memory_mb",
-            "gpus[1].compute_cap",
             "gpus[1].mig_mode",
             "gpus[1].modell",
             "gpus[2]",

@@ -45,7 +45,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
         "wait_for_capacity_seconds",
         "1099511627776 is above 2147483648, the maximum",
     ),
-    ({"name": 1}, "name", "must be a string, not a whole number"),
+    ({"name": 1}, "name", "must be a string, not a whole number; put it in quotes"),
     (
         {"name": "-a"},
         "name",
@@ -54,7 +54,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     ({"image": "x" * 1001}, "image", "has 1001 characters, at most 1000 are allowed"),
     ({"bogus": 1}, "bogus", "unknown field"),
     ({"destinations": "n1"}, "destinations", "must be a list, not a string"),
-    ({"destinations": ["n1", 2]}, "destinations[1]", "must be a string, not a whole number"),
+    ({"destinations": ["n1", 2]}, "destinations[1]", "must be a string, not a whole number; put it in quotes"),
     (
         {"destinations": ["n" * 64]},
         "destinations[0]",
@@ -62,7 +62,11 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     ),
     ({"tags": 1}, "tags", "must be an object of tags, or a list of their keys, not a whole number"),
     ({"tags": ["a", 1]}, "tags", "must be an object of tags, or a list of their keys, not a list"),
-    ({"tags": {"a": 1}}, "tags[a]", "tag values must be strings; the value of key 'a' is a whole number"),
+    (
+        {"tags": {"a": 1}},
+        "tags[a]",
+        "tag values must be strings; the value of key 'a' is a whole number; put it in quotes",
+    ),
     ({"tags": {"": "x"}}, 'tags[""]', "a tag needs a key"),
     ({"tags": {" ": "x"}}, 'tags[""]', "a tag needs a key"),
     ({"tags": ["a=b"]}, "tags[a=b]", "the key 'a=b' must not contain '='"),
@@ -76,9 +80,13 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     ({"tags": {str(n): "" for n in range(65)}}, "tags", "at most 64 tags, got 65"),
     ({"placement": 1}, "placement", "must be an object, not a whole number"),
     ({"placement": {"bogus": 1}}, "placement.bogus", "unknown field"),
-    ({"placement": {"node": 1}}, "placement.node", "must be a string, not a whole number"),
+    ({"placement": {"node": 1}}, "placement.node", "must be a string, not a whole number; put it in quotes"),
     ({"placement": {"labels": [1]}}, "placement.labels", "must be an object of labels, not a list"),
-    ({"placement": {"labels": {"a": 1}}}, "placement.labels[a]", "the value must be a string, not a whole number"),
+    (
+        {"placement": {"labels": {"a": 1}}},
+        "placement.labels[a]",
+        "the value must be a string, not a whole number; put it in quotes",
+    ),
     ({"placement": {"labels": {"bad key": "x"}}}, "placement.labels[bad key]", f"the key 'bad key' {LABEL}"),
     ({"placement": {"labels": {"a": "bad value"}}}, "placement.labels[a]", f"the value 'bad value' {LABEL}"),
     ({"placement": {"labels": {"a": ""}}}, "placement.labels[a]", f"the value '' {LABEL}"),
@@ -126,7 +134,7 @@ TABLE: Final[tuple[tuple[Mapping[str, Any], str, str], ...]] = (
     (
         {"affinity": {"require_with_tag": [1]}},
         "affinity.require_with_tag[0]",
-        ("must be a tag, 'key' or 'key=value', not a whole number"),
+        ("must be a tag, 'key' or 'key=value', not a whole number; put it in quotes"),
     ),
     (
         {"affinity": {"require_without_tag": ["a", " "]}},

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from pydantic import ValidationError
 from pydantic_core import to_json
+from urllib3 import BaseHTTPResponse
 
 from fleet.client.transport import Host, NoAnswer, chunks
 from fleet.config import ConfigError, ConfigProblem, Settings
@@ -65,6 +66,7 @@ class NodeApiClient:
             try:
                 # Each node call is safe to repeat.
                 answer = host.request("POST", path, body, headers, answer_seconds=answer_seconds, repeatable=True)
+                _require_no_redirect(host, path, answer)
                 result = _result(call, answer.status, answer.data)
             except (NoAnswer, _HostFailed) as error:
                 failures.append(f"{host.url}: {error}")
@@ -119,8 +121,15 @@ class NodeApiClient:
         except OSError as error:
             raise ApiUnavailable(f"NODE_TOKEN_FILE {self._token_file} cannot be read: {error.strerror}") from None
         if not (token and token.isascii() and token.isprintable()):  # http.client would quote it in its error
-            raise ApiUnavailable(f"NODE_TOKEN_FILE {self._token_file} must have one line, from `fleet node token`")
+            command = f"fleet node token {self._node} --bare"
+            raise ApiUnavailable(f"NODE_TOKEN_FILE {self._token_file} must have one line, from `{command}`")
         return token
+
+
+def _require_no_redirect(host: Host, path: str, answer: BaseHTTPResponse) -> None:
+    target = host.redirect_target(path, answer)
+    if target is not None:
+        raise _HostFailed(f"it redirects to {target}; if that is the API, put it into API_URL")
 
 
 def _result(call: NodeCall[P, R], status: int, body: bytes) -> R:

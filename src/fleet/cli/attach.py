@@ -13,6 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import CloseCode
 from websockets.sync.client import ClientConnection
 
+from fleet.cli.escape_key import DEFAULT_ESCAPE, EscapeKey
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
@@ -21,33 +22,33 @@ from fleet.cli.terminal import STDERR, STDIN, STDOUT, raw_terminal, write_all
 from fleet.cli.websocket import open_websocket
 from fleet.client import Unreachable
 
-ESCAPE: Final = b"\x1d"  # Ctrl-]
 READ_BYTES: Final = 1024
 # More would only wait in buffers, with the answers to pings and the closing behind it.
 UNWRITTEN_BYTES_MAX: Final = 2048
-READS_AHEAD_MAX: Final = 1024  # Ctrl-] works behind a paste of this many reads
+READS_AHEAD_MAX: Final = 1024  # the escape key works behind a paste of this many reads
 LAST_KEYS_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 3.0
 POLL_SECONDS: Final = 0.25
 
 
-def attach_terminal(cli: CliContext, instance: Mapping[str, Any]) -> None:
+def attach_terminal(cli: CliContext, instance: Mapping[str, Any], escape: EscapeKey) -> None:
     with open_websocket(cli, f"/instances/{instance['uuid']}/console") as websocket:
         try:
             with raw_terminal():
                 if os.isatty(STDIN):
-                    _tell(_greeting(instance))
-                _Bridge(websocket).run()
+                    _tell(_greeting(instance, escape))
+                _Bridge(websocket, escape.byte).run()
         except ConnectionClosed as closed:
             _explain(closed, cli.api.url)
 
 
-def _greeting(instance: Mapping[str, Any]) -> str:
+def _greeting(instance: Mapping[str, Any], escape: EscapeKey) -> str:
     name = instance["name"]
     advice = state_advice(instance)
     if advice:
-        return f"attached to {name}, which is {describe_state(instance)}; Ctrl-] ends the connection\r\n{advice}"
-    return f"attached to {name}; Enter shows its prompt, and Ctrl-] ends the connection"
+        return f"attached to {name}, which is {describe_state(instance)}; {escape.name} ends the connection\r\n{advice}"
+    other = " (--escape sets another key)" if escape == DEFAULT_ESCAPE else ""
+    return f"attached to {name}; Enter shows its prompt, and {escape.name} ends the connection{other}"
 
 
 def _tell(text: str) -> None:
@@ -68,10 +69,11 @@ def _explain(closed: ConnectionClosed, url: str) -> None:
 
 
 class _Bridge:
-    """Reading, sending and printing each have a thread, so that Ctrl-] works while the guest or the output is stuck."""
+    """Reading, sending and printing each have a thread, so that the escape key works while another is stuck."""
 
-    def __init__(self, websocket: ClientConnection) -> None:
+    def __init__(self, websocket: ClientConnection, escape: bytes) -> None:
         self._websocket = websocket
+        self._escape = escape
         self._input: Queue[bytes] = Queue(READS_AHEAD_MAX)
         self._outcome: SimpleQueue[Exception | None] = SimpleQueue()
         self._progress = threading.Condition()
@@ -80,7 +82,7 @@ class _Bridge:
         self._input_is_done = threading.Event()
 
     def run(self) -> None:
-        """Return after Ctrl-], or when the input has ended and the guest is quiet."""
+        """Return after the escape key, or when the input has ended and the guest is quiet."""
         for work in (self._read_input, self._send_input, self._print_output):
             threading.Thread(target=self._report_error, args=(work,), daemon=True).start()
         error = self._outcome.get()
@@ -96,7 +98,7 @@ class _Bridge:
     def _read_input(self) -> None:
         is_terminal = os.isatty(STDIN)
         while data := os.read(STDIN, READ_BYTES):
-            keys = data.partition(ESCAPE)[0] if is_terminal else data  # a pipe may carry any byte
+            keys = data.partition(self._escape)[0] if is_terminal else data  # a pipe may carry any byte
             if keys:
                 self._read_bytes += len(keys)
                 self._input.put(keys)

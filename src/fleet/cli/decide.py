@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from fleet.config.plain_file import read_json
+from fleet.config.plain_file import read_json, syntax_hints
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
 from fleet.model.request import parse_stored_request
 from fleet.placement.explain.counterfactuals import remedies
@@ -53,9 +53,11 @@ def decide_files(
 
 
 def _read(path: str) -> Any:
+    text = ""
     try:
         content = Path(path).read_bytes()
-        value = read_json(content.decode(json.detect_encoding(content)))
+        text = content.decode(json.detect_encoding(content))
+        value = read_json(text)
         json.dumps(value, ensure_ascii=False).encode()  # An escaped lone surrogate parses, but cannot be printed.
         return value
     except OSError as error:
@@ -63,5 +65,5 @@ def _read(path: str) -> Any:
     except UnicodeError:
         message = "is not UTF-8, or contains a lone surrogate"
     except (ValueError, RecursionError) as error:
-        message = f"is not JSON: {error}"
+        message = "; ".join([f"is not JSON: {error}", *syntax_hints(text, json_form=True)])
     raise InvalidRequest(message, errors=[{"field": "", "message": message}])

@@ -54,7 +54,7 @@ def _shortened_key(key: str) -> str:
     return " ".join([kind, f"...{encoded[-KEY_CHARACTERS_SHOWN:]}", *comment])
 
 
-def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
+def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: bool = False) -> None:
     from fleet.client import Instance
 
     if advice := state_advice(instance):
@@ -66,6 +66,20 @@ def print_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
     addresses = Instance.of(instance).known_addresses
     if forwarded:
         address, port = forwarded
-        cli.output.text(f"\nLog in: ssh -p {port} root@{address}")
+        command = f"ssh -p {port} root@{address}"
     elif addresses:
-        cli.output.text(f"\nLog in: ssh root@{addresses[0]}")
+        command = f"ssh root@{addresses[0]}"
+    else:
+        return
+    cli.output.text()
+    if is_booting:
+        watch = f"fleet instance console {instance['name']} --follow"
+        cli.output.text(f"The guest is booting, and refuses ssh until it is up. Watch it: {watch}")
+    cli.output.text(f"Log in: {command}")
+
+
+def print_keyless_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
+    """Only a real guest reports a machine type."""
+    if instance["state"] == "running" and instance.get("machine"):
+        attach = f"fleet instance console {instance['name']} --attach"
+        cli.output.text(f"\nThe guest is booting. It was given no SSH key; its serial console: {attach}")

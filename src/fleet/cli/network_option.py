@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-LISTS: Final = {"address": "addresses", "gateway": "gateways", "dns": "dns"}  # the API's field for each key
+# The API's field for each key.
+LISTS: Final = {"address": "addresses", "gateway": "gateways", "dns": "dns", "search": "search"}
 KEYS: Final = (*LISTS, "mac")
 EXAMPLE: Final = "lan,address=192.0.2.50/24,gateway=192.0.2.1,dns=192.0.2.1"
 
@@ -26,7 +27,7 @@ def describe_fixed(fixed_addresses: Mapping[str, Mapping[str, Any]]) -> str:
     """Write the API's field as `--network` takes it."""
     texts = []
     for network, fixed in fixed_addresses.items():
-        settings = [f"{key}={value}" for key, field in LISTS.items() for value in fixed[field]]
+        settings = [f"{key}={value}" for key, field in LISTS.items() for value in fixed.get(field, ())]
         if fixed["mac"]:
             settings.append(f"mac={fixed['mac']}")
         texts.append(",".join([network, *settings]))

@@ -3,7 +3,8 @@
 import contextlib
 import json
 import re
-from collections.abc import Mapping
+import shlex
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,9 +14,10 @@ from fleet.cli.outcome import Misused
 from fleet.cli.output import note
 from fleet.cli.sizes import page_size_mb, size_gib, size_mib
 from fleet.client.errors import reason
-from fleet.config.plain_file import read_plain
+from fleet.config.plain_file import read_plain, syntax_hints
+from fleet.model.affinity import RESERVED as AFFINITY_LISTS
 from fleet.model.guest import USER_DATA_BYTES_MAX
-from fleet.model.ssh_key import KEY_START, RFC4716_BEGIN, RFC4716_END, is_private_key, parse_ssh_key
+from fleet.model.ssh_key import KEY_START, is_private_key, key_entries, parse_ssh_key
 
 KEY_FILE_BYTES_MAX: Final = 1024**2
 HARDWARE: Final = ("dedicated", "huge_pages", "huge_pages_mb")
@@ -43,28 +45,41 @@ API_NAMES: Final = {
     "host": "node",
     "huge_pages": "huge_pages_mb",
 }
-SYNTAX_HINTS: Final = {
-    "\u00a0": "replace the no-break spaces (U+00A0) with spaces",
-    r"^\t": "indent with spaces, not tabs",
-    r"^ *//": "start comments with #, not //",
-    r"^```": "remove the ``` lines",
+RULE_FIELDS: Final = ("resource", "operator", "tags", "within", "any_of", "all_of")
+# `_convert` reads the sizes and the disks from text too.
+TEXT_FIELDS: Final = (
+    *("name", "namespace", "image", "snapshot", "tags", "placement", "placement_rules", "arch", "strategy", "restart"),
+    *("user_data", "networks", "ssh_keys", "data_disks"),
+    *(f"resources.{name}" for name in ("cpus", "memory", "disk", "storage", "data_disks", "region")),
+    *(f"resources.{name}" for name in ("gpu", "gpus", "gpu_kind", "gpu_profile")),
+    *(f"{section}.{name}" for section in ("affinity", "metadata.affinity") for name in AFFINITY_LISTS),
+)
+EXAMPLES: Final = {
+    "--rules": '[{"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}]',
+    "--affinity": '{"require_without_tag": ["role=db"]}',
 }
+CODE_BLOCK: Final = re.compile(r"\s*```\w*[ \t\r]*(\n.*\n)[ \t]*```\s*", re.DOTALL)
 
 
 def read_request(path: Path) -> dict[str, Any]:
     """Convert a YAML or JSON request file to the body of `POST /instances`. Report all its errors together."""
-    text = read_text(str(path))
-    document = None
-    with contextlib.suppress(ValueError):  # JSON may be indented with tabs, which YAML forbids.
-        document = read_plain(text, json_form=True)
-    try:
-        body, errors = to_body(document or read_plain(text))
-    except ValueError as error:
-        hints = [hint for pattern, hint in SYNTAX_HINTS.items() if re.search(pattern, text, re.MULTILINE)]
-        raise Misused(f"{path} {error}", "; ".join(hints)) from None
+    body, errors = to_body(_parse(read_text(str(path)), str(path), TEXT_FIELDS))
     if errors:
         raise Misused("\n  ".join([f"{path} has errors:", *errors]))
     return body
+
+
+def _parse(text: str, source: str, text_fields: Collection[str], example: str = "") -> Any:
+    """Read JSON or YAML, also from a Markdown code block."""
+    block = CODE_BLOCK.fullmatch(text)
+    if block:
+        text = block[1]
+    with contextlib.suppress(ValueError):  # JSON may be indented with tabs, which YAML forbids.
+        return read_plain(text, json_form=True)
+    try:
+        return read_plain(text, text_fields=text_fields)
+    except ValueError as error:
+        raise Misused(f"{source} {error}", "; ".join(syntax_hints(text)) or example) from None
 
 
 def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
@@ -107,7 +122,7 @@ def _convert(field: str, value: Any) -> Any:
         return page_size_mb(str(value))
     if field in {"cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():
         return int(digits)
-    if field == "restart" and value is False:  # YAML 1.1 reads a bare `no` so
+    if field == "restart" and str(value).lower() in {"no", "off", "false"}:
         return "no"
     if field == "ssh_keys":
         if not isinstance(value, list) or not all(isinstance(source, str) for source in value):
@@ -117,14 +132,18 @@ def _convert(field: str, value: Any) -> Any:
 
 
 def read_json_option(value: str, flag: str) -> Any:
-    """Parse an option that takes JSON or the name of a JSON file."""
-    inline = value.lstrip().startswith(("{", "["))
+    """Parse `--rules` or `--affinity`: what a request file has under that key, or the name of a file with it."""
+    example = f"for example {flag} '{EXAMPLES[flag]}'"
+    is_inline = value.lstrip().startswith(("{", "[", "```")) or "\n" in value.strip()
     try:
-        return read_plain(value if inline else read_text(value), json_form=True)
+        text = value if is_inline else read_text(value)
     except Misused as error:
-        raise Misused(f"{flag} takes JSON or a file: {error}") from None
-    except ValueError as error:
-        raise Misused(f"{flag}: {'it' if inline else value} {error}") from None
+        raise Misused(f"{flag} takes JSON or a file: {error}", example) from None
+    source = f"{flag}: {'it' if is_inline else value}"
+    document = _parse(text, source, (*RULE_FIELDS, *AFFINITY_LISTS), example)
+    if document is None and text.strip() != "null":  # in an update, None would remove the constraints
+        raise Misused(f"{source} is empty", example)
+    return document
 
 
 def read_ssh_keys(source: str) -> list[str]:
@@ -134,11 +153,12 @@ def read_ssh_keys(source: str) -> list[str]:
         text = source
         source = "the text"
     else:
+        _require_key_file(source)
         text = read_text(source, KEY_FILE_BYTES_MAX)
         if is_private_key(text) and Path(f"{source}.pub").expanduser().is_file():
             note(f"{source} is a private key; {source}.pub is used")
             return read_ssh_keys(f"{source}.pub")
-    entries = {1: text} if is_private_key(text) else _key_entries(text)
+    entries = key_entries(text)
     if not entries:
         raise Misused(f"{source} holds no SSH key")
     keys = []
@@ -151,20 +171,25 @@ def read_ssh_keys(source: str) -> list[str]:
     return keys
 
 
-def _key_entries(text: str) -> dict[int, str]:
-    """Return each key by the number of its first line. A key in PuTTY's format has several."""
-    entries: dict[int, str] = {}
-    block_start = None
-    for number, line in enumerate(text.replace("\ufeff", "").splitlines(), 1):  # joined files have several BOMs
-        if block_start is not None:
-            entries[block_start] += f"\n{line}"
-            if RFC4716_END in line:
-                block_start = None
-        elif line.strip()[:1] not in {"", "#"}:
-            entries[number] = line
-            if RFC4716_BEGIN in line:
-                block_start = number
-    return entries
+def _require_key_file(file: str) -> None:
+    """Say how to get a key that does not exist. `read_text` reports any other problem."""
+    try:
+        path = Path(file).expanduser()
+        private = path.with_name(path.name.removesuffix(".pub"))
+        if path.exists():
+            return
+        has_private = private.exists()
+        others = sorted(path.parent.glob("*.pub"))
+    except (OSError, ValueError, RuntimeError):
+        return
+    quoted = shlex.quote(str(private))
+    if has_private:  # `ssh-keygen -t` would offer to overwrite it
+        remedy = f"get it from its private key: ssh-keygen -y -f {quoted} > {shlex.quote(str(path))}"
+    elif others:
+        remedy = f"give {' or '.join(map(str, others[:3]))}, or create it: ssh-keygen -t ed25519 -f {quoted}"
+    else:
+        remedy = f"create it: ssh-keygen -t ed25519 -f {quoted}"
+    raise Misused(f"{file} cannot be read: there is no such file", remedy)
 
 
 def read_user_data(file: str) -> str:

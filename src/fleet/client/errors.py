@@ -87,8 +87,8 @@ class UntrustedCertificate(Unreachable):
 class UnexpectedResponse(ClientError):
     """The answer is damaged, or it is not fleet's, such as the error page of a proxy."""
 
-    def __init__(self, message: str, *, status: int | None = None) -> None:
-        super().__init__(message, NO_SERVICE_HINT)
+    def __init__(self, message: str, hint: str = NO_SERVICE_HINT, *, status: int | None = None) -> None:
+        super().__init__(message, hint)
         self.status = status
 
 

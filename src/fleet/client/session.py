@@ -44,6 +44,7 @@ LOST_RETRIES_MAX: Final = 2  # after each host has had one try
 LOST_PAUSE_SECONDS: Final = 0.1
 PAGE_ITEMS: Final = 500
 GATEWAY_STATUSES: Final = frozenset({502, 503, 504})
+NOT_TLS_REASONS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"})  # by the version of OpenSSL
 HOST_TROUBLES: Final = frozenset({"overloaded", "database_unavailable", "queue_unavailable", "strategy_unavailable"})
 
 StrPath = str | os.PathLike[str]
@@ -345,6 +346,10 @@ def _exchange(host: Host, request: _Request) -> Response:
                 request.write(chunk)
         except NoAnswer as failure:  # `write` has a part already, so no other host may start again
             raise _unreachable(request, {host.url: failure}, was_sent=True) from None
+    target = host.redirect_target(request.path, answer)
+    if target is not None:  # following it could give the key to another host
+        hint = "fleet follows no redirect; if that is the API, use it as the URL (FLEET_URL)"
+        raise UnexpectedResponse(f"{host.url} redirects to {target}", hint, status=answer.status)
     retry_after = answer.headers.get("Retry-After", "")
     if retry_after and isinstance(body, dict):
         body["retry_after"] = retry_after
@@ -395,6 +400,8 @@ def _unreachable(request: _Request, failures: Mapping[str, NoAnswer], *, was_sen
     message = "; ".join(parts)
     if all(map(_is_untrusted, failures.values())):
         return UntrustedCertificate(message, "name the file of its CA in FLEET_CA_FILE")
+    if any(getattr(failure.cause, "reason", None) in NOT_TLS_REASONS for failure in failures.values()):
+        return Unreachable(message, "that port does not speak TLS; try http:// in place of https://", was_sent=was_sent)
     if was_sent and request.method != "GET" and request.path != "/auth":
         return Unreachable(message, "the request was sent, and may have taken effect", was_sent=True)
     return Unreachable(message, was_sent=was_sent)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
-from urllib.parse import urlsplit
+from urllib.parse import quote, urljoin, urlsplit
 
 from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPResponse, HTTPSConnectionPool
 from urllib3.connection import HTTPConnection, HTTPSConnection, port_by_scheme
@@ -15,6 +15,7 @@ from fleet import __version__
 
 CHUNK_BYTES: Final = 1024 * 1024
 IDLE_CONNECTIONS_MAX: Final = 128
+TARGET_CHARACTERS_MAX: Final = 200
 USER_AGENT: Final = f"fleet/{__version__}"
 
 
@@ -103,6 +104,19 @@ class Host:
             if not failure.is_stale or (failure.was_sent and not repeatable):
                 raise
         return attempt()
+
+    def redirect_target(self, path: str, response: BaseHTTPResponse) -> str | None:
+        """Return the address that a redirect names in place of this host's, without a password or a query."""
+        location = response.get_redirect_location()
+        if not location:
+            return None
+        try:
+            parts = urlsplit(urljoin(self.url + path, location))
+        except ValueError:
+            return None
+        prefix = parts.path.removesuffix(path.partition("?")[0])
+        target = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{prefix}"
+        return quote(target, safe=":/[]%")[:TARGET_CHARACTERS_MAX]
 
     def close(self) -> None:
         """Close the idle connections now, and the others when their requests end."""

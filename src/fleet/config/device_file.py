@@ -11,4 +11,4 @@ BYTES_MAX: Final = 2**20
 
 def read_device_file(path: Path) -> tuple[DeviceEntry, ...]:
     """Raises ConfigError."""
-    return parse_device_file(read_plain_file(path, BYTES_MAX), str(path))
+    return parse_device_file(read_plain_file(path, BYTES_MAX, text_fields=["*"]), str(path))

@@ -135,7 +135,7 @@ class LibvirtHypervisor(GuestCreation):
             missing = ", ".join(missing_certificates(self.migration_uri))
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
-            features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS]
+            features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:

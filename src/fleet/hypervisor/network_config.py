@@ -47,6 +47,8 @@ def interface_settings(interface: Interface, index: int, *, gateway_routes: bool
         settings["routes"] = routes
     if interface.dns:
         settings["nameservers"] = {"addresses": list(interface.dns)}
+    if interface.search:
+        settings.setdefault("nameservers", {})["search"] = list(interface.search)
     return settings
 
 

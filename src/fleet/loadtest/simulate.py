@@ -259,7 +259,9 @@ def read_mix(text: str) -> Mix:
             mix.append((parse_shape(size, "--mix"), int(weight or 1)))
         return mix
     try:
-        content = read_plain(Path(text).read_text(encoding="utf-8-sig"), json_form=text.endswith(".json"))
+        document = Path(text).read_text(encoding="utf-8-sig")
+        text_fields = ("name", "gpu_kinds", "shapes.name", "shapes.gpu_kinds")
+        content = read_plain(document, json_form=text.endswith(".json"), text_fields=text_fields)
         listed = content.get("shapes") if isinstance(content, dict) else content
         if not isinstance(listed, list) or not listed:
             raise Misused(f"--mix {text}: must be a list of shapes: [{{cpus, memory_mb, disk_gb, weight, …}}]")

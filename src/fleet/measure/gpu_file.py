@@ -14,6 +14,11 @@ from fleet.model.input_errors import Findings, shown
 from fleet.model.spelling import suggestion
 
 BYTES_MAX = 2**20
+TEXT_FIELDS = (
+    "gpu_kind",
+    *(f"gpus.{name}" for name in ("uuid", "model", "pci_bus_id", "driver_version", "cuda_version", "compute_cap")),
+    *(f"mig_instances.{name}" for name in ("uuid", "profile", "kind", "parent_gpu_uuid")),
+)
 
 
 def normalized(value: Any, depth: int = 3) -> Any:
@@ -75,14 +80,12 @@ def file_problems(error: ValidationError, where: str, prefix: str = "", *other_f
         if item["type"] == "extra_forbidden":
             name = path.rpartition(".")[2]
             message += suggestion(name.lower(), known - {name})
-        elif item["type"] == "string_type":
-            message += "; put it in quotes"
         problems.append(ConfigProblem(path, message, where))
     return problems
 
 
 def read_gpu_file(path: Path) -> DeclaredGpus:
-    return parse_gpus(read_plain_file(path, BYTES_MAX), str(path))
+    return parse_gpus(read_plain_file(path, BYTES_MAX, text_fields=TEXT_FIELDS), str(path))
 
 
 def parse_gpus(document: Any, where: str) -> DeclaredGpus:

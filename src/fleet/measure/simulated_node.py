@@ -8,6 +8,7 @@ from typing import Annotated, Any, Self
 from pydantic import BeforeValidator, Field, ValidationError, model_validator
 
 from fleet.config.plain_file import read_plain_file
+from fleet.measure import gpu_file
 from fleet.measure.gpu_file import DeclaredGpus, file_problems, normalized
 from fleet.measure.hardware.cores import valid_cores
 from fleet.model import resources
@@ -24,6 +25,10 @@ from fleet.sysfs.topology import Cell, CellPages, reserved_mb
 
 AMOUNT_MAX = 10**12
 VIRTUAL_FUNCTIONS_MAX = 128
+TEXT_FIELDS = (
+    *("name", "region", "arch", "labels", "dedicated_cpus", "storage_pools.*.storage", "storage_pools.*.offline"),
+    *(f"gpu_inventory.{field}" for field in gpu_file.TEXT_FIELDS),
+)
 
 
 def _decimal(value: object) -> Decimal:
@@ -137,7 +142,7 @@ class SimulatedNode(StrictModel):
 
 
 def read_nodes(path: Path) -> list[SimulatedNode]:
-    content = read_plain_file(path)
+    content = read_plain_file(path, text_fields=[*TEXT_FIELDS, *(f"nodes.{field}" for field in TEXT_FIELDS)])
     listed = content.get("nodes") if isinstance(content, dict) else content
     if not isinstance(listed, list):
         reason = "holds no list of nodes; accepted: [{name, cpu_threads, memory_mb, disk_gb, …}] or {nodes: […]}"

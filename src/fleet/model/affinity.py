@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, quoting_hint, shown
 from fleet.model.rules import tag_problem
 
 RESERVED = ("require_with_tag", "require_without_tag", "prefer_with_tag", "prefer_without_tag")
@@ -124,7 +124,7 @@ def _parse_weights(value: Mapping[str, Any], path: str) -> AffinitySpec:
 def _parse_entry(text: object, place: str, findings: Findings) -> TagMatch | None:
     if not isinstance(text, str) or not text.strip():
         given = "an empty string" if isinstance(text, str) else kind_of(text)
-        findings.add(place, f"must be a tag, 'key' or 'key=value', not {given}")
+        findings.add(place, f"must be a tag, 'key' or 'key=value', not {given}{quoting_hint(text)}")
         return None
     entry = TagMatch.of(text)
     if problem := tag_problem(entry.key, entry.value or ""):

@@ -9,7 +9,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError, model_validator
 from pydantic_core import InitErrorDetails, PydanticCustomError
 
 from fleet.model.errors import InvalidRequest
-from fleet.model.input_errors import kind_of
+from fleet.model.input_errors import kind_of, quoting_hint
 from fleet.model.spelling import suggestion
 
 T = TypeVar("T")
@@ -26,7 +26,7 @@ _MESSAGES = {
     "int_parsing_size": "has too many digits",
     "float_type": "must be a number, not {kind}",
     "bool_type": "must be true or false, not {kind}",
-    "string_type": "must be a string, not {kind}",
+    "string_type": "must be a string, not {kind}{quotes}",
     "dict_type": "must be an object, not {kind}",
     "model_type": "must be an object, not {kind}",
     "model_attributes_type": "must be an object, not {kind}",
@@ -80,7 +80,8 @@ def sentence_of(item: Mapping[str, Any]) -> str:
     value = item.get("input")
     length = len(value) if isinstance(value, Sized) else 0
     number = "the number" if length > 20 or (isinstance(value, int) and abs(value) >= 10**20) else value
-    return _MESSAGES[item["type"]].format(kind=kind_of(value), number=number, length=length, **item.get("ctx", {}))
+    words = {"kind": kind_of(value), "quotes": quoting_hint(value), "number": number, "length": length}
+    return _MESSAGES[item["type"]].format(**words, **item.get("ctx", {}))
 
 
 def with_joined_choices(errors: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:

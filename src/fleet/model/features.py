@@ -9,6 +9,7 @@ class Feature(StrEnum):
     UEFI = "uefi"  # boots guests with UEFI, and takes their variables along
     ADDRESSES = "addresses"  # gives a guest the MAC and IP addresses that the API names
     GATEWAY_ROUTES = "gateway_routes"  # gives a guest host routes to a gateway outside its subnets
+    DNS_SEARCH = "dns_search"  # gives a guest the search domains of its request
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
     ATTACH = "attach"
     HARD_REBOOT = "hard_reboot"

@@ -1,5 +1,6 @@
 """The addresses that a request names for one network. Each is stored in one spelling, so equal ones compare equal."""
 
+import re
 from collections.abc import Mapping
 from ipaddress import (
     IPv4Address,
@@ -22,6 +23,9 @@ from fleet.model.input_errors import shown
 
 ADDRESSES_MAX: Final = 16
 DNS_SERVERS_MAX: Final = 6
+SEARCH_DOMAINS_MAX: Final = 6  # older resolvers ignore further ones
+DOMAIN_CHARACTERS_MAX: Final = 253
+_DOMAIN_PART: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)")
 
 
 def _mac(text: str) -> str:
@@ -51,6 +55,18 @@ def _unicast(text: str) -> IPv4Address | IPv6Address:
 
 def _server(text: str) -> str:
     return str(_unicast(text))
+
+
+def _search_domain(text: str) -> str:
+    domain = text.strip().lower().removesuffix(".")
+    if re.search(r"[\s,;]", domain):
+        raise ValueError(f"{shown(text)} is not one domain; give each its own entry, or repeat search=")
+    if not domain.isascii():
+        raise ValueError(f"{shown(text)} must be in ASCII; write its form with xn--")
+    parts = domain.split(".")
+    if len(domain) > DOMAIN_CHARACTERS_MAX or not all(map(_DOMAIN_PART.fullmatch, parts)) or parts[-1].isdigit():
+        raise ValueError(f"{shown(text)} is not a domain; one looks like example.org")
+    return domain
 
 
 def _address_with_prefix(text: str) -> str:
@@ -100,6 +116,9 @@ class FixedAddresses(StrictModel):
         default_factory=list, max_length=2, description="At most one for IPv4 and one for IPv6"
     )
     dns: list[Annotated[str, AfterValidator(_server)]] = Field(default_factory=list, max_length=DNS_SERVERS_MAX)
+    search: list[Annotated[str, AfterValidator(_search_domain)]] = Field(
+        default_factory=list, max_length=SEARCH_DOMAINS_MAX, description="DNS search domains, such as `example.org`"
+    )
 
     @pydantic.field_validator("addresses")
     @classmethod

@@ -60,3 +60,8 @@ def kind_of(value: Any) -> str:
         return str(value).lower()
     kinds = {type(None): "null", str: "a string", int: "a whole number", list: "a list", dict: "an object"}
     return kinds.get(type(value), "something else")
+
+
+def quoting_hint(value: Any) -> str:
+    """Return the ending of a message about a value that should be a string."""
+    return "; put it in quotes" if isinstance(value, int | float) else ""

@@ -24,6 +24,7 @@ class Interface:
     addresses: tuple[str, ...] = ()  # each with the length of its prefix
     gateways: tuple[str, ...] = ()
     dns: tuple[str, ...] = ()
+    search: tuple[str, ...] = ()  # only a worker with `Feature.DNS_SEARCH` gets any
 
     def has_in_subnet(self, gateway: str) -> bool:
         return any(ip_address(gateway) in ip_interface(address).network for address in self.addresses)
@@ -39,6 +40,7 @@ def interfaces_of(uuid: str, request: Mapping[str, Any]) -> tuple[Interface, ...
             addresses=tuple(fixed.get("addresses", ())),
             gateways=tuple(fixed.get("gateways", ())),
             dns=tuple(fixed.get("dns", ())),
+            search=tuple(fixed.get("search", ())),
         )
         interfaces.append(interface)
     return tuple(interfaces)

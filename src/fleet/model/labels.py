@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, quoting_hint, shown
 
 LABELS_MAX = 64
 LABEL_SYNTAX = "1 to 63 letters, digits, '.', '_' or '-', starting and ending with a letter or digit"
@@ -27,7 +27,8 @@ def parse_labels(value: object, path: str = "labels") -> dict[str, str]:
     for key, text in value.items():
         for name, part in (("key", key), ("value", text)):
             if not isinstance(part, str):
-                findings.add(f"{path}[{path_part(key)}]", f"the {name} must be a string, not {kind_of(part)}")
+                problem = f"the {name} must be a string, not {kind_of(part)}{quoting_hint(part)}"
+                findings.add(f"{path}[{path_part(key)}]", problem)
             elif not is_label(part):
                 findings.add(f"{path}[{path_part(key)}]", f"the {name} {shown(part)} must be {LABEL_SYNTAX}")
     findings.finish()

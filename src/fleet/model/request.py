@@ -37,7 +37,7 @@ from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import AMOUNT_MAX, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
-from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_key
+from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.supply import Need
 
 CPUS_MAX = 1_000_000
@@ -218,7 +218,7 @@ class InstanceRequest(StrictModel):
     def _parse_ssh_keys(cls, keys: list[str]) -> list[str]:
         if issubclass(cls, PlacementRequest):  # compat(0.1.0): it has stored damaged keys
             return keys
-        return [*dict.fromkeys(map(parse_ssh_key, keys))]
+        return parse_ssh_keys(keys)
 
     @pydantic.field_validator("metadata")
     @classmethod
@@ -247,7 +247,7 @@ class InstanceRequest(StrictModel):
             raise ValueError("must name each MAC address once")
         if not issubclass(cls, PlacementRequest):
             require_hosts(fixed)
-        return {network: one for network, one in fixed.items() if one.mac or one.addresses or one.dns}
+        return {network: one for network, one in fixed.items() if one.mac or one.addresses or one.dns or one.search}
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
@@ -431,6 +431,8 @@ class PlacementRequest(InstanceRequest):
         needed = set(self.features)
         if self.fixed_addresses:
             needed.add(Feature.ADDRESSES.value)
+        if any(fixed.search for fixed in self.fixed_addresses.values()):
+            needed.add(Feature.DNS_SEARCH.value)
         if self.image_needs and self.image_needs.firmware is Firmware.UEFI:
             needed.add(Feature.UEFI.value)
         if self.restart is RestartPolicy.ON_FAILURE:

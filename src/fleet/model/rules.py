@@ -11,7 +11,7 @@ from enum import StrEnum
 from itertools import islice
 from typing import Any
 
-from fleet.model.input_errors import Findings, invalid, kind_of, path_part, shown
+from fleet.model.input_errors import Findings, invalid, kind_of, path_part, quoting_hint, shown
 
 RULES_MAX = 16  # per request, including those in groups
 GROUP_DEPTH_MAX = 5
@@ -109,9 +109,10 @@ def trim_tags(given: Mapping[Any, Any]) -> tuple[dict[str, str], list[tuple[str,
     for raw, value in given.items():
         key = str(raw).strip()
         if not isinstance(raw, str):
-            problem: str | None = f"tag keys must be strings, not {kind_of(raw)}"
+            problem: str | None = f"tag keys must be strings, not {kind_of(raw)}{quoting_hint(raw)}"
         elif not isinstance(value, str):
-            problem = f"tag values must be strings; the value of key {shown(key)} is {kind_of(value)}"
+            remedy = '; write "" for an empty one' if value is None else quoting_hint(value)
+            problem = f"tag values must be strings; the value of key {shown(key)} is {kind_of(value)}{remedy}"
         elif key in tags:
             problem = f"the key {shown(key)} is repeated: white space at its ends does not count"
         else:

@@ -3,6 +3,7 @@
 import base64
 import re
 import unicodedata
+from collections.abc import Iterable
 from typing import Final
 
 SSH_KEYS_MAX: Final = 32
@@ -32,6 +33,39 @@ _CERTIFICATE_TAIL: Final = (8, 4, _STRING, _STRING, 16, *[_STRING] * 5)
 
 def is_private_key(text: str) -> bool:
     return "PRIVATE KEY" in text or "PuTTY-User-Key-File-" in text
+
+
+def key_entries(text: str) -> dict[int, str]:
+    """Return each key of a file by the number of its first line. A key in PuTTY's format has several."""
+    if is_private_key(text) or text.lstrip().startswith("-----BEGIN"):
+        return {1: text}
+    entries: dict[int, str] = {}
+    block_start = None
+    for number, line in enumerate(text.replace("\ufeff", "").splitlines(), 1):  # joined files have several BOMs
+        if block_start is not None:
+            entries[block_start] += f"\n{line}"
+            if RFC4716_END in line:
+                block_start = None
+        elif line.strip()[:1] not in {"", "#"}:
+            entries[number] = line
+            if RFC4716_BEGIN in line:
+                block_start = number
+    return entries
+
+
+def parse_ssh_keys(texts: Iterable[str]) -> list[str]:
+    """Return the distinct keys. Each text is one key, or the content of a file with several."""
+    keys: list[str] = []
+    for text in texts:
+        entries = key_entries(text) or {1: text}
+        if len(keys) + len(entries) > SSH_KEYS_MAX:
+            raise ValueError(f"has more than {SSH_KEYS_MAX} keys; give the others in the user data")
+        for number, entry in entries.items():
+            try:
+                keys.append(parse_ssh_key(entry))
+            except ValueError as error:
+                raise ValueError(f"line {number} {error}" if len(entries) > 1 else str(error)) from None
+    return [*dict.fromkeys(keys)]
 
 
 def parse_ssh_key(text: str) -> str:

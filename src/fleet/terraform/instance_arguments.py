@@ -21,7 +21,7 @@ from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import parse_rules, trim_tags
 from fleet.model.sizes import Size
-from fleet.model.ssh_key import parse_ssh_key
+from fleet.model.ssh_key import key_entries, parse_ssh_key
 from fleet.terraform import data_disks
 from fleet.terraform.attributes import (
     BOOLEAN,
@@ -54,12 +54,12 @@ CHECKED_AGAINST_OTHERS: Final = (
     "snapshot_every_seconds",
     "snapshot_keep",
 )
-ADDRESSES: Final = Record(mac=TEXT, addresses=TEXTS, gateways=TEXTS, dns=TEXTS)
+ADDRESSES: Final = Record(mac=TEXT, addresses=TEXTS, gateways=TEXTS, dns=TEXTS, search=TEXTS)
 
 
 def _keys(keys: list[str | None]) -> set[str]:
-    """A key's comment does not count."""
-    return set(map(_key, without_nulls(keys)))
+    """A key's comment does not count, nor does which keys share an entry."""
+    return {_key(entry) for text in without_nulls(keys) for entry in key_entries(text).values()}
 
 
 def _key(text: str) -> str:
@@ -130,7 +130,7 @@ ARGUMENTS: Final = (
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
     Argument("networks", TEXTS, Change.REPLACES, "Default: the node's first network", [], without_nulls),
     Argument("fixed_addresses", Map(ADDRESSES), Change.REPLACES, "By network; admin only", {}, _fixed_addresses),
-    Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys", [], _keys),
+    Argument("ssh_keys", Set(TEXT), Change.REPLACES, "Public keys; an entry may hold a file with several", [], _keys),
     # With the default "", Terraform would show a warning about a sensitive value at each create.
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
     Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
@@ -220,6 +220,10 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
     return values | {
         **{name: size[name] for name in Size._fields},
         "data_disks": data_disks.value_of(instance.get("data_disks", ())),  # compat(0.2.0): its API has none
+        "fixed_addresses": {
+            network: {name: fixed.get(name) for name in ADDRESSES.fields}
+            for network, fixed in instance.get("fixed_addresses", {}).items()
+        },
         "image": instance["image"],
         "metadata": _as_jsonencode(metadata),
         "placement_rules": _as_jsonencode(instance["placement_rules"]),

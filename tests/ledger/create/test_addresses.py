@@ -10,6 +10,7 @@ from fleet.cli import app
 from fleet.cli.commands import ctl
 from fleet.hypervisor.contract import Abilities, GuestInfo
 from fleet.ledger.checks import address_list
+from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import addresses, instances, operations
 from fleet.model import interfaces
@@ -228,6 +229,23 @@ def test_addresses_need_a_new_worker_and_no_user_network(db, ctx):
     node(db, ctx, "new")
     offer(ctx, "new", features=(Feature.ADDRESSES,))
     assert created(ctx, ADDRESS).node == "new"
+
+
+def test_search_domains_need_a_new_worker_and_block_a_rollback(db, ctx):
+    offer(ctx, "a", features=(Feature.ADDRESSES,))
+    assert refused(create(ctx, naming(search=["example.org"]))).stage == "features"
+
+    node(db, ctx, "new")
+    offer(ctx, "new", features=(Feature.ADDRESSES, Feature.DNS_SEARCH))
+    made = created(ctx, naming(search=["example.org"]))
+    node_registry.report_worker(db, "a", asdict(Abilities(version="1", networks=("search",), features=tuple(Feature))))
+    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    created(ctx, naming("search", dns=["192.0.2.1"]))
+
+    [interface] = domain_interfaces(db, instances.get(db, made.uuid), is_new=True)
+    assert interface.search == ("example.org",)
+    assert [(blocker.feature, blocker.uuid) for blocker in blockers(db, "r0017")] == [("DNS search domains", made.uuid)]
+    assert blockers(db, "r0022") == []
 
 
 @pytest.mark.slow

@@ -240,7 +240,7 @@ def test_proxy_variables_and_redirects_are_ignored(api, other, monkeypatch):
         monkeypatch.delenv(name, raising=False)
     api.answers = [(307, None, {"Location": f"{other.url}/nodes"})]
 
-    with Client(api.url, key="key") as client, pytest.raises(UnexpectedResponse, match="307"):
+    with Client(api.url, key="key") as client, pytest.raises(UnexpectedResponse, match="redirects to"):
         client.get("/nodes")
 
     assert other.seen == []

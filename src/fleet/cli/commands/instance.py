@@ -13,9 +13,10 @@ from fleet.cli.commands.disk import app as disk_commands
 from fleet.cli.commands.placement import DEDICATED, InstanceOptions, print_explanation
 from fleet.cli.console_log import print_log
 from fleet.cli.durations import duration_option
+from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.instance_text import print_instance, print_login
+from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
@@ -129,7 +130,9 @@ def create(
     if pin and not cli.output.is_json:
         note(f"--node pins the instance to {pin}: a drain or a maintenance moves it only with --ignore-pins")
     if body.get("ssh_keys") or body.get("user_data"):
-        print_login(cli, instance)
+        print_login(cli, instance, is_booting=True)
+    elif body.get("image"):
+        print_keyless_login(cli, instance)
 
 
 @app.command("list")
@@ -299,15 +302,21 @@ def show_console(
     instance: Instance,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new output until Ctrl-C")] = False,
     attach: Annotated[bool, Option("--attach", help="Connect the terminal to the serial port; Ctrl-] ends it")] = False,
+    escape: Annotated[
+        str | None, Option(metavar="KEY", help="The key that ends --attach in place of Ctrl-], such as ctrl-x")
+    ] = None,
 ) -> None:
     """Print the guest's serial console. Escape sequences are removed for a terminal, but not for a file or pipe."""
     if attach and (follow or cli.output.is_json):
         raise Misused("--attach cannot be combined with --follow or --json")
+    if escape is not None and not attach:
+        raise Misused("--escape requires --attach")
+    escape_key = DEFAULT_ESCAPE if escape is None else parse_escape_key(escape)
     found = cli.api.get(instance_path(instance))
     if attach:
         from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
 
-        attach_terminal(cli, found)
+        attach_terminal(cli, found, escape_key)
     else:
         print_log(cli, found, follow=follow)
 
@@ -391,7 +400,7 @@ def fork(
     if waiting.wait:
         copy = wait_for(cli, instance, created, waiting)
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
-    print_login(cli, copy)
+    print_login(cli, copy, is_booting=True)
 
 
 def _add_namesakes(cli: CliContext, answer: dict[str, Any], name: str | None) -> None:
@@ -423,6 +432,7 @@ def _change(
     accepted = {}
     errors = {}
     instance = None
+    is_booting = False
     for name, path in paths.items():
         try:
             accepted[name] = cli.api.request(method, path + action, body)
@@ -432,6 +442,8 @@ def _change(
     for name, response in accepted.items() if waiting.wait else ():
         try:
             instance = wait_for(cli, name, response, waiting)
+            was_off = response.get("state") not in {InstanceState.RUNNING, PAUSED, SLEEPING}
+            is_booting = action == "/reboot" or (action == "/start" and was_off)
             response["state"] = instance["state"]
             if action == "/migrate":
                 response["node"] = instance["node"]
@@ -442,7 +454,7 @@ def _change(
             raise errors[names[0]]
         cli.output.record(accepted[names[0]])
         if instance:  # The forwarded port changes with each start.
-            print_login(cli, instance)
+            print_login(cli, instance, is_booting=is_booting)
         return
     refused = {name: reworded(error) for name, error in errors.items()}
     done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]

@@ -9,6 +9,7 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.resource_option import quotas_of
+from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
 from fleet.client import ApiError
 from fleet.client.routes import segment, without_none
@@ -99,22 +100,33 @@ def list_keys(cli: CliContext, namespace: Namespace) -> None:
 
 @keys.command("create")
 def create_key(
-    cli: CliContext, namespace: Namespace, name: KeyName, expires_in: ExpiresIn = None, read_only: ReadOnly = False
+    cli: CliContext,
+    namespace: Namespace,
+    name: KeyName,
+    expires_in: ExpiresIn = None,
+    read_only: ReadOnly = False,
+    bare: Bare = False,
 ) -> None:
     """Create a key. Its secret is shown only once."""
     body = without_none(name=name, expires_in_seconds=expires_in)
     if read_only:  # compat(0.1.0): its API refuses the field
         body["read_only"] = True
-    cli.output.record(cli.api.request("POST", f"{namespace_path(namespace)}/keys", body))
+    print_secret(cli.output, cli.api.request("POST", f"{namespace_path(namespace)}/keys", body), "key", bare=bare)
 
 
 @keys.command()
 def rotate(
-    cli: CliContext, namespace: Namespace, name: KeyName, grace: Grace = None, expires_in: ExpiresIn = None
+    cli: CliContext,
+    namespace: Namespace,
+    name: KeyName,
+    grace: Grace = None,
+    expires_in: ExpiresIn = None,
+    bare: Bare = False,
 ) -> None:
     """Give a key a new secret, shown only once. Its lifetime restarts, or becomes --expires-in."""
     body = without_none(grace_seconds=grace, expires_in_seconds=expires_in)
-    cli.output.record(cli.api.request("POST", f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body))
+    rotated = cli.api.request("POST", f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body)
+    print_secret(cli.output, rotated, "key", bare=bare)
 
 
 @keys.command("delete")

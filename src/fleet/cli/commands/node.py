@@ -21,6 +21,7 @@ from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
 from fleet.cli.resource_option import resource_fields, resource_option
+from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
 from fleet.client import ClientError
 from fleet.client.credentials import SYSTEM
@@ -456,14 +457,19 @@ def use(
 
 @app.command()
 def token(
-    cli: CliContext, name: Name, revoke: Annotated[bool, Option("--revoke", help="Only revoke the old token")] = False
+    cli: CliContext,
+    name: Name,
+    revoke: Annotated[bool, Option("--revoke", help="Only revoke the old token")] = False,
+    bare: Bare = False,
 ) -> None:
     """Replace a node's token, and show it once. The token allows only that node's samples, operations and images."""
+    if revoke and bare:
+        raise Misused("--revoke makes no token that --bare could print")
     if revoke:
         cli.api.request("DELETE", f"{_path(name)}/token")
         cli.output.text(f"node {name} has no token any more")
     else:
-        cli.output.record(cli.api.request("POST", f"{_path(name)}/token", None))
+        print_secret(cli.output, cli.api.request("POST", f"{_path(name)}/token", None), "token", bare=bare)
 
 
 def _path(name: str) -> str:

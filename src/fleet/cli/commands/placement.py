@@ -49,8 +49,8 @@ REASONS: Final = ("resize", "migrate", "evacuate")
 HARDWARE_LIMITS: Final = ("gpus", CORES, HUGE_PAGES, CELL_MEMORY, LOCKED_MEMORY, "NUMA cells")
 CHANGEABLE: Final = ("cpus", "memory", "disk", "dedicated", "huge_pages", "node")
 NETWORK_HELP: Final = (
-    "A network to join; repeatable; default: the node's first. The admin may add address, gateway, dns and mac, as in "
-    "lan,address=192.0.2.50/24,gateway=192.0.2.1"
+    "A network to join; repeatable; default: the node's first. The admin may add address, gateway, dns, search and "
+    "mac, as in lan,address=192.0.2.50/24,gateway=192.0.2.1"
 )
 DEDICATED: Final = Option("--dedicated/--no-dedicated", help="Whole physical cores, and memory from their NUMA cell")
 API_NAMES: Final = {

@@ -87,6 +87,16 @@ FEATURES: Final = (
         """),
         remedy="run `fleet maintenance cancel`, and `done` or `skip` for each ready node",
     ),
+    _Feature(
+        since="r0022",
+        name="DNS search domains",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted'
+                AND INSTR(REPLACE(JSON_EXTRACT(request, '$.fixed_addresses'), ' ', ''), '"search":["') > 0
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="take a snapshot, delete the instance, and create it from the snapshot without search=",
+    ),
 )
 
 

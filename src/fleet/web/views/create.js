@@ -83,7 +83,7 @@ const fieldGroups = (admin, linked) => ({
       label: "Fixed addresses",
       type: FIXED_ADDRESSES,
       placeholder: "lan,address=192.0.2.50/24,gateway=192.0.2.1,dns=192.0.2.1",
-      hint: "One network per line, with address, gateway, dns and mac. Repeat a key for more values.",
+      hint: "One network per line, with address, gateway, dns, search and mac. Repeat a key for more values.",
     },
   ],
   "Scheduled snapshots": scheduleFields(),

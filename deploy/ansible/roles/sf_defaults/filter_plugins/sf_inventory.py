@@ -50,6 +50,8 @@ KINDS = {
 }
 # config.j2 rewrites these, so the daemons never see the inventory's text.
 REWRITTEN_KINDS = {"number", "whole", "flag"}
+# YAML reads 1.10 as 1.1 and yes as True, and the daemons would accept either.
+FREE_TEXT_KEYS = {"NODE_LABELS", "NODE_REGION", "NODE_GPU_KIND", "NODE_STORAGE"}
 LISTS = (
     "sf_user_groups",
     "sf_supported_releases",
@@ -250,6 +252,11 @@ def _key_faults(variables: Variables, given: set[str]) -> Iterator[str]:
 
 def _value_faults(subject: str, value: object, entry: Mapping[str, Any]) -> Iterator[str]:
     text = plain(value)
+    parts = value.values() if isinstance(value, Mapping) else [value]
+    guessed = [part for part in parts if isinstance(part, bool | float)]
+    if guessed and entry["key"] in FREE_TEXT_KEYS:
+        yield f"{subject} has a value that was read as {guessed[0]}, which may not be its text; put it in quotes"
+        return
     if not _is_of_kind(value, entry):
         shown = "a value that is not shown" if entry.get("secret") and text else _shown(value)
         bounds = f" from {entry['minimum']} to {entry['maximum']}" if "maximum" in entry else ""

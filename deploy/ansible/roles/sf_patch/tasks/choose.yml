@@ -10,6 +10,12 @@
     fail_msg: a variable does not meet the condition shown; see docs/operator/patching.md
     quiet: true
 
+- name: Check that YAML has changed no label
+  ansible.builtin.assert:
+    that: sf_patch_labels.values() | reject('string') | reject('integer') | list == []
+    fail_msg: sf_patch_labels has a value such as 1.10 or yes, which YAML does not read as text; put it in quotes
+    quiet: true
+
 - name: Find the MariaDB primary
   ansible.builtin.import_tasks: primary.yml
 

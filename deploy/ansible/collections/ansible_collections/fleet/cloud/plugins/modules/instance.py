@@ -114,7 +114,9 @@ options:
     description: The name of the image to boot. Fixed at creation.
     type: str
   ssh_keys:
-    description: Public SSH keys. Fixed at creation; their order and their comments do not count.
+    description:
+      - Public SSH keys. An entry may be the content of a file with several.
+      - Fixed at creation; their order and their comments do not count.
     type: list
     elements: str
   user_data:
@@ -125,7 +127,9 @@ options:
     type: list
     elements: str
   fixed_addresses:
-    description: For some of O(networks), their C(mac), C(addresses), C(gateways) and C(dns). Fixed at creation.
+    description:
+      - For some of O(networks), their C(mac), C(addresses), C(gateways), C(dns) and C(search) domains.
+      - Fixed at creation.
     type: dict
   max_cpus:
     description: The limit up to which a running guest can get more vCPUs. Fixed at creation.

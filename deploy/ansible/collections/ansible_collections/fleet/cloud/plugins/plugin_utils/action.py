@@ -14,6 +14,7 @@ from ansible.plugins.action import ActionBase
 from ansible_collections.fleet.cloud.plugins.doc_fragments.api import ModuleDocFragment
 from ansible_collections.fleet.cloud.plugins.plugin_utils.connection import connect
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
+from ansible_collections.fleet.cloud.plugins.plugin_utils.typed_text import with_typed_text
 
 from fleet.client import ApiError, ClientError
 
@@ -66,7 +67,7 @@ class FleetAction(ActionBase):  # type: ignore[misc]  # Ansible ships no types
         for option in spec.values():
             if "suboptions" in option:  # the validator has another name for them
                 option["options"] = option.pop("suboptions")
-        checked = ArgumentSpecValidator(spec).validate(self._task.args)
+        checked = ArgumentSpecValidator(spec).validate(with_typed_text(self._task.args, spec))
         if checked.errors.errors:
             prefix = "Unsupported parameters: " if isinstance(checked.errors[0], UnsupportedError) else ""
             raise CannotApply(prefix + checked.errors.msg)

@@ -154,4 +154,6 @@ def _as_stored(given: Mapping[str, Any], instance: Instance) -> dict[str, Any]:
 def _comparable(name: str, value: Any) -> Any:
     if name == "ssh_keys":
         return {tuple(key.split()[:2]) for key in value}
+    if name == "fixed_addresses":  # the API leaves some empty fields out
+        return {network: {key: item for key, item in fixed.items() if item} for network, fixed in value.items()}
     return value
