@@ -18,6 +18,7 @@ from fleet.terraform.provider import RESOURCES
 from fleet.terraform.resource import applied
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+OTHER_KEY = KEY[:-4] + "AAAA"
 KNOWN_PREFIX = ExtType(12, b"\x81\x02\xa4web-")  # how Terraform sends "web-${unknown}"
 INSTANCE = InstanceResource(Connection({}))
 INSTANCE.connection.has_refreshed = True
@@ -129,6 +130,7 @@ def test_only_image_network_key_and_user_data_replace_an_instance() -> None:
         ("tags", None, {}),
         ("tags", {"role": "web"}, {" role": "web ", "unset": None}),
         ("ssh_keys", [f"{KEY} old@host"], [f"{KEY} new@host\n"]),
+        ("ssh_keys", [KEY, OTHER_KEY], [f"# the team\r\n{OTHER_KEY} b\r\n\r\n{KEY} a\r\n"]),
         ("arch", "amd64", "x86_64"),
         ("metadata", '{"a":1,"b":2}', '{ "b": 2, "a": 1 }'),
         ("affinity", {"prefer_with_tag": ["a", "b"]}, {"prefer_with_tag": ["b", "a"], "require_with_tag": []}),
@@ -148,11 +150,22 @@ def test_another_spelling_plans_no_change(name, old, new) -> None:
         ("image", "debian", "alpine"),
         ("networks", ["a", "b"], ["b", "a"]),
         ("ssh_keys", None, [KEY]),
+        ("ssh_keys", [KEY], [f"{KEY}\n{OTHER_KEY}\n"]),
+        ("fixed_addresses", {"lan": {"dns": ["192.0.2.1"]}}, {"lan": {"dns": ["192.0.2.1"], "search": ["a.org"]}}),
         ("user_data", "#!/bin/sh", None),
     ],
 )
 def test_change_that_replaces(name, old, new) -> None:
-    assert INSTANCE.plan_update(stored(**{name: old}), config(**{name: new})).replaced_by == [name]
+    prior = stored() | ({} if old is None else {name: old})
+
+    assert INSTANCE.plan_update(prior, config(**{name: new})).replaced_by == [name]
+
+
+def test_state_decides_on_the_protection_while_the_providers_settings_are_unknown() -> None:
+    INSTANCE.check_destroy(stored())
+
+    with pytest.raises(Problem, match="is protected"):
+        INSTANCE.check_destroy(stored(protected=True))
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """The provider under the real OpenTofu, against a real API with two simulated nodes."""
 
+import json
 import os
 import re
 import shlex
@@ -113,7 +114,7 @@ def test_data_disks_change_in_place(client: Client, tofu: Workspace) -> None:
     tofu.edit("size_gb = 2", "size_gb = 1")
     assert "cannot shrink" in tofu.fail("plan").words
 
-    tofu.write(with_arguments("protected = true", 'tags = { role = "db" }'))
+    tofu.write(with_arguments('tags = { role = "db" }'))
     tofu.apply()
     tofu.write(with_arguments(f'image = "{IMAGE}"'))
     assert "destroys all data on disk data (2 GiB), disk logs (1 GiB)" in tofu.succeed("plan").words
@@ -121,6 +122,7 @@ def test_data_disks_change_in_place(client: Client, tofu: Workspace) -> None:
     assert "did you mean" in tofu.fail("apply", "-auto-approve").words
     assert sizes() == {"data": 2, "logs": 1}
 
+    client.instances.update(uuid, protected=True)
     tofu.write(with_arguments("data_disks = { data = { size_gb = 2 } }"))
     assert "loses all data on disk logs (1 GiB)" in tofu.succeed("plan", "-out=saved").words
     client.instances.add_disk(uuid, "later", size_gb=1).wait(WAIT_SECONDS_MAX)
@@ -217,10 +219,107 @@ def test_life_of_instances_an_image_and_a_claim(cluster: Cluster, client: Client
     assert [image.name for image in client.images.list()] == [IMAGE]
 
 
+def test_plan_that_would_delete_a_protected_instance_fails(client: Client, tofu: Workspace) -> None:
+    def refusal(*words: str) -> str:
+        return tofu.fail(*words, "-auto-approve").words
+
+    other = SMALL.replace("web", "other")
+    tofu.write(SMALL + other)
+    tofu.apply()
+    uuid = tofu.uuid("web")
+    client.instances.update(uuid, protected=True)  # neither the state nor the configuration has it
+
+    destroyed = refusal("destroy", "-refresh=false")
+    assert "instance web is protected, and this plan would destroy it" in destroyed
+    assert f"fleet instance update {uuid} --unprotect" in destroyed
+    replace_both = ("-replace=fleet_instance.web", "-replace=fleet_instance.other")
+    assert "this plan would replace it" in refusal("apply", *replace_both)
+    tofu.write(with_arguments("protected = false", f'image = "{IMAGE}"'))
+    assert "would replace it for its new image" in refusal("apply")
+    tofu.write("")
+    assert "would destroy it" in refusal("apply")
+    tofu.write(SMALL)
+    tofu.succeed("taint", "fleet_instance.web")
+    assert "untaint ADDRESS" in refusal("apply")
+    assert {instance.uuid for instance in client.instances.list()} == {uuid, tofu.uuid("other")}
+
+    client.instances.update(uuid, protected=False)
+    assert tofu.apply() == {"fleet_instance.web": "replace", "fleet_instance.other": "delete"}
+
+
+def test_data_sources(client: Client, tofu: Workspace) -> None:
+    def create(name: str, **fields) -> str:
+        return client.instances.create(name, cpus=1, memory_mb=64, **fields).wait(WAIT_SECONDS_MAX).uuid
+
+    def block(kind: str, name: str, *lines: str) -> str:
+        return "\n".join([f'data "fleet_{kind}" "{name}" {{', *lines, "}\n"])
+
+    client.namespaces.create("readers")
+    client.nodes.label("n2", {"disk": "ssd"})
+    web = create("web", tags={"role": "web"}, disk_gb=1, data_disks=[{"name": "data", "size_gb": 1}])
+    create("db", tags={"role": "db"})
+    create("web", namespace="readers", tags={"role": "web"})
+    sources = {
+        ("instance", "by_name"): ['name = "web"'],
+        ("instance", "by_id"): ["id = data.fleet_instance.by_name.id"],
+        ("instances", "own"): ['tag_keys = ["role"]'],
+        ("instances", "all"): ['tags = { role = "web" }', "all_namespaces = true"],
+        ("instances", "none"): ['state = "stopped"'],
+        ("image", "one"): [f'name = "{IMAGE}"'],
+        ("images", "all"): [f'name_prefix = "{IMAGE[:2]}"'],
+        ("images", "none"): ['firmware = "uefi"'],
+        ("node", "one"): ['name = "n2"'],
+        ("nodes", "ssd"): ['labels = { disk = "ssd" }', 'state = "active"'],
+    }
+    tofu.write("".join(block(*address, *lines) for address, lines in sources.items()))
+
+    tofu.succeed("apply", "-auto-approve")
+
+    resources = json.loads((tofu.folder / "terraform.tfstate").read_text())["resources"]
+    read = {
+        f"{one['type']}.{one['name']}".removeprefix("fleet_"): one["instances"][0]["attributes"] for one in resources
+    }
+    found = read["instance.by_name"]
+    assert (found["id"], found["namespace"], found["tags"]) == (web, "system", {"role": "web"})
+    assert found["data_disks"] == {"data": {"size_gb": 1, "pool": "default", "snapshot": True}}
+    assert found == read["instance.by_id"] == read["instances.own"]["instances"][1]
+    assert read["instances.own"]["names"] == ["db", "web"]
+    assert {one["namespace"] for one in read["instances.all"]["instances"]} == {"system", "readers"}
+    assert read["instances.none"]["instances"] == read["images.none"]["images"] == []
+    assert read["image.one"]["sha256"] == client.images.get(IMAGE).sha256
+    assert read["images.all"]["images"] == [read["image.one"]]
+    assert read["nodes.ssd"]["nodes"] == [read["node.one"]]
+
+    wrong = [
+        block("instance", "typo", 'name = "wbe"'),
+        block("image", "unknown", f'name = "{IMAGE}x"'),
+        block("node", "unknown", 'name = "N2"'),
+        block("nodes", "typo", 'scheduling = "cordon"'),
+    ]
+    tofu.write("".join(wrong))
+    words = tofu.fail("plan").words
+    assert "the namespace system has no instance called wbe; did you mean web?" in words
+    assert f"no image is called {IMAGE}x; did you mean {IMAGE}?" in words
+    assert "no node is called N2; did you mean n2?" in words
+    assert "scheduling: must be one of enabled, cordoned, draining" in words
+
+    key = client.keys.create("readers", "tofu").key
+    as_tenant = f'provider "fleet" {{\nnamespace = "readers"\nkey = "{key}"\n}}\n'
+    tofu.write(as_tenant + block("instance", "foreign", f'id = "{web}"') + block("nodes", "hidden"))
+    words = tofu.fail("plan").words
+    assert f"no instance has the id {web}" in words
+    assert "only the admin can see nodes, and the provider is logged in to readers" in words
+
+
 def test_import_plans_no_change(cluster: Cluster, client: Client, tofu: Workspace) -> None:
     client.namespaces.create("lab")
     client.claims.create("lab", limit_cpus=1, limit_memory_mb=512, limit_disk_gb=5, expires_in_seconds=3600)
-    client.instances.create("web", namespace="lab", cpus=1, memory_mb=64, user_data="#!/bin/sh\n").wait()
+    network = {
+        "networks": ["lan", "dmz"],
+        "fixed_addresses": {"lan": {"search": ["lab.example"]}, "dmz": {"dns": ["192.0.2.1"]}},
+    }
+    client.instances.create("web", namespace="lab", cpus=1, memory_mb=64, user_data="#!/bin/sh\n", **network).wait()
+    web = SMALL.replace("}", "".join(f"{name} = {json.dumps(value)}\n" for name, value in network.items()) + "}")
     client.instances.create(
         "db",
         cpus=1,
@@ -249,7 +348,7 @@ def test_import_plans_no_change(cluster: Cluster, client: Client, tofu: Workspac
     """
     ids = {"instance.db": "db", "instance.web": "lab/web", "image.disk": IMAGE, "claim.lab": "lab"}
     imports = "".join(f'import {{\nto = fleet_{address}\nid = "{name}"\n}}\n' for address, name in ids.items())
-    tofu.write(DETAILED + SMALL + others + imports)
+    tofu.write(DETAILED + web + others + imports)
 
     assert tofu.apply() == {f"fleet_{address}": "import" for address in ids}
     tofu.assert_no_change()

@@ -71,6 +71,10 @@ class Connection:
         self._client = client
 
     @property
+    def is_open(self) -> bool:
+        return self._client is not None
+
+    @property
     def client(self) -> Client:
         self.raise_failure()
         if self._client is None:

@@ -11,7 +11,8 @@ from fleet.model.spelling import suggestion
 from fleet.terraform.attributes import BOOLEAN, NUMBER, TEXT, Record, State, is_known, without_nulls
 
 NAME: Final = "data_disks"
-TYPE: Final = Map(Record(size_gb=NUMBER, pool=TEXT, snapshot=BOOLEAN))
+RECORD: Final = Record(size_gb=NUMBER, pool=TEXT, snapshot=BOOLEAN)
+TYPE: Final = Map(RECORD)
 
 
 def disks_of(value: Mapping[str, Any] | None) -> dict[str, Disk]:

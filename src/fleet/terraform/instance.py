@@ -13,6 +13,7 @@ Terraform destroys before it learns unknown values, and an update cannot become 
 unknown value plans an update. If it turns out to differ, the apply stops, and the next plan has the replacement.
 """
 
+import json
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ from fleet.model.disks import ROOT
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
-from fleet.terraform import data_disks, instance_arguments
+from fleet.terraform import data_disks, instance_arguments, protection
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
 from fleet.terraform.problems import Problem, exists_already, program, report, reporting, warn
@@ -64,6 +65,17 @@ class InstanceResource(FleetResource):
     def check(self, config: State) -> None:
         instance_arguments.check(config, PlacementRequest)  # it allows an existing instance to outgrow its maxima
 
+    def check_create(self, config: State, private: bytes) -> None:
+        if private:
+            protection.require_unprotected(self.connection, json.loads(private), "replace it")
+        else:
+            protection.require_no_protected_namesake(self.connection, config)
+
+    def check_destroy(self, prior: State) -> None:
+        forget = f"To keep it outside this configuration: {program()} state rm ADDRESS"
+        moved = "If only its address has changed, add a moved block."
+        protection.require_unprotected(self.connection, prior, "destroy it", forget, moved)
+
     def plan_create(self, config: State) -> Plan:
         instance_arguments.check(config, InstanceRequest)
         plan = super().plan_create(config)
@@ -72,8 +84,12 @@ class InstanceResource(FleetResource):
 
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
+        plan.private = json.dumps({name: prior[name] for name in ("id", "name", "protected")}).encode()
         undecided = [name for name in plan.replaced_by if not is_known(config[name])]
         plan.replaced_by = [name for name in plan.replaced_by if name not in undecided]
+        if plan.replaced_by:
+            action = f"replace it for its new {', '.join(plan.replaced_by)}"
+            protection.require_unprotected(self.connection, prior, action)
         if plan.replaced_by and self.connection.is_applying():
             raise Problem(
                 f"instance {prior['name']} must be replaced for its new {', '.join(plan.replaced_by)}",

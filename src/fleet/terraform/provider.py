@@ -1,4 +1,4 @@
-"""The provider, and the two calls of Terraform's protocol that it answers without `tf`."""
+"""The provider, and the calls of Terraform's protocol that it does not leave to `tf`."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -12,6 +12,7 @@ from tf.utils import Diagnostics, read_dynamic_value, to_dynamic_value
 from fleet.terraform.attributes import State
 from fleet.terraform.claim import ClaimResource
 from fleet.terraform.connection import SETTINGS, Connection
+from fleet.terraform.data_sources import DATA_SOURCES, FleetDataSource
 from fleet.terraform.image import ImageResource
 from fleet.terraform.installation import SOURCE
 from fleet.terraform.instance import InstanceResource
@@ -47,7 +48,11 @@ class FleetProvider(Provider):
             report(diags, error)
 
     def get_data_sources(self) -> list[type[DataSource]]:
-        return []
+        return list(DATA_SOURCES)
+
+    def new_data_source(self, klass: type[DataSource]) -> DataSource:
+        assert issubclass(klass, FleetDataSource)
+        return klass(self.connection)
 
     def get_resources(self) -> list[type[Resource]]:
         return list(RESOURCES.values())
@@ -62,6 +67,12 @@ class FleetServicer(ProviderServicer):
         super().__init__(provider)
         self._connection = provider.connection
 
+    def GetProviderSchema(self, request: pb.GetProviderSchema.Request, context: Any) -> Any:  # noqa: N802 - gRPC's
+        """Terraform plans a destroy without the provider, unless this answer asks for it."""
+        response = super().GetProviderSchema(request, context)
+        response.server_capabilities.plan_destroy = True
+        return response
+
     def PlanResourceChange(self, request: pb.PlanResourceChange.Request, context: Any) -> Any:  # noqa: N802 - gRPC's
         """`tf` shows a resource neither its configuration nor its create, and decides alone what replaces it."""
         resource = RESOURCES[request.type_name](self._connection)
@@ -70,7 +81,14 @@ class FleetServicer(ProviderServicer):
         diagnostics = Diagnostics()
         try:
             self._connection.raise_failure()
-            plan = resource.plan_create(config) if prior is None else resource.plan_update(prior, config)
+            if config is None:
+                resource.check_destroy(prior)
+                return pb.PlanResourceChange.Response(planned_state=request.proposed_new_state)
+            if prior is None:
+                plan = resource.plan_create(config)
+                resource.check_create(config, request.prior_private)
+            else:
+                plan = resource.plan_update(prior, config)
         except Exception as error:  # noqa: BLE001 - users get a message, never a traceback
             report(diagnostics, error)
             return pb.PlanResourceChange.Response(diagnostics=diagnostics.to_pb())
@@ -78,7 +96,10 @@ class FleetServicer(ProviderServicer):
             diagnostics.add_warning(summary, detail)
         paths = [pb.AttributePath(steps=[pb.AttributePath.Step(attribute_name=name)]) for name in plan.replaced_by]
         return pb.PlanResourceChange.Response(
-            planned_state=to_dynamic_value(plan.state), requires_replace=paths, diagnostics=diagnostics.to_pb()
+            planned_state=to_dynamic_value(plan.state),
+            requires_replace=paths,
+            planned_private=plan.private,
+            diagnostics=diagnostics.to_pb(),
         )
 
     def StopProvider(self, request: pb.StopProvider.Request, context: Any) -> Any:  # noqa: N802 - as above

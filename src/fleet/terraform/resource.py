@@ -20,6 +20,7 @@ class Plan:
     changed: list[Argument] = field(default_factory=list)
     replaced_by: list[str] = field(default_factory=list)  # the attributes that force a replacement
     warnings: dict[str, str] = field(default_factory=dict)  # the detail of each summary
+    private: bytes = b""  # if Terraform makes a replacement of this update, `check_create` gets it
 
 
 class FleetResource(Resource):
@@ -52,6 +53,12 @@ class FleetResource(Resource):
 
     def check(self, config: State) -> None:
         """Raise InvalidRequest for a configuration that cannot work. Its values may be unknown."""
+
+    def check_create(self, config: State, private: bytes) -> None:
+        """Raise if a plan must not create it. `private` is empty unless the create is part of a replacement."""
+
+    def check_destroy(self, prior: State) -> None:
+        """Raise if a plan must not destroy it."""
 
     def plan_create(self, config: State) -> Plan:
         arguments = {argument.name: argument.wanted(config) for argument in self.ARGUMENTS}
