@@ -300,6 +300,7 @@ def add_guest_options(scenario: Scenario, tenant: As) -> None:
         "addresses": ["192.0.2.50/24", "2001:db8::50/64"],
         "gateways": ["192.0.2.1"],
         "dns": ["192.0.2.53"],
+        "search": ["example.org"],
         "mac": "02:00:00:12:34:56",
     }
     scenario.create("addressed", networks=["lan"], fixed_addresses={"lan": lan}, unique_name=True)

@@ -75,7 +75,6 @@ BAD: list[tuple[str, Any]] = [
     ("sf_redis_url", None),
     *(("sf_auth_secret", value) for value in ("", "too short to sign with")),
     ("sf_node_labels", {"rack": "a\nNODE_NAME=other"}),
-    ("sf_node_labels", {"firmware": 1.10}),
     ("sf_fleet_wheel", "/nowhere/sf_fleet-1.whl"),
     ("sf_extra_packages", ["by-rack"]),
 ]
@@ -135,6 +134,17 @@ def test_valid_values_are_normalized(tmp_path: Path, some_wheel: Path) -> None:
         for number, (_, _, line) in enumerate(GOOD)
     ]
     assert [load_settings(path, {}).warnings for path in rendered] == [()] * len(GOOD)
+
+
+def test_label_that_yaml_may_have_changed_is_kept_with_a_warning(tmp_path: Path, some_wheel: Path) -> None:
+    (tmp_path / "render.yml").write_text(RENDER)
+    hosts = inventory(tmp_path, [{"sf_node_labels": {"gpu": True}}], ansible_connection="local")
+    values = {"sf_fleet_wheel": str(some_wheel), "folder": str(tmp_path), "machine_memory_mb": 16384}
+
+    done = playbook(tmp_path / "render.yml", hosts, "-e", json.dumps(values))
+
+    assert "put it in quotes" in " ".join(done.output.split())
+    assert "NODE_LABELS='gpu=True'" in (tmp_path / "host-0").read_text()
 
 
 @pytest.mark.parametrize(

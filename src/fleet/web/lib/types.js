@@ -22,6 +22,14 @@ function mebibytes(text) {
   return Number.isInteger(result) ? result : fail("This is not a whole number of MiB");
 }
 
+function json(text) {
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    return fail(`Write plain JSON, with double quotes and without comments or trailing commas (${error.message})`);
+  }
+}
+
 export const TEXT = { parse: String, show: String };
 export const LONG_TEXT = { ...TEXT, wide: true };
 export const DIGEST = { ...LONG_TEXT, parse: (text) => text.toLowerCase() };
@@ -103,4 +111,4 @@ export const AMOUNTS = {
       .join("\n"),
 };
 
-export const JSON_VALUE = { rows: 3, file: true, parse: JSON.parse, show: (value) => JSON.stringify(value) };
+export const JSON_VALUE = { rows: 3, file: true, parse: json, show: (value) => JSON.stringify(value) };

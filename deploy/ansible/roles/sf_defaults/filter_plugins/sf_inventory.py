@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import yaml
 from ansible.template import accept_lazy_markers
+from ansible.utils.display import Display
 from jinja2 import pass_context
 from jinja2.runtime import Context
 
@@ -50,7 +51,7 @@ KINDS = {
 }
 # config.j2 rewrites these, so the daemons never see the inventory's text.
 REWRITTEN_KINDS = {"number", "whole", "flag"}
-# YAML reads 1.10 as 1.1 and yes as True, and the daemons would accept either.
+# YAML reads 1.10 as 1.1 and yes as True, and the daemons accept either. Inventories in use rely on that.
 FREE_TEXT_KEYS = {"NODE_LABELS", "NODE_REGION", "NODE_GPU_KIND", "NODE_STORAGE"}
 LISTS = (
     "sf_user_groups",
@@ -263,8 +264,7 @@ def _value_faults(subject: str, value: object, entry: Mapping[str, Any]) -> Iter
     parts = value.values() if isinstance(value, Mapping) else [value]
     guessed = [part for part in parts if isinstance(part, bool | float)]
     if guessed and entry["key"] in FREE_TEXT_KEYS:
-        yield f"{subject} has a value that was read as {guessed[0]}, which may not be its text; put it in quotes"
-        return
+        Display().warning(f"{subject} has a value that was read as {guessed[0]}; put it in quotes to keep its text")
     if not _is_of_kind(value, entry):
         shown = "a value that is not shown" if entry.get("secret") and text else _shown(value)
         bounds = f" from {entry['minimum']} to {entry['maximum']}" if "maximum" in entry else ""

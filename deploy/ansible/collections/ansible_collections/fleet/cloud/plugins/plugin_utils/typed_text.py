@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
-from ansible._internal._datatag._tags import Origin  # Ansible has no public way
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply
 
 TEXT_COLLECTIONS: Final = ("tags", "labels", "node_labels", "placement_rules", "fixed_addresses")
@@ -50,7 +49,12 @@ def _as_text(value: Any, option: str, key: object = None) -> Any:
 
 
 def _source_text(marked: object, pattern: re.Pattern[str], value: object) -> str | None:
-    origin = Origin.get_tag(marked)
+    try:
+        from ansible._internal._datatag._tags import Origin  # noqa: PLC0415 - not public, so a later Ansible may lack it
+
+        origin = Origin.get_tag(marked)
+    except (ImportError, AttributeError):
+        return None
     if origin is None or not (origin.path and origin.line_num and origin.col_num):
         return None
     with suppress(OSError, ValueError, IndexError, yaml.YAMLError):
