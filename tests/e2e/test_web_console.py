@@ -1,9 +1,11 @@
 """The web console in Chromium, by keyboard at 390 px. tests/soak/test_web_page.py has the actions."""
 
 import inspect
+import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -14,6 +16,7 @@ from fleet.cli.flags import spread
 from tests.e2e.served import As, Names, Served
 from tests.hypervisor.image_files import digest, qcow2
 from tests.support.browser import Page, open_page
+from tests.support.event_page import KNOWN, WAIVED
 
 pytestmark = pytest.mark.system
 MARKUP = "<b>bold</b>"
@@ -104,9 +107,18 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     served.node(node, labels={"only": node})
     admin.post("/auth/namespaces", {"name": namespace})
     page.sign_in(namespace, admin.post(f"/auth/namespaces/{namespace}/keys", {"name": "web"}).json()["key"])
-    sections = ["Overview", "Instances", "Snapshots", "Images", "Namespace", "Rules", "Operations", "Decisions"]
-    assert page.texts("#sections a") == sections
+    assert not page.run("$('#sections').checkVisibility()")
+    page.activate("Menu")
+    assert [group.split() for group in page.texts("#sections [role=group]")] == [
+        ["Overview"],
+        ["GUESTS", "Instances", "Snapshots", "Images"],
+        ["PLACEMENT", "Decisions", "Rules"],
+        ["ACTIVITY", "Operations"],
+        ["ADMINISTRATION", "Namespace"],
+    ]
 
+    page.activate("Instances")
+    page.wait_for("location.hash === '#/instances' && !$('#sections').checkVisibility()")
     page.visit("create")
     page.fill("Name", "shop")
     page.fill("Memory", "0.5G")
@@ -117,7 +129,7 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     page.sees("It fits.")
     page.press("Enter")
 
-    page.sees("instance placed")
+    page.sees(f"The instance was placed on {node}")
     assert page.texts(".chip") == [f"note={MARKUP}"]
     assert page.texts(".title button, td button") == ["Update", "Delete"]
     assert page.fits()
@@ -125,21 +137,65 @@ def test_tenant_creates_with_a_remedy_and_sees_no_admin_action(
     assert (made["name"], made["node"], made["memory_mb"]) == ("shop", node, 512)
 
 
-def test_maintenance_task_says_where_its_nodes_are_and_what_a_cancel_leaves(
-    served: Served, admin: As, page: Page, new_name: Names
-) -> None:
+def test_maintenance_is_planned_started_and_cancelled(served: Served, admin: As, page: Page, new_name: Names) -> None:
     node = new_name("node")
     served.node(node, labels={"only": node})
-    task = admin.post("/maintenance", {"labels": {"only": node}}).raise_for_status().json()["id"]
     page.sign_in("system", served.admin_key)
+    page.visit("maintenance")
 
-    page.visit(f"tasks/{task}")
-    page.sees("fleet maintenance show")
+    page.activate("Start maintenance")
+    page.fill("Only nodes with labels", f"only={node}")
+    page.sees("1 of 1 node can be emptied, in 1 wave with 0 moves")
+    page.activate("Start")
+    page.sees("It waits for its turn")
+    assert page.texts("[data-label=Node]") == [node]
+    page.visit(f"tasks/{admin.get('/maintenance').json()['id']}")
     page.sees("Its drains have the moves")
-    page.activate("Cancel task")
+    page.activate("Maintenance")
+    page.activate("Cancel maintenance")
     page.sees("Ready nodes stay cordoned")
-    page.activate("Cancel task")
-    page.sees("cancelled")
+    page.activate("Cancel maintenance")
+
+    page.sees("the maintenance ended first")
+    assert page.texts(".title button") == ["Start maintenance"]
+    assert admin.get("/maintenance").json()["state"] == "cancelled"
+
+
+def test_setting_is_refused_at_its_field_changed_reset_and_found_in_the_audit_log(
+    served: Served, admin: As, page: Page
+) -> None:
+    path = "/admin/config/FENCE_MAX_PER_HOUR"
+    page.sign_in("system", served.admin_key)
+    page.visit("settings?search=fence+max")
+
+    page.activate("Change")
+    page.sees("Accepted: a whole number")
+    page.fill("Value", MARKUP)
+    page.activate("Save")
+    page.sees("Correct the marked fields")
+    assert MARKUP in page.texts(".field small.bad")[0]
+    page.fill("Value", "7")
+    page.activate("Save")
+    page.sees("by system/")
+    assert admin.get(path).json()["value"] == "7"
+    page.activate("Reset")
+    page.sees("It changes from 7 to 2")
+    page.activate("Reset")
+    page.wait_for("!$('dialog')")
+    assert not admin.get(path).json()["is_set"]
+
+    page.activate("History of changes")
+    page.sees("was reset")
+    assert page.texts("td summary")[:2] == [
+        "FENCE_MAX_PER_HOUR was reset from 7 to its default 2",
+        "FENCE_MAX_PER_HOUR was changed from 2 to 7",
+    ]
+    page.activate("FENCE_MAX_PER_HOUR was changed")
+    page.sees("configuration changed")
+    page.fill("Older than", "soon")
+    page.sees("Older than: Write a duration")
+    page.fill("Older than", "1d")
+    page.sees("No events found")
 
 
 def test_actions_that_the_instance_rules_out_are_hidden(served: Served, page: Page) -> None:
@@ -361,7 +417,7 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
     page.sign_in("system", key)
     page.sees("read-only")
     views = page.run("$$('#sections a').map((link) => link.hash.slice(2))")
-    assert {"nodes", "namespaces", "backtests"} <= set(views)
+    assert {"nodes", "namespaces", "backtests", "audit", "settings", "maintenance"} <= set(views)
 
     for view in (*views, f"nodes/{node}", "namespaces/system", f"instances/{made['uuid']}"):
         page.visit(view)
@@ -425,6 +481,7 @@ def test_lists_name_instances_and_show_addresses_without_a_request_for_each_row(
     page.visit("decisions")
     page.sees(f"create {name} on {node}")
     page.sees(f"create {name}-huge")
+    assert re.search(r"\(ruled out: .*\b1 (too small for its|short of) vCPUs", page.texts("ol.feed > li")[0])
     page.visit("operations")
     page.sees(name)
     assert not page.requests("/instances/")
@@ -441,14 +498,77 @@ def test_placement_is_one_line_whose_stages_are_read_when_it_opens(
     page.visit("images")  # not the view of an earlier test
     page.watch_requests()
     page.visit(f"instances/{uuid}")
-    page.sees("instance placed")
-    assert not [line for line in page.texts("summary") if "schedul" in line]
+    page.sees("The instance was placed")
+    assert len(page.texts("[aria-label=Events] summary")) == 1
     assert not [path for path in page.requests("/decisions/") if path.endswith("/events")]
 
-    page.run("$$('summary').find((line) => line.innerText.includes('instance placed')).click()")
+    page.run("$('[aria-label=Events] summary').click()")
 
-    page.sees("schedule final candidates")
+    page.sees("to be tried in order")
+    shown = page.texts("[aria-label=Events]")[0]
+    assert "instance placed" in shown
+    assert "routine steps" in shown
+    assert "No node was ruled out" not in shown
     assert page.fits()
+
+
+def in_module(page: Page, path: str, expression: str) -> Any:
+    """Evaluate an expression in which `module` is that file of the console."""
+    return page.run(f"import(new URL('{path}', $('script[type=module]').src)).then((module) => {expression})")
+
+
+def sentences(page: Page, *events: tuple[str, dict[str, Any]]) -> list[str]:
+    given = json.dumps([{"message": message, "payload": payload} for message, payload in events])
+    return list(in_module(page, "sentences/events.js", f"{given}.map(module.eventSentence)"))
+
+
+def test_every_event_is_a_sentence_although_its_fields_are_hidden(served: Served, page: Page) -> None:
+    page.sign_in("system", served.admin_key)
+    events = [(message, {}) for message in in_module(page, "sentences/events.js", "[...module.SENTENCES.keys()]")]
+    events += [(message.text, dict.fromkeys(message.keys)) for message in KNOWN]
+
+    for (message, _), text in zip(events, sentences(page, *events), strict=True):
+        assert text != message
+        assert not re.search(r"undefined|null|NaN|\[object|  |[ :]$", text), text
+
+    hidden = {"dropped": {}, "dropped_total": 2, "dropped_by_reason": {"cordoned": 2}}
+    assert sentences(
+        page,
+        (WAIVED, {"node": "host-a"}),
+        ("schedule at stage scheduling_state", {"dropped": {"hv1": {"reason": "cordoned"}}}),
+        ("schedule at stage scheduling_state", hidden),
+        ("a message of a later release", {}),
+        ("disks repaired", {"disks": 3}),
+    ) == [
+        "All nodes that fit are busy; host-a was chosen anyway",
+        "Ruled out: 1 node (hv1), because an operator cordoned the node",
+        "Ruled out: 2 nodes, because an operator cordoned the node",
+        "a message of a later release",
+        "disks repaired",
+    ]
+
+
+def test_summaries_name_no_stage_and_no_code(served: Served, page: Page) -> None:
+    expected = {
+        "0 of 13 nodes fit: 9 scheduling_state, 4 sufficient_idle_memory": (
+            "None of the 13 nodes fits (ruled out: 9 cordoned or draining, 4 short of memory)"
+        ),
+        "out_of_capacity; 0 of 3 nodes fit: 2 resources (not enough licence), 1 is its current node": (
+            "None of the 3 nodes fits (ruled out: 2 because there is not enough licence, 1 is its current node)"
+        ),
+        "node hv1 is not eligible: cordoned (an operator cordoned the node), at stage scheduling_state": (
+            "Node hv1 cannot take it: an operator cordoned the node"
+        ),
+        "the namespace's claim has no room: memory_mb (limit 4096, used 3072, requested 2048)": (
+            "The namespace's claim has no room: 3 GiB of 4 GiB of memory in use, 2 GiB more needed"
+        ),
+        "node is the only node, and it fits": "node is the only node, and it fits",
+    }
+    page.sign_in("system", served.admin_key)
+
+    written = f"{json.dumps(list(expected))}.map((summary) => module.decisionSentence({{summary}}))"
+
+    assert in_module(page, "sentences/decisions.js", written) == list(expected.values())
 
 
 def test_load_average_is_no_percentage(page: Page) -> None:

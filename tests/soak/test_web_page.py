@@ -10,6 +10,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import events
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.e2e.served import METRICS, As
 from tests.hypervisor.image_files import digest, qcow2, serving
@@ -305,6 +306,49 @@ def test_cordon_drain_cancel_and_rebalance(admin: As, page: Page) -> None:
     act(page, "Rebalance", "Imbalance", "2 of 2 moves done")
 
     assert len(admin.get("/instances?node=hv1").json()["items"]) == 2
+
+
+def test_maintenance_is_run_to_its_end(admin: As, page: Page) -> None:
+    create(admin, "web", placement={"node": "hv1"})
+    page.activate("Menu")
+    page.activate("Maintenance")
+    page.activate("Start maintenance")
+    page.sees("1 of 2 nodes can be emptied")
+    page.sees("web cannot move")
+    page.toggle("Move pinned")
+    page.sees("2 of 2 nodes can be emptied, in 2 waves")
+    page.activate("Start")
+
+    page.sees("Ready for your work")
+    first, second = page.texts("[data-label=Node]")
+    act(page, "Done", "sent a new sample", f"Ready for your work: {second}")
+    assert page.texts("[aria-label=Finished] [data-label=Node]") == [first]
+    act(page, "Skip", "stays cordoned", "1 of 2 nodes finished; skipped")
+
+    scheduling = {node["name"]: node["scheduling"] for node in admin.get("/nodes").json()["items"]}
+    assert scheduling == {first: "enabled", second: "cordoned"}
+    page.visit(f"audit?type=node&object={first}")
+    page.sees("The work on the node was reported as done")
+
+
+def test_timeline_folds_hourly_events_and_pages_without_a_gap(plane: LocalControlPlane, admin: As, page: Page) -> None:
+    lines = "[aria-label=Events] .feed > li > details > summary"
+    uuid = create(admin, "web")
+    with closing(Database(f"sqlite:///{plane.state / 'fleet.db'}")) as db:
+        for number in range(13):
+            admin.call("PATCH", "/instances/web", {"tags": {"step": str(number)}}).raise_for_status()
+            for _ in range(3):
+                db.unit(lambda conn: events.record(conn, "instance", uuid, "usage", {}))
+
+    page.visit("instances/web")
+
+    *story, folded = page.texts(lines)
+    assert len(story) == 12
+    assert "tags from step=0 to step=1" in story[-1]
+    assert folded == "39 routine events"
+    page.activate("Next")
+    page.sees("tags from none to step=0")
+    assert len(page.texts(lines)) == 3
 
 
 def test_fence_agent_is_tested_and_run(plane: LocalControlPlane, page: Page, tmp_path: Path) -> None:

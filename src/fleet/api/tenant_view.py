@@ -15,6 +15,7 @@ from fleet.services.scheduling.redaction import View
 VIEWS: Final[dict[str, View]] = {
     "/placements/explain": redaction.decision,
     "/placements/capacity": redaction.capacity,
+    "/placements/stages": redaction.whole,  # the same for every cluster
     "/decisions": redaction.page_of(redaction.decision),
     "/decisions/{uuid}": redaction.decision,
     "/decisions/{uuid}/events": redaction.page_of(redaction.event),

@@ -6,6 +6,7 @@ import { sentence } from "./lib/format.js";
 import { outage, refresh } from "./lib/live.js";
 import { href, route } from "./lib/route.js";
 import { empty, pageHeader } from "./ui/widgets.js";
+import { auditView } from "./views/audit.js";
 import { backtestView, backtestsView } from "./views/backtests.js";
 import { claimsView } from "./views/claims.js";
 import { createView } from "./views/create.js";
@@ -14,38 +15,55 @@ import { gpusView } from "./views/gpus.js";
 import { imageView, imagesView } from "./views/images.js";
 import { instanceView } from "./views/instance.js";
 import { instancesView } from "./views/instances.js";
+import { maintenanceView } from "./views/maintenance.js";
 import { namespaceView, namespacesView } from "./views/namespaces.js";
 import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
 import { rulesView } from "./views/rules.js";
+import { settingsView } from "./views/settings.js";
 import { snapshotView, snapshotsView } from "./views/snapshots.js";
 import { taskView, tasksView } from "./views/tasks.js";
 
-const SECTIONS = [
-  { path: "", title: "Overview", needs: "GET /instances", view: overviewView },
-  { path: "instances", title: "Instances", needs: "GET /instances", view: instancesView, item: instanceView },
-  { path: "create", title: "Create instance", needs: "POST /instances", view: createView, under: "instances" },
-  { path: "snapshots", title: "Snapshots", needs: "GET /snapshots", view: snapshotsView, item: snapshotView },
-  { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
-  { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
-  { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
-  {
-    path: "namespaces",
-    title: "Namespaces",
-    tenantTitle: "Namespace",
-    needs: "GET /auth/namespaces",
-    view: namespacesView,
-    item: namespaceView,
-  },
-  { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
-  { path: "rules", title: "Rules", needs: "GET /rules/check", view: rulesView },
-  { path: "tasks", title: "Tasks", needs: "GET /tasks", view: tasksView, item: taskView },
-  { path: "operations", title: "Operations", needs: "GET /operations", view: operationsView },
-  { path: "decisions", title: "Decisions", needs: "GET /decisions", view: decisionsView, item: decisionView },
-  { path: "backtests", title: "Back-tests", needs: "GET /admin/backtests", view: backtestsView, item: backtestView },
-];
+/** The pages by subject. One that is `under` another has no link of its own. */
+const GROUPS = {
+  "": [{ path: "", title: "Overview", needs: "GET /instances", view: overviewView }],
+  Guests: [
+    { path: "instances", title: "Instances", needs: "GET /instances", view: instancesView, item: instanceView },
+    { path: "create", title: "Create instance", needs: "POST /instances", view: createView, under: "instances" },
+    { path: "snapshots", title: "Snapshots", needs: "GET /snapshots", view: snapshotsView, item: snapshotView },
+    { path: "images", title: "Images", needs: "GET /images", view: imagesView, item: imageView },
+  ],
+  Hosts: [
+    { path: "nodes", title: "Nodes", needs: "GET /nodes", view: nodesView, item: nodeView },
+    { path: "gpus", title: "GPUs", needs: "GET /nodes", view: gpusView },
+    { path: "maintenance", title: "Maintenance", needs: "GET /maintenance", view: maintenanceView },
+  ],
+  Placement: [
+    { path: "decisions", title: "Decisions", needs: "GET /decisions", view: decisionsView, item: decisionView },
+    { path: "rules", title: "Rules", needs: "GET /rules/check", view: rulesView },
+    { path: "backtests", title: "Back-tests", needs: "GET /admin/backtests", view: backtestsView, item: backtestView },
+  ],
+  Activity: [
+    { path: "operations", title: "Operations", needs: "GET /operations", view: operationsView },
+    { path: "tasks", title: "Tasks", needs: "GET /tasks", view: tasksView, item: taskView },
+    { path: "audit", title: "Audit log", needs: "GET /admin/events", view: auditView },
+  ],
+  Administration: [
+    {
+      path: "namespaces",
+      title: "Namespaces",
+      tenantTitle: "Namespace",
+      needs: "GET /auth/namespaces",
+      view: namespacesView,
+      item: namespaceView,
+    },
+    { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
+    { path: "settings", title: "Settings", needs: "GET /admin/config", view: settingsView },
+  ],
+};
+const SECTIONS = Object.values(GROUPS).flat();
 // An id becomes part of API paths, so a link must not be able to put anything else there.
 const PATH = /^([a-z]*)(?:\/([a-z0-9][\w.-]*))?$/i;
 
@@ -57,18 +75,28 @@ const notFound = () => [pageHeader("Not found"), empty("This page does not exist
 const identity = () => session && [session.namespace, ...session.routes].join();
 let viewOwner = null;
 
+function navigation(currentPath) {
+  const tab = ({ path, title, tenantTitle = title }) =>
+    el("a", { href: href(path), "aria-current": path === currentPath && "page" }, session.admin ? title : tenantTitle);
+  return Object.entries(GROUPS).map(([subject, sections]) => {
+    const tabs = sections.filter(({ needs, under }) => may(needs) && !under).map(tab);
+    const label = subject && el("small", { "aria-hidden": "true" }, subject);
+    return tabs.length > 0 && el("div", { key: subject, role: "group", "aria-label": subject }, label, tabs);
+  });
+}
+
+/** On a phone, the navigation is behind a button. */
+const showMenu = (isOpen) => at("menu").setAttribute("aria-expanded", isOpen);
+const isMenuOpen = () => at("menu").ariaExpanded === "true";
+
 function showView() {
   closeDialogs();
+  showMenu(false);
   viewOwner = identity();
   if (!session) return main.replaceChildren();
   const [, name, id] = route().path.match(PATH) ?? [];
-  const allowed = SECTIONS.filter(({ needs }) => may(needs));
-  const current = allowed.find(({ path }) => path === name);
-  const tab = ({ path, title, tenantTitle = title }) => {
-    const isCurrent = path === (current?.under ?? name);
-    return el("a", { href: href(path), "aria-current": isCurrent && "page" }, session.admin ? title : tenantTitle);
-  };
-  patch(at("sections"), allowed.filter(({ under }) => !under).map(tab));
+  const current = SECTIONS.find(({ path, needs }) => path === name && may(needs));
+  patch(at("sections"), navigation(current?.under ?? name));
   patch(at("outage"));
   const view = (id ? current?.item : current?.view) ?? notFound;
   main.replaceChildren(...nodesOf(view(id)));
@@ -107,6 +135,14 @@ at("sign-out").addEventListener("click", () => {
   setSession(null);
   showView();
   showTitle();
+});
+at("menu").addEventListener("click", () => showMenu(!isMenuOpen()));
+// The link to the present page changes no address.
+at("sections").addEventListener("click", (event) => event.target.closest("a") && showMenu(false));
+at("sidebar").addEventListener("keydown", (event) => {
+  if (event.key !== "Escape" || !isMenuOpen()) return;
+  showMenu(false);
+  at("menu").focus();
 });
 at("skip").addEventListener("click", () => main.focus());
 addEventListener("polled", () => {

@@ -238,6 +238,7 @@ class ConfigAnswer(ResponseModel):
     updated_at: Timestamp | None
     updated_by: NullIfEmpty
     meaning: str
+    accepted: str = Field(description="the valid values, in words")
 
 
 class ConfigBody(StrictModel):

@@ -24,6 +24,8 @@ from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.spelling import did_you_mean
+from fleet.placement.explain.ruled_out import stage_words
+from fleet.placement.stage import all_stages
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -136,6 +138,16 @@ class ShapeAnswer(ResponseModel):
     next_cursor: str | None
 
 
+class StageAnswer(ResponseModel):
+    name: str
+    ruled_out: str = Field(description="follows a count of the nodes that it has dropped, such as `short of memory`")
+    reasons: dict[str, str] = Field(description="for each code, why the node is dropped")
+
+
+class StagesAnswer(ResponseModel):
+    stages: list[StageAnswer]
+
+
 @router.post("/explain", operation_id="placement_explain", response_model=DecisionAnswer, responses=errors(404, 409))
 @reads_only
 async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep, body: ExplainBody) -> Response:
@@ -176,6 +188,21 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
 
     quota: ExplainQuota = request.app.state.explain_quota
     return await quota.run(caller.namespace, work)
+
+
+@router.get("/stages", operation_id="placement_stages")
+@reads_only
+async def list_stages(caller: CallerDep) -> StagesAnswer:
+    """List the stages in their order, with plain words for them and for their reasons."""
+    stages = [
+        StageAnswer(
+            name=named.name,
+            ruled_out=stage_words(named.name),
+            reasons={reason.code: reason.meaning for reason in named.stage.reasons},
+        )
+        for named in all_stages()
+    ]
+    return StagesAnswer(stages=stages)
 
 
 @router.get("/capacity", operation_id="placement_capacity", response_model=ShapeAnswer, responses=errors(404))

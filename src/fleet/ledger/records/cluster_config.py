@@ -37,6 +37,10 @@ class ConfigEntry:
     updated_at_us: int | None  # the last change or reset, if one is known
     updated_by: str
 
+    @property
+    def accepted(self) -> str:
+        return CLUSTER_KEYS[self.key].parser.accepted
+
 
 def load(db: Database | Connection) -> ClusterConfig:
     stored = {row["name"]: row["value"] for row in READ_ALL.all(db) if row["name"] in CLUSTER_KEYS}

@@ -35,6 +35,7 @@ _BY_STAGE: Final = {
     "queue_state": "with a long queue",
     "region": "outside the region",
     "resources": "short of a requested resource",
+    "scheduling_state": "cordoned or draining",
     "sleepy_pool": "by the sleepy pool",
     "sufficient_free_disk": "short of disk",
     "sufficient_idle_cpu": "short of vCPUs",
@@ -63,4 +64,8 @@ def ruled_out(counts: Mapping[str, Mapping[str, int]], *, simulated: int = 0) ->
 def _words(stage: str, reason: str) -> str:
     if reason.startswith("unknown_"):
         return "not fully measured"
-    return _BY_REASON.get(reason) or _BY_STAGE.get(stage) or f"by the stage {stage}"
+    return _BY_REASON.get(reason) or stage_words(stage)
+
+
+def stage_words(stage: str) -> str:
+    return _BY_STAGE.get(stage) or f"by the stage {stage}"

@@ -9,6 +9,7 @@ import { openAction } from "../ui/dialog.js";
 import { followFencing } from "../ui/fencing.js";
 import { balanceChange, brokenChange, plannedMoves, taskTitle, unrelievedNodes } from "../ui/task.js";
 import { button, notice } from "../ui/widgets.js";
+import { READY_NODES_STAY } from "./waves.js";
 
 const DEADLINE = {
   name: "deadline_seconds",
@@ -79,8 +80,7 @@ const drain = (path) => ({
 });
 
 const evacuate = (path) => ({
-  intro:
-    "Instances on shared storage start on other nodes. Unless you restore or rebuild the others, they stay lost.",
+  intro: "Instances on shared storage start on other nodes. Unless you restore or rebuild the others, they stay lost.",
   danger: true,
   fields: [
     {
@@ -174,13 +174,11 @@ export function rebalanceButton() {
 
 export function cancelTaskButton(task) {
   const effect = "No more moves start, and open migrations are cancelled. Moved instances do not return.";
-  const done = el("code", "fleet maintenance done NODE");
-  const readyNodes = el("p", "Ready nodes stay cordoned, and their stopped guests stay off, until ", done, ".");
   const dialog = {
     title: `Cancel: ${taskTitle(task)}`,
     confirm: "Cancel task",
     danger: true,
-    preview: () => [el("p", effect), task.kind === "maintenance" && readyNodes],
+    preview: () => [el("p", effect), task.kind === "maintenance" && el("p", READY_NODES_STAY)],
     run: () => post(`/tasks/${task.id}/cancel`),
   };
   const allowed = task.state === "running" && may("POST /tasks/{uuid}/cancel");

@@ -3,6 +3,7 @@
 import { get, may, post, request } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
+import { decisionSentence, inPlainWords } from "../sentences/decisions.js";
 import { rankingFacts } from "../ui/decision.js";
 import { openAction } from "../ui/dialog.js";
 import { button, facts, notice, warningsOf } from "../ui/widgets.js";
@@ -67,8 +68,9 @@ export async function previewPlacement(body, form) {
   const unpaid = decision.charged_to?.refuses;
   const fits = decision.outcome !== "refused" && !unpaid;
   const verdict = el("p", el("b", fits ? "It fits." : "It does not fit."));
+  const objection = unpaid && ` But ${sentence(inPlainWords(unpaid.detail))}`;
   return [
-    notice(fits ? "good" : "bad", verdict, sentence(decision.summary), unpaid && ` But ${sentence(unpaid.detail)}`),
+    notice(fits ? "good" : "bad", verdict, sentence(decisionSentence(decision)), objection),
     !fits && body.make_room && notice("busy", "Create will first move other instances, if that makes room."),
     !fits && body.wait_for_capacity_seconds > 0 && notice("busy", "Create will wait, if capacity can become free."),
     warningsOf(decision),

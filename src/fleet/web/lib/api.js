@@ -4,7 +4,10 @@ const TIMEOUT_MS = { read: 15_000, write: 60_000 };
 const OUTAGE_CODES = [undefined, "database_unavailable", "overloaded"];
 const STORAGE_KEY = "fleet.console";
 
-/** The token and the answer of `GET /auth/permissions`, or null. Each change fires "sessionchange" on the window. */
+/**
+ * The token, the answer of `GET /auth/permissions` and the placement's `stages`, or null. Each change fires
+ * "sessionchange" on the window.
+ */
 export let session = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
 
 /** A problem document. `status` is 0 if no answer arrived. */
@@ -27,7 +30,14 @@ export function setSession(value, reason = "") {
 
 export async function signIn(namespace, key) {
   const { token } = await post("/auth", { namespace, key });
-  setSession({ token, ...(await request("GET", "/auth/permissions", undefined, bearer(token))) });
+  const read = (path) => request("GET", path, undefined, bearer(token));
+  // compat(0.2.0): its API, which may answer during an upgrade, does not list the stages
+  const noStages = (error) => (error.status === 404 ? {} : Promise.reject(error));
+  const [permissions, { stages }] = await Promise.all([
+    read("/auth/permissions"),
+    read("/placements/stages").catch(noStages),
+  ]);
+  setSession({ token, ...permissions, stages });
 }
 
 /** Whether the user may call a route, such as "POST /nodes/{name}/drain". */

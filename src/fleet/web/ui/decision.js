@@ -4,9 +4,10 @@ import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
-import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when } from "./widgets.js";
+import { decisionSentence, inPlainWords, reasonWords, refusalWords } from "../sentences/decisions.js";
+import { abridge, words } from "../sentences/phrases.js";
+import { badge, copyable, facts, instanceLink, link, nodeLink, notice, when, withCode } from "./widgets.js";
 
-const NAMES_SHOWN = 8;
 const PLACEMENTS_SEARCHED = 50;
 const MOVES = ["migrate", "evacuate"];
 const CONSTRAINTS = [
@@ -14,32 +15,28 @@ const CONSTRAINTS = [
   ...["placement", "affinity", "placement_rules", "sleep_after_idle_seconds"],
 ];
 
-/** The names may be hidden from tenants. */
-function abridge(names, total = names.length) {
-  const more = names.length && total > NAMES_SHOWN ? ` and ${total - NAMES_SHOWN} more` : "";
-  return names.slice(0, NAMES_SHOWN).join(", ") + more;
-}
-
 export function rankingFacts({ ranked, ranked_total: total, counts = {}, dropped, strategy }) {
   const drops = Object.entries(counts).flatMap(([stage, reasons]) =>
     Object.entries(reasons).map(([reason, count]) => {
       const names = abridge(dropped?.[stage]?.[reason] ?? [], count);
-      return el("p", `${counted(count, "node")} at ${stage}: ${reason}`, el("small", names));
+      return el("p", `${counted(count, "node")}: ${reasonWords(stage, reason)}`, el("small", names));
     }),
   );
-  return { Ranked: abridge(ranked, total), Dropped: drops, Strategy: strategy };
+  return { "Best first": abridge(ranked, total), "Ruled out": drops, Strategy: strategy };
 }
 
 const wasCreated = ({ outcome, reason }) => outcome !== "refused" || !["create", "fork"].includes(reason);
 
 function details({ id, request, record, ...decision }) {
   const constraints = CONSTRAINTS.filter((name) => request[name]).map(
-    (name) => `${name} ${JSON.stringify(request[name])}`,
+    (name) => `${words(name)} ${JSON.stringify(request[name])}`,
   );
   const remedies = record.remedies?.length ? record.remedies : [{ text: record.remedy }];
-  const help = ({ text, by }) => text && el("p", text, by === "operator" && el("small", "This needs an operator."));
+  const help = ({ text, by }) =>
+    text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
+  const storedText = [decision.code, decision.summary].filter(Boolean).map((text) => el("p", el("code", text)));
   return [
-    notice(decision.outcome === "refused" ? "bad" : "good", sentence(decision.summary)),
+    notice(decision.outcome === "refused" ? "bad" : "good", withCode(sentence(decisionSentence(decision)))),
     facts({
       Request: [`${decision.reason}: ${size(request)}`, constraints.map((text) => el("p.soft", text))],
       Instance: wasCreated(decision)
@@ -51,6 +48,7 @@ function details({ id, request, record, ...decision }) {
       Decided: new Date(decision.created_at).toLocaleString(),
       ID: copyable(id),
     }),
+    el("details", el("summary.soft", "Stored message"), storedText),
   ];
 }
 
@@ -79,12 +77,14 @@ export function placementCard(instance) {
 }
 
 export function decisionList(decisions) {
-  const row = ({ id, outcome, code, reason, node, namespace, instance_name: name, summary, created_at: at }) => {
-    const result = outcome === "refused" ? badge(code || outcome, "bad") : badge(outcome);
+  const row = (decision) => {
+    const { id, outcome, code, reason, node, namespace, instance_name: name, created_at: at } = decision;
+    const result = outcome === "refused" ? badge(refusalWords(code || outcome), "bad") : badge(outcome);
     const where = node && (MOVES.includes(reason) ? ` to ${node}` : ` on ${node}`);
     const title = link([reason, " ", el("b", name), where], `decisions/${id}`);
     const owner = namespace !== session?.namespace && el("small", namespace);
-    return el("li", { key: id }, el("div.row", result, title, owner, el("small.end", when(at))), el("small", summary));
+    const why = el("small", withCode(decisionSentence(decision)));
+    return el("li", { key: id }, el("div.row", result, title, owner, el("small.end", when(at))), why);
   };
   return el("ol.card.feed", decisions.map(row));
 }

@@ -4,8 +4,9 @@ import { Problem } from "../lib/api.js";
 import { el, patch } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { applyChange, setAt, valueAt } from "../lib/paths.js";
+import { inPlainWords } from "../sentences/decisions.js";
 import { Field } from "./field.js";
-import { notice } from "./widgets.js";
+import { notice, withCode } from "./widgets.js";
 
 const TYPING_MS = 400;
 
@@ -116,6 +117,6 @@ export class Form {
     }
     if (errors.length && errors.every(({ field }) => this.field(field)))
       return notice("bad", "Correct the marked fields.");
-    return [notice("bad", sentence(error.message)), this.refused?.(error.document, this)];
+    return [notice("bad", withCode(sentence(inPlainWords(error.message)))), this.refused?.(error.document, this)];
   }
 }

@@ -7,14 +7,17 @@ import { empty } from "./widgets.js";
 
 const TYPING_MS = 250;
 
-/** Each filter has `name`, `label`, and `choices` or a `placeholder`. A change returns to the first page. */
+/**
+ * Each filter has `name`, `label`, and `choices` or a `placeholder`. `unset` is the text of the choice that selects
+ * nothing. A change returns to the first page.
+ */
 export function filterBar(...filters) {
-  const controls = filters.filter(Boolean).map(({ name, label, choices, placeholder }) => {
+  const controls = filters.filter(Boolean).map(({ name, label, choices, placeholder, unset = "any" }) => {
     const control = choices
       ? el(
           "select",
           { name },
-          new Option("any", ""),
+          new Option(unset, ""),
           choices.map((choice) => new Option(choice)),
         )
       : el("input", { name, placeholder, type: "search", autocomplete: "off", autocapitalize: "off" });
@@ -36,7 +39,8 @@ export function pagedList({ load, draw, none, name = "after", seconds }) {
   async function content() {
     const { query } = route();
     const { items, next_cursor: next } = await load(query[name], query);
-    return [items.length ? draw(items) : empty(none), (next || query[name]) && pager(name, query[name], next)];
+    const nothing = empty(next ? "Nothing was found so far. The next page searches further." : none);
+    return [items.length ? draw(items) : nothing, (next || query[name]) && pager(name, query[name], next)];
   }
   return live(content, { seconds, key: name });
 }

@@ -2,8 +2,9 @@
 
 import { el } from "../lib/dom.js";
 import { counted, duration, heading, percent } from "../lib/format.js";
+import { inPlainWords } from "../sentences/decisions.js";
 import { operationStatus, workBadge } from "./operation.js";
-import { badge, instanceLink, link, nodeLink, notice, table, when } from "./widgets.js";
+import { badge, instanceLink, link, nodeLink, notice, table, when, withCode } from "./widgets.js";
 
 export const MOVES_SHOWN = 50;
 const MOVES_FOLLOWED = 8;
@@ -53,7 +54,7 @@ export function moveTable(moves) {
     Action: moves.some((move) => move.action) && ((move) => badge(move.action)),
     Snapshot:
       moves.some((move) => move.snapshot) && ((move) => move.snapshot && `${duration(move.snapshot_age_seconds)} old`),
-    Why: moves.some((move) => move.why) && ((move) => move.why),
+    Why: moves.some((move) => move.why) && ((move) => move.why && inPlainWords(move.why)),
     "Data lost": moves.some((move) => move.data_lost) && dataLost,
   });
 }
@@ -71,7 +72,7 @@ export function plannedMoves(moves) {
 export const taskTable = (tasks) =>
   table(tasks, (task) => task.id, {
     Task: (task) => link(taskTitle(task), `tasks/${task.id}`),
-    State: (task) => [workBadge(task.state), el("small", task.reason)],
+    State: (task) => [workBadge(task.state), el("small", task.reason && withCode(inPlainWords(task.reason)))],
     Progress: taskProgress,
     Started: (task) => [when(task.created_at), el("small", task.by)],
   });

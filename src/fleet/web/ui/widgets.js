@@ -6,9 +6,9 @@ import { amount, duration, pairTexts, sentence } from "../lib/format.js";
 import { href } from "../lib/route.js";
 
 const TONES = {
-  good: ["active", "running", "done", "placed", "free", "ready"],
-  busy: ["creating", "deleting", "pending", "requested", "moving", "bound", "in progress"],
-  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked", "paused", "restore"],
+  good: ["active", "running", "done", "placed", "free", "ready", "finished"],
+  busy: ["creating", "deleting", "pending", "requested", "moving", "bound", "in progress", "returning"],
+  warn: ["cordoned", "draining", "waiting", "warning", "expired", "blocked", "paused", "restore", "left out"],
   bad: ["error", "lost", "missing", "failed", "interrupted", "refused", "rebuild"],
 };
 const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "";
@@ -18,6 +18,8 @@ export const notice = (tone, ...content) => el(`div.notice.${tone}`, content);
 export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", sentence(text)));
 export const empty = (...content) => el("p.empty", content);
 export const copyable = (text) => text && el("code.copy", text);
+/** The service marks commands and values in its texts with backticks. */
+export const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
 export const link = (text, path, query) => el("a", { href: href(path, query) }, text);
 export const nodeLink = (name) => name && (may("GET /nodes/{name}") ? link(name, `nodes/${name}`) : name);
 export const chips = (pairs, draw = String) => pairTexts(pairs).map((text) => el("span.chip", draw(text)));

@@ -1,9 +1,12 @@
 // Placements and refusals.
 
 import { get } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { live } from "../lib/live.js";
 import { decisionCard, decisionList } from "../ui/decision.js";
+import { decisionSteps } from "../ui/events.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import { pageHeader } from "../ui/widgets.js";
+import { pageHeader, section } from "../ui/widgets.js";
 
 export const decisionsView = () => [
   pageHeader("Decisions"),
@@ -18,4 +21,7 @@ export const decisionsView = () => [
   }),
 ];
 
-export const decisionView = (id) => [pageHeader("Decision"), decisionCard(id)];
+export function decisionView(id) {
+  const steps = live(() => decisionSteps(id), { seconds: 3600 });
+  return [pageHeader("Decision"), decisionCard(id), section("Steps", el("div.card", steps))];
+}

@@ -6,6 +6,7 @@ import { el } from "../lib/dom.js";
 import { duration, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { route } from "../lib/route.js";
+import { inPlainWords } from "../sentences/decisions.js";
 import { filterBar, pagedList, pager } from "../ui/list.js";
 import { workBadge } from "../ui/operation.js";
 import {
@@ -19,7 +20,7 @@ import {
   taskTitle,
   unrelievedNodes,
 } from "../ui/task.js";
-import { copyable, facts, nodeLink, notice, pageHeader, section, when } from "../ui/widgets.js";
+import { copyable, facts, link, nodeLink, notice, pageHeader, section, when, withCode } from "../ui/widgets.js";
 
 export const tasksView = () => [
   pageHeader("Tasks", null, rebalanceButton()),
@@ -60,12 +61,13 @@ function pageOfMoves(moves) {
 
 // A maintenance can wait for days for the operator's tool, which its task does not show.
 const maintenanceHint = () =>
-  el("p", el("code", "fleet maintenance show"), " lists its nodes, and those that are ready for your work.");
+  el("p", link("Maintenance", "maintenance"), " lists its nodes, and those that are ready for your work.");
 
 export const taskView = (id) =>
   live(async () => {
     const task = await get(`/tasks/${id}`);
-    const reason = task.reason && notice(task.state === "failed" ? "bad" : "warn", sentence(task.reason));
+    const tone = task.state === "failed" ? "bad" : "warn";
+    const reason = task.reason && notice(tone, withCode(sentence(inPlainWords(task.reason))));
     const cordoned = task.node && task.state === "done" && el("p", `This task left ${task.node} cordoned.`);
     const hint = task.kind === "maintenance" && task.state === "running" && maintenanceHint();
     const status = el("div.stack", { role: "status" }, reason, taskProgress(task), cordoned, hint);

@@ -1,0 +1,105 @@
+// Starting and cancelling a maintenance, and reporting or skipping one of its nodes.
+
+import { may, post } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { counted } from "../lib/format.js";
+import { FLAG, NAMES, PAIRS } from "../lib/types.js";
+import { openAction } from "../ui/dialog.js";
+import { guestTable, memberTable, unmovableGuests } from "../ui/waves.js";
+import { button, notice, table } from "../ui/widgets.js";
+
+const PREVIEW_ROWS = 20;
+export const READY_NODES_STAY =
+  "Ready nodes stay cordoned, and their stopped guests stay off, until you report them as done.";
+
+function folded(title, rows, draw) {
+  const rest = rows.slice(PREVIEW_ROWS);
+  const more = rest.length > 0 && el("details", el("summary", `${rest.length} more`), draw(rest));
+  return rows.length > 0 && [el("h3", title), draw(rows.slice(0, PREVIEW_ROWS)), more];
+}
+
+const waveTable = (waves) =>
+  table(waves, ([number]) => number, {
+    Wave: ([number]) => `Wave ${number}`,
+    Nodes: ([, members]) => members.map(({ node }) => node).join(", "),
+  });
+
+function planPreview({ nodes, expected_moves: moves, stop_unmovable: stopsGuests }) {
+  const { planned = [], others = [] } = Object.groupBy(nodes, ({ wave }) => (wave ? "planned" : "others"));
+  const waves = [...Map.groupBy(planned, ({ wave }) => wave)].sort(([a], [b]) => a - b);
+  const verdict = `${planned.length} of ${counted(nodes.length, "node")} can be emptied`;
+  const effort = planned.length > 0 ? `, in ${counted(waves.length, "wave")} with ${counted(moves, "move")}.` : ".";
+  const guests = unmovableGuests(nodes);
+  const emptied = new Set(planned.map(({ node }) => node));
+  const stopped = guests.filter((guest) => stopsGuests && !guest.is_off && emptied.has(guest.node));
+  return [
+    notice(others.length ? "warn" : "good", el("b", verdict), effort, " Each wave is planned again when it begins."),
+    stopped.length > 0 && notice("warn", `${counted(stopped.length, "guest")} will be stopped, and started again.`),
+    folded("Waves", waves, waveTable),
+    folded("Nodes that cannot go", others, (members) => memberTable(members)),
+    folded("Guests that cannot move", guests, guestTable),
+  ];
+}
+
+export function startButton() {
+  const dialog = {
+    title: "Start a maintenance",
+    intro: "fleet empties the nodes in waves. You work on each node that is ready, and report it as done.",
+    confirm: "Start",
+    fields: [
+      { name: "nodes_at_once", label: "Nodes at once", placeholder: "1", hint: "A number, or a share such as 10%." },
+      { name: "exclude", label: "Without nodes", type: NAMES, suggest: "/nodes", hint: "Separate names with commas." },
+      { name: "labels", label: "Only nodes with labels", type: PAIRS, hint: "One key=value per line." },
+      {
+        name: "ignore_pins",
+        label: "Move pinned instances too",
+        type: FLAG,
+        hint: "Each pin then names the new node.",
+      },
+      {
+        name: "stop_unmovable",
+        label: "Stop guests that cannot move",
+        type: FLAG,
+        hint: "They start again when their node is back. Otherwise their node is left out.",
+      },
+    ],
+    preview: async (body) => planPreview(await post("/maintenance", { ...body, dry_run: true })),
+    run: (body) => post("/maintenance", body),
+  };
+  return may("POST /maintenance") && button("Start maintenance", () => openAction(dialog), "primary");
+}
+
+export function cancelButton() {
+  const effect = "No more waves begin, and the drains are cancelled. Moved instances do not return.";
+  const dialog = {
+    title: "Cancel the maintenance",
+    confirm: "Cancel maintenance",
+    danger: true,
+    preview: () => [el("p", effect), el("p", READY_NODES_STAY)],
+    run: () => post("/maintenance/cancel"),
+  };
+  return may("POST /maintenance/cancel") && button("Cancel maintenance", () => openAction(dialog), "danger");
+}
+
+const STAYS_CORDONED = "It stays cordoned, and its stopped guests stay off, until you uncordon it.";
+const SKIPS = {
+  waiting: "The maintenance goes on without it, and its guests stay.",
+  draining: "Its drain is cancelled, and its stopped guests start. Moved instances do not return.",
+  ready: STAYS_CORDONED,
+  returning: STAYS_CORDONED,
+};
+const DONE = "It opens, and its stopped guests start, once it has sent a new sample and its worker answers.";
+
+export function memberActions({ node, state }) {
+  const offer = (verb, confirm, title, effect, kind) => {
+    const run = () => post(`/maintenance/nodes/${node}/${verb}`);
+    const open = () => openAction({ title, confirm, preview: () => el("p", effect), run });
+    const control = Object.assign(button(confirm, open, kind), { ariaLabel: `${confirm}: ${node}` });
+    return may(`POST /maintenance/nodes/{name}/${verb}`) && control;
+  };
+  const buttons = [
+    state === "ready" && offer("done", "Done", `Report the work on ${node} as done`, DONE, "primary"),
+    SKIPS[state] && offer("skip", "Skip", `Skip ${node}`, SKIPS[state]),
+  ];
+  return buttons.some(Boolean) && el("div.row", buttons);
+}

@@ -1,0 +1,71 @@
+// Decisions in plain words. The words for stages and reasons are the service's own, from `GET /placements/stages`.
+
+import { session } from "../lib/api.js";
+import { amount, heading, resourceStyle } from "../lib/format.js";
+import { resourceName, words } from "./phrases.js";
+
+const REFUSALS = new Map([
+  ["affinity_unsatisfiable", "rules not met"],
+  ["affinity_unsatisfied", "rules not met"],
+  ["claim_exceeded", "over the claim"],
+  ["labels_unmatched", "no such labels"],
+  ["no_gpu_nodes", "no GPU node"],
+  ["no_schedulable_nodes", "no open node"],
+  ["out_of_capacity", "no room"],
+  ["pin_ineligible", "node unsuitable"],
+  ["placement_busy", "scheduler busy"],
+]);
+
+export const refusalWords = (code) => REFUSALS.get(code) ?? words(code);
+
+const stageNamed = (name) => session?.stages?.find((stage) => stage.name === name);
+
+/** Words that follow a count of the nodes that a stage has ruled out, such as "short of memory". */
+export const stageWords = (name) => stageNamed(name)?.ruled_out ?? `by the stage ${name}`;
+
+/** Why a stage has ruled a node out, such as "an operator cordoned the node". */
+export const reasonWords = (stage, reason) => stageNamed(stage)?.reasons[reason] ?? words(reason);
+
+function noneFits(_clause, total, counts) {
+  const plain = counts.replace(/(?<=^|, )(\d+) (\w+)(?: \(([^)]*)\))?(?=$|, )/g, (text, count, stage, detail) => {
+    if (!stageNamed(stage)) return text;
+    return detail
+      ? `${count} because ${detail.replace(/^not enough/, "there is $&")}`
+      : `${count} ${stageWords(stage)}`;
+  });
+  const verdict = total === "1" ? "the only node does not fit" : `none of the ${total} nodes fits`;
+  return `${verdict} (ruled out: ${plain})`;
+}
+
+function overLimit(_clause, name, limit, used, requested) {
+  const show = (value) => amount(Number(value), resourceStyle(name).unit ?? name);
+  const resource = `${show(limit).includes(" ") ? "of " : ""}${resourceName(name)}`;
+  return `${show(used)} of ${show(limit)} ${resource} in use, ${show(requested)} more needed`;
+}
+
+/** Replace the names of stages, reasons and counters in a text of the service. All else stays as it is. */
+export function inPlainWords(text) {
+  return text
+    .replace(/^[a-z_]+; /, "") // the code that leads a tenant's summary
+    .replace(/\b0 of (\d+) nodes fit: ([^;]*)/g, noneFits)
+    .replace(/\b1 of 1 nodes fit\b/, "the only node fits")
+    .replace(/\b1 of (\d+) nodes fit\b/, "1 of $1 nodes fits")
+    .replace(/ is not eligible: \w+ \((.*?)\)(?:, at stage \w+)?(?=;|$)/, " cannot take it: $1")
+    .replace(/(?<=^node \S+) fails \w+: /, " cannot take it: ")
+    .replace(/([\w/:.-]+) \(limit (\d+), used (\d+), requested (\d+)\)/g, overLimit)
+    .replace("the cluster's unclaimed side", "the capacity outside the claims")
+    .replace(/^(unknown_\w+) on /, (clause, reason) => {
+      const stage = session?.stages?.find(({ reasons }) => reason in reasons);
+      return stage ? `${stage.reasons[reason]}, on ` : clause;
+    });
+}
+
+// Any other first word may be the name of a node or a label, which keeps its case.
+const OPENING = /^(?:the|no|none|node|a|placement) (?!is |has )/;
+
+/** The summary of a decision, or of its dry run. */
+export function decisionSentence({ summary, code, outcome }) {
+  if (summary === code) return `It was refused: ${refusalWords(code)}`; // All else is hidden from this tenant.
+  if (summary === outcome) return "A node was found for it";
+  return inPlainWords(summary).replace(OPENING, heading);
+}

@@ -1,0 +1,45 @@
+// The nodes of a maintenance, or of its dry run.
+
+import { el } from "../lib/dom.js";
+import { inPlainWords } from "../sentences/decisions.js";
+import { words } from "../sentences/phrases.js";
+import { badge, instanceLink, link, nodeLink, table, withCode } from "./widgets.js";
+
+// What a state means, for a node of which the service gives no reason.
+const STATES = {
+  waiting: "It waits for its turn",
+  draining: "Its guests are moving away",
+  ready: "It is empty, and waits for your work",
+  returning: "It waits for a new sample, and for its worker",
+};
+
+/** A reason of the service, with the name that an option has in the console. */
+export const reasonText = (text) =>
+  withCode(inPlainWords(text).replace("--stop-unmovable", "the option “Stop guests that cannot move”"));
+
+function status({ state, why, drain_id: drain }) {
+  return [
+    why ? reasonText(why) : STATES[state],
+    state === "draining" && drain && [" · ", link("Moves", `tasks/${drain}`)],
+  ];
+}
+
+/** `actions(member)` draws the buttons of a node. */
+export const memberTable = (members, actions) =>
+  table(members, (member) => member.node, {
+    Node: ({ node }) => nodeLink(node),
+    Wave: members.some(({ wave }) => wave) && (({ wave }) => wave),
+    State: ({ state }) => badge(words(state), state === "waiting" ? "" : undefined),
+    Why: members.some(({ state, why }) => why || STATES[state]) && status,
+    Action: actions && members.some(actions) && actions,
+  });
+
+export const unmovableGuests = (members) =>
+  members.flatMap(({ node, unmovable }) => unmovable.map((guest) => ({ ...guest, node })));
+
+export const guestTable = (guests) =>
+  table(guests, (guest) => guest.uuid, {
+    Instance: (guest) => [instanceLink(guest.uuid, guest.name), el("small", guest.namespace)],
+    Node: ({ node }) => nodeLink(node),
+    Why: ({ why, is_off: isOff }) => [reasonText(why), isOff && el("small", "It is off, so its node can go.")],
+  });

@@ -1,0 +1,90 @@
+// The audit log: who has changed what in the cluster.
+
+import { Problem, get } from "../lib/api.js";
+import { el } from "../lib/dom.js";
+import { TIME } from "../lib/types.js";
+import { eventDetails } from "../ui/events.js";
+import { filterBar, pagedList } from "../ui/list.js";
+import { instanceLink, link, namespaceLink, nodeLink, pageHeader, table, when } from "../ui/widgets.js";
+import { instanceNames } from "./gpus.js";
+
+const PAGE = 25;
+const READS_MAX = 5;
+const UUID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/;
+const CLUSTER_PAGES = new Map([
+  ["config", ["Settings", "settings"]],
+  ["images", ["Images", "images"]],
+]);
+
+function seconds(label, text) {
+  try {
+    return text && String(TIME.parse(text));
+  } catch ({ message }) {
+    throw new Problem(400, { detail: `${label}: ${message}` });
+  }
+}
+
+/** The log knows an instance only by its uuid. */
+async function objectId({ type, object }) {
+  if (type !== "instance" || !object || UUID.test(object)) return object;
+  return (await get(`/instances/${encodeURIComponent(object)}`)).uuid;
+}
+
+async function load(cursor, query) {
+  const search = {
+    by: query.by,
+    object_type: query.type,
+    object_id: await objectId(query),
+    message: query.message,
+    level: query.level,
+    since_seconds: seconds("Newer than", query.since),
+    until_seconds: seconds("Older than", query.until),
+    acts: String(!query.events),
+    newest_first: String(!query.order),
+  };
+  // The API examines a limited number of events for each page, so a rare one takes several.
+  const events = [];
+  let next = cursor;
+  for (let read = 0; read < READS_MAX; read++) {
+    const page = await get("/admin/events", { ...search, limit: PAGE - events.length, cursor: next });
+    events.push(...page.items);
+    next = page.next_cursor;
+    if (!next || events.length === PAGE) break;
+  }
+  const names = await instanceNames(events.map((event) => event.object_type === "instance" && event.object_id));
+  return { items: events.map((event) => ({ ...event, name: names.get(event.object_id) })), next_cursor: next };
+}
+
+function subject({ object_type: type, object_id: id, name }) {
+  if (type === "cluster") return CLUSTER_PAGES.has(id) ? link(...CLUSTER_PAGES.get(id)) : "Cluster";
+  const links = {
+    instance: () => instanceLink(id, name),
+    node: () => nodeLink(id),
+    namespace: () => namespaceLink(id),
+  };
+  return [el("span.soft", `${type} `), links[type]?.() ?? id.slice(0, 8)];
+}
+
+const auditTable = (events) =>
+  table(events, (event) => event.id, {
+    Event: (event) => eventDetails(event),
+    Object: subject,
+    By: ({ by }) => (by ? link(by, "audit", { by }) : el("span.soft", "fleet")),
+    When: ({ at }) => when(at),
+  });
+
+export const auditView = () => [
+  pageHeader("Audit log"),
+  filterBar(
+    { name: "by", label: "By", placeholder: "system/ann, or shop/" },
+    { name: "type", label: "Type of object", choices: ["instance", "node", "namespace", "claim", "cluster"] },
+    { name: "object", label: "Object", placeholder: "name or uuid" },
+    { name: "message", label: "Stored message", placeholder: "key created, or node *" },
+    { name: "level", label: "Level", choices: ["info", "warning", "error"] },
+    { name: "since", label: "Newer than", placeholder: "12h" },
+    { name: "until", label: "Older than", placeholder: "7d" },
+    { name: "events", label: "Events", unset: "with an author", choices: ["all"] },
+    { name: "order", label: "First", unset: "newest", choices: ["oldest"] },
+  ),
+  el("div.audit", pagedList({ seconds: 10, load, draw: auditTable, none: "No events found." })),
+];
