@@ -5,8 +5,8 @@ import { el } from "../lib/dom.js";
 import { counted } from "../lib/format.js";
 import { FLAG, NAMES, PAIRS } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
-import { guestTable, memberTable, unmovableGuests } from "../ui/waves.js";
-import { button, notice, table } from "../ui/widgets.js";
+import { OPTIONS, guestTable, memberTable, unmovableGuests } from "../ui/waves.js";
+import { button, facts, notice } from "../ui/widgets.js";
 
 const PREVIEW_ROWS = 20;
 export const READY_NODES_STAY =
@@ -18,11 +18,12 @@ function folded(title, rows, draw) {
   return rows.length > 0 && [el("h3", title), draw(rows.slice(0, PREVIEW_ROWS)), more];
 }
 
-const waveTable = (waves) =>
-  table(waves, ([number]) => number, {
-    Wave: ([number]) => `Wave ${number}`,
-    Nodes: ([, members]) => members.map(({ node }) => node).join(", "),
-  });
+const waveList = (waves) =>
+  facts(
+    Object.fromEntries(
+      waves.map(([number, members]) => [`Wave ${number}`, members.map(({ node }) => node).join(", ")]),
+    ),
+  );
 
 function planPreview({ nodes, expected_moves: moves, stop_unmovable: stopsGuests }) {
   const { planned = [], others = [] } = Object.groupBy(nodes, ({ wave }) => (wave ? "planned" : "others"));
@@ -35,7 +36,7 @@ function planPreview({ nodes, expected_moves: moves, stop_unmovable: stopsGuests
   return [
     notice(others.length ? "warn" : "good", el("b", verdict), effort, " Each wave is planned again when it begins."),
     stopped.length > 0 && notice("warn", `${counted(stopped.length, "guest")} will be stopped, and started again.`),
-    folded("Waves", waves, waveTable),
+    folded("Waves", waves, waveList),
     folded("Nodes that cannot go", others, (members) => memberTable(members)),
     folded("Guests that cannot move", guests, guestTable),
   ];
@@ -52,13 +53,13 @@ export function startButton() {
       { name: "labels", label: "Only nodes with labels", type: PAIRS, hint: "One key=value per line." },
       {
         name: "ignore_pins",
-        label: "Move pinned instances too",
+        label: OPTIONS["--ignore-pins"],
         type: FLAG,
         hint: "Each pin then names the new node.",
       },
       {
         name: "stop_unmovable",
-        label: "Stop guests that cannot move",
+        label: OPTIONS["--stop-unmovable"],
         type: FLAG,
         hint: "They start again when their node is back. Otherwise their node is left out.",
       },

@@ -4,19 +4,21 @@ import { session } from "../lib/api.js";
 import { amount, heading, resourceStyle } from "../lib/format.js";
 import { resourceName, words } from "./phrases.js";
 
+/** For each code, a badge, and a sentence for a tenant from whom all but the code is hidden. */
 const REFUSALS = new Map([
-  ["affinity_unsatisfiable", "rules not met"],
-  ["affinity_unsatisfied", "rules not met"],
-  ["claim_exceeded", "over the claim"],
-  ["labels_unmatched", "no such labels"],
-  ["no_gpu_nodes", "no GPU node"],
-  ["no_schedulable_nodes", "no open node"],
-  ["out_of_capacity", "no room"],
-  ["pin_ineligible", "node unsuitable"],
-  ["placement_busy", "scheduler busy"],
+  ["affinity_unsatisfiable", ["rules not met", "no node has the neighbours that it requires"]],
+  ["affinity_unsatisfied", ["rules not met", "no node satisfies its rules"]],
+  ["claim_exceeded", ["over the claim", "the namespace's claim has no room"]],
+  ["labels_unmatched", ["no such labels", "no node has the requested labels"]],
+  ["no_gpu_nodes", ["no GPU node", "no node offers such GPUs"]],
+  ["no_schedulable_nodes", ["no open node", "no node takes new instances"]],
+  ["out_of_capacity", ["no room", "no node has room for it"]],
+  ["pin_ineligible", ["node unsuitable", "the requested node cannot take it"]],
+  ["placement_busy", ["scheduler busy", "no node was chosen in time, because of other placements"]],
 ]);
 
-export const refusalWords = (code) => REFUSALS.get(code) ?? words(code);
+export const refusalWords = (code) => REFUSALS.get(code)?.[0] ?? words(code);
+export const isBareCode = (text) => REFUSALS.has(text);
 
 const stageNamed = (name) => session?.stages?.find((stage) => stage.name === name);
 
@@ -45,6 +47,7 @@ function overLimit(_clause, name, limit, used, requested) {
 
 /** Replace the names of stages, reasons and counters in a text of the service. All else stays as it is. */
 export function inPlainWords(text) {
+  if (isBareCode(text)) return REFUSALS.get(text)[1];
   return text
     .replace(/^[a-z_]+; /, "") // the code that leads a tenant's summary
     .replace(/\b0 of (\d+) nodes fit: ([^;]*)/g, noneFits)
@@ -53,6 +56,7 @@ export function inPlainWords(text) {
     .replace(/ is not eligible: \w+ \((.*?)\)(?:, at stage \w+)?(?=;|$)/, " cannot take it: $1")
     .replace(/(?<=^node \S+) fails \w+: /, " cannot take it: ")
     .replace(/([\w/:.-]+) \(limit (\d+), used (\d+), requested (\d+)\)/g, overLimit)
+    .replace(/^gpu workloads require a registered gpu node: /, "")
     .replace("the cluster's unclaimed side", "the capacity outside the claims")
     .replace(/^(unknown_\w+) on /, (clause, reason) => {
       const stage = session?.stages?.find(({ reasons }) => reason in reasons);
@@ -64,8 +68,7 @@ export function inPlainWords(text) {
 const OPENING = /^(?:the|no|none|node|a|placement) (?!is |has )/;
 
 /** The summary of a decision, or of its dry run. */
-export function decisionSentence({ summary, code, outcome }) {
-  if (summary === code) return `It was refused: ${refusalWords(code)}`; // All else is hidden from this tenant.
+export function decisionSentence({ summary, outcome }) {
   if (summary === outcome) return "A node was found for it";
   return inPlainWords(summary).replace(OPENING, heading);
 }

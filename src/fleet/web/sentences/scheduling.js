@@ -1,11 +1,17 @@
 // The events of placements: their results, and the steps of a decision.
 
 import { counted, duration } from "../lib/format.js";
-import { inPlainWords, reasonWords, stageWords } from "./decisions.js";
+import { inPlainWords, isBareCode, reasonWords, stageWords } from "./decisions.js";
 import { abridge, because, from, lacking, named, on, phrase, sizeOf, words } from "./phrases.js";
 
-const summary = phrase(": ", inPlainWords);
+// A bare code would repeat the sentence that it follows.
+const summary = (text) => (isBareCode(text) ? "" : phrase(": ", inPlainWords)(text));
 const withSize = phrase(" with ");
+const PURPOSES = new Map([
+  ["resize", " for the resize"],
+  ["migrate", " for the migration"],
+  ["evacuate", " for the evacuation"],
+]);
 const lacks = phrase(": not enough ");
 
 /** A list of nodes may be cut short or hidden, and then has a total. */
@@ -94,7 +100,8 @@ export const SCHEDULING = {
     `All nodes that fit are busy; ${node ? `${node} was chosen anyway` : "they were tried anyway"}`,
   "schedule failed, every candidate refused by capacity guard": ({ message }) =>
     `The request was refused at the final check for room${summary(message)}`,
-  "schedule failed, insufficient resources": ({ message }) => `No node had room${summary(message)}`,
+  "schedule failed, insufficient resources": ({ message, reason }) =>
+    `No node had room${PURPOSES.get(reason) ?? ""}${summary(message)}`,
   "schedule failed, affinity unsatisfiable": ({ message }) => `No node had the required neighbours${summary(message)}`,
   "schedule failed, affinity unsatisfied": ({ message }) => `No node satisfied the rules${summary(message)}`,
   "schedule failed, node not found": ({ message }) => `The requested node was not found${summary(message)}`,

@@ -13,9 +13,15 @@ const STATES = {
   returning: "It waits for a new sample, and for its worker",
 };
 
-/** A reason of the service, with the name that an option has in the console. */
+/** The labels that the options of `fleet maintenance start` have in the console. */
+export const OPTIONS = {
+  "--ignore-pins": "Move pinned instances too",
+  "--stop-unmovable": "Stop guests that cannot move",
+};
+const FLAGS = new RegExp(Object.keys(OPTIONS).join("|"), "g");
+
 export const reasonText = (text) =>
-  withCode(inPlainWords(text).replace("--stop-unmovable", "the option “Stop guests that cannot move”"));
+  withCode(inPlainWords(text).replace(FLAGS, (flag) => `the option “${OPTIONS[flag]}”`));
 
 function status({ state, why, drain_id: drain }) {
   return [

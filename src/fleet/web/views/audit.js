@@ -5,7 +5,7 @@ import { el } from "../lib/dom.js";
 import { TIME } from "../lib/types.js";
 import { eventDetails } from "../ui/events.js";
 import { filterBar, pagedList } from "../ui/list.js";
-import { instanceLink, link, namespaceLink, nodeLink, pageHeader, table, when } from "../ui/widgets.js";
+import { instanceLink, link, namespaceLink, nodeLink, pageHeader, table } from "../ui/widgets.js";
 import { instanceNames } from "./gpus.js";
 
 const PAGE = 25;
@@ -70,21 +70,22 @@ const auditTable = (events) =>
     Event: (event) => eventDetails(event),
     Object: subject,
     By: ({ by }) => (by ? link(by, "audit", { by }) : el("span.soft", "fleet")),
-    When: ({ at }) => when(at),
+    When: ({ at }) => el("time", { datetime: at }, new Date(at).toLocaleString()),
   });
 
-export const auditView = () => [
-  pageHeader("Audit log"),
-  filterBar(
-    { name: "by", label: "By", placeholder: "system/ann, or shop/" },
-    { name: "type", label: "Type of object", choices: ["instance", "node", "namespace", "claim", "cluster"] },
-    { name: "object", label: "Object", placeholder: "name or uuid" },
-    { name: "message", label: "Stored message", placeholder: "key created, or node *" },
-    { name: "level", label: "Level", choices: ["info", "warning", "error"] },
-    { name: "since", label: "Newer than", placeholder: "12h" },
-    { name: "until", label: "Older than", placeholder: "7d" },
-    { name: "events", label: "Events", unset: "with an author", choices: ["all"] },
-    { name: "order", label: "First", unset: "newest", choices: ["oldest"] },
-  ),
-  el("div.audit", pagedList({ seconds: 10, load, draw: auditTable, none: "No events found." })),
+const FILTERS = [
+  { name: "by", label: "By", placeholder: "system/ann" },
+  { name: "type", label: "Type of object", choices: ["instance", "node", "namespace", "claim", "cluster"] },
+  { name: "object", label: "Object", placeholder: "name or uuid" },
+  { name: "message", label: "Stored message", placeholder: "node *" },
+  { name: "level", label: "Level", choices: ["info", "warning", "error"] },
+  { name: "since", label: "Newer than", placeholder: "12h" },
+  { name: "until", label: "Older than", placeholder: "7d" },
+  { name: "events", label: "Events", unset: "with an author", choices: ["all"] },
+  { name: "order", label: "First", unset: "newest", choices: ["oldest"] },
 ];
+
+export function auditView() {
+  const list = pagedList({ seconds: 10, load, draw: auditTable, none: "No events found." });
+  return [pageHeader("Audit log"), el("div.audit", filterBar(...FILTERS), list)];
+}

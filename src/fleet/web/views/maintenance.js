@@ -36,10 +36,11 @@ function summary(maintenance) {
   const finished = nodes.filter((member) => member.state === "finished").length;
   const taken = nodes.filter((member) => !["left_out", "skipped"].includes(member.state)).length;
   const others = taken < nodes.length ? `; ${nodes.length - taken} more left out or skipped` : "";
+  const isUnderWay = state === "running" && nodes.some((member) => IN_WAVE.includes(member.state));
   const tone = { failed: "bad", done: "good" }[state] ?? "warn";
   return el(
     "div.card.stack",
-    reason && notice(tone, reasonText(sentence(reason))),
+    reason && !isUnderWay && notice(tone, reasonText(sentence(reason))),
     state === "running" &&
       el(
         "div",
