@@ -147,7 +147,7 @@ def test_maintenance_is_planned_started_and_cancelled(served: Served, admin: As,
     page.fill("Only nodes with labels", f"only={node}")
     page.sees("1 of 1 node can be emptied, in 1 wave with 0 moves")
     page.activate("Start")
-    page.sees("It waits for its turn")
+    page.sees("it waits for its turn")
     assert page.texts("[data-label=Node]") == [node]
     page.visit(f"tasks/{admin.get('/maintenance').json()['id']}")
     page.sees("Its drains have the moves")
@@ -541,7 +541,7 @@ def test_every_event_is_a_sentence_although_its_fields_are_hidden(served: Served
         ("disks repaired", {"disks": 3}),
     ) == [
         "All nodes that fit are busy; host-a was chosen anyway",
-        "Ruled out: 1 node (hv1), because an operator cordoned the node",
+        "Ruled out: hv1, because an operator cordoned the node",
         "Ruled out: 2 nodes, because an operator cordoned the node",
         "a message of a later release",
         "disks repaired",

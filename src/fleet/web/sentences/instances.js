@@ -124,7 +124,8 @@ export const INSTANCES = {
   "instance resized live": ({ target }) => `The running guest was resized${to(sizeOf(target))}`,
   "instance resized for its next start": ({ target }) =>
     `The instance was resized${to(sizeOf(target))}, from its next start`,
-  "pending resize ended": (payload) => `The pending resize has ended${phrase(" at ")(sizeOf(payload))}`,
+  "pending resize ended": (payload) =>
+    `The resize is no longer pending${phrase(", and the instance has ")(sizeOf(payload))}`,
   "guest took memory back": ({ memory_mb: mib }) =>
     `The guest took memory back${phrase(", and now counts with ", memory)(mib)}`,
 

@@ -17,9 +17,10 @@ const lacks = phrase(": not enough ");
 /** A list of nodes may be cut short or hidden, and then has a total. */
 const countOf = (payload, list) => payload[`${list}_total`] ?? Object.keys(payload[list] ?? {}).length;
 
-/** Such as "2 nodes (a, b)". */
+/** Such as "2 nodes (a, b)", or the name of the only one. */
 function nodes(payload, list = "candidates") {
   const names = abridge(payload[list] ?? [], countOf(payload, list));
+  if (names && countOf(payload, list) === 1) return names;
   return counted(countOf(payload, list), "node") + phrase(" (", String, ")")(names);
 }
 
@@ -79,7 +80,7 @@ export const SCHEDULING = {
   "schedule at stage <stage>": atStage,
   "schedule has no candidates at stage <stage>, aborting": () => "No node was left",
   "schedule have highest affinity": (payload) =>
-    `${nodes(payload)} had the preferred neighbours most${phrase(", with a score of ")(payload.highest_affinity)}`,
+    `${nodes(payload)} had the highest affinity${phrase(", with a score of ")(payload.highest_affinity)}`,
   "schedule keeping affinity despite transient load": () =>
     "The nodes with the preferred neighbours are busy just now, but were kept",
   "schedule have lowest cpu load": (payload) => `${nodes(payload)} had the lowest load`,

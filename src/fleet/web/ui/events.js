@@ -60,7 +60,7 @@ export function eventDetails(event, { before, after } = {}) {
 
 function eventRow(event) {
   const { by } = event.payload;
-  const line = { before: el("small", when(event.at)), after: by && el("span.soft", ` by ${by}`) };
+  const line = { before: el("small", when(event.at)), after: by && el("span.soft", ` · by ${by}`) };
   return el("li", { key: event.id }, eventDetails(event, line));
 }
 

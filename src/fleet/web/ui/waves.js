@@ -7,10 +7,10 @@ import { badge, instanceLink, link, nodeLink, table, withCode } from "./widgets.
 
 // What a state means, for a node of which the service gives no reason.
 const STATES = {
-  waiting: "It waits for its turn",
-  draining: "Its guests are moving away",
-  ready: "It is empty, and waits for your work",
-  returning: "It waits for a new sample, and for its worker",
+  waiting: "it waits for its turn",
+  draining: "its guests are moving away",
+  ready: "it is empty, and waits for your work",
+  returning: "it waits for a new sample, and for its worker",
 };
 
 /** The labels that the options of `fleet maintenance start` have in the console. */
@@ -34,7 +34,7 @@ function status({ state, why, drain_id: drain }) {
 export const memberTable = (members, actions) =>
   table(members, (member) => member.node, {
     Node: ({ node }) => nodeLink(node),
-    Wave: members.some(({ wave }) => wave) && (({ wave }) => wave),
+    Wave: members.some(({ state, wave }) => wave && !STATES[state]) && (({ wave }) => wave),
     State: ({ state }) => badge(words(state), state === "waiting" ? "" : undefined),
     Why: members.some(({ state, why }) => why || STATES[state]) && status,
     Action: actions && members.some(actions) && actions,
