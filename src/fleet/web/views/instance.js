@@ -7,6 +7,7 @@ import { el } from "../lib/dom.js";
 import { cpuList, duration, pairTexts, sentence, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { TIME } from "../lib/types.js";
+import { inPlainWords } from "../sentences/decisions.js";
 import { placementCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
 import { instanceLoad } from "../ui/load.js";
@@ -102,7 +103,7 @@ export const instanceView = (id) =>
           "It waits for capacity and gives up ",
           when(waiting.deadline_at),
           ". ",
-          sentence(waiting.reason),
+          sentence(inPlainWords(waiting.reason)),
         ),
       el(
         "div.columns",
