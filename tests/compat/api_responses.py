@@ -24,6 +24,7 @@ NOT_STORED = {
     "/images/files/{sha256}",
     "/instances/{uuid}/console",
     "/instances/{uuid}/load",
+    "/nodes/{name}/load-history",
     "/snapshots/{snapshot}/disk",
 }
 LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}

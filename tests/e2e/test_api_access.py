@@ -125,6 +125,7 @@ ADMIN_VERBS = (
     ("DELETE", "/nodes/absent"),
     ("GET", "/nodes/access/events"),
     ("GET", "/nodes/access/load"),
+    ("GET", "/nodes/access/load-history"),
     ("GET", "/admin/load"),
     ("GET", "/placements/recovery"),
     ("GET", "/placements/survival"),

@@ -144,8 +144,8 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: Site, names
             is_read = method in {"GET", "HEAD"} and not WITHHELD.search(route.path)
             assert SECRET not in answer.text, name
             assert ENCODED not in answer.text, name
-            if route.path == "/instances/{uuid}/load":  # it asks a worker, and this site has none
-                assert answer.status_code in {404, 409, 503}, name
+            if route.path in {"/instances/{uuid}/load", "/nodes/{name}/load-history"} and name in permitted:
+                assert answer.status_code in {404, 409, 503}, name  # they ask a worker, and this site has none
                 continue
             assert answer.status_code < 500, name
             if "/calls/" in path:

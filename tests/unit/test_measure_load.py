@@ -1,6 +1,7 @@
 """Rates from counters, their history, and the attribution of OOM kills."""
 
 import os
+import time
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -15,7 +16,7 @@ from fleet.measure.sample import NodeSample
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import nodes_from
 from fleet.model.domain import Domain, DomainState, StopCause
-from fleet.model.load import GuestCounters, GuestLoad, NodeLoad
+from fleet.model.load import GuestCounters, GuestLoad, NodeLoad, NodeUse
 
 UUID = "00000000-0000-4000-8000-000000000001"
 WEB = Domain(uuid=UUID, name="web", state=DomainState.RUNNING, vcpus=2, memory_mb=64, disk_gb=1, owned=True)
@@ -94,6 +95,21 @@ def test_history_is_bounded_without_gaps_and_leaves_with_its_guest(tmp_path):
 
     restarted.record(NodeSample(0, {}))
     assert restarted.of_guest(UUID) == {"minutes": [], "ten_minutes": []}
+
+
+def test_worker_answers_with_the_history_of_its_node(tmp_path):
+    clock = Mock()
+    history = LoadHistory(str(tmp_path), "n1", clock)
+    metrics = {"cpu_busy": 1.25, "pressure_io": 0.125, "memory_max": 4096, "memory_available": 1024}
+    now = time.time()
+    for age_seconds in (120, 60):
+        clock.return_value = now - age_seconds
+        history.record(NodeSample(0, metrics))
+
+    answer = answer_question(Mock(), "n1", {"node_load": True, "node": "n1"}, blobs_path=str(tmp_path))
+
+    (point,) = answer["minutes"]
+    assert NodeUse(*point[1:]) == NodeUse(cpu_busy=1.25, pressure_io=0.125, memory_mb=4096, memory_used_mb=3072)
 
 
 def test_worker_answers_for_a_guest_without_history(tmp_path):

@@ -1,4 +1,4 @@
-"""Answers the control plane's questions: a guest's console, load and UEFI variables, and the node's domains."""
+"""Answers the control plane's questions: a guest's console, load and UEFI variables; the node's load and domains."""
 
 import json
 from base64 import b64encode
@@ -30,7 +30,7 @@ def answer_question(
         return {}
     if "attach" in question and consoles is not None:
         return consoles.attach(question)
-    if "load" in question and blobs_path is not None:
+    if ("load" in question or "node_load" in question) and blobs_path is not None:
         return _load(blobs_path, question)
     try:
         if "console" in question:
@@ -43,11 +43,12 @@ def answer_question(
 
 
 def _load(blobs_path: str, question: Message) -> Message:
-    # Both become parts of a path.
-    node = MACHINE_KEYS["NODE_NAME"].parse(question["node"])
-    uuid = str(UUID(question["load"]))
+    # The name and the uuid are parsed, because both become parts of a path.
+    history = LoadHistory(blobs_path, MACHINE_KEYS["NODE_NAME"].parse(question["node"]))
     try:
-        return LoadHistory(blobs_path, node).of_guest(uuid)
+        if "node_load" in question:
+            return history.of_node()
+        return history.of_guest(str(UUID(question["load"])))
     except OSError as error:
         return {"error": f"the node cannot read the history of the load: {error.strerror}", "transient": True}
 

@@ -212,7 +212,8 @@ class SimulatedNodes:
 
     def measure(self, name: str) -> NodeSample:
         sample = self._fleet.sample(name)
-        if self._blobs_path and sample.guest_loads and len(self._histories) < SIMULATED_HISTORIES_MAX:
+        deserves_history = bool(sample.guest_loads) or len(self._fleet.nodes) <= SIMULATED_HISTORIES_MAX
+        if self._blobs_path and deserves_history and len(self._histories) < SIMULATED_HISTORIES_MAX:
             self._histories.setdefault(name, LoadHistory(self._blobs_path, name))
         if name in self._histories:
             with sample.collector("load_history"):

@@ -24,6 +24,7 @@ from fleet.api.quotas import AttachedConsoles, ConsoleThreads, ExplainQuota
 from fleet.api.routers import (
     admin,
     attach,
+    attention,
     backtests,
     claims,
     data_disks,
@@ -84,6 +85,7 @@ _ROUTERS: Final = (
     guest_load,
     load,
     rules,
+    attention,
     loss_report,
     tasks,
     fencings,

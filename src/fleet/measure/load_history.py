@@ -16,10 +16,10 @@ from typing import Final
 
 from fleet.measure.load_meter import WINDOW_SECONDS_MAX
 from fleet.measure.sample import NodeSample
-from fleet.model.load import CPU_DIGITS, GuestLoad, NodeLoad
+from fleet.model.load import CPU_DIGITS, GUEST_FRACTIONS, NODE_FRACTIONS, GuestLoad, NodeUse
 
 FOLDER: Final = "load-history"  # in BLOBS_PATH; records with other figures need another name
-NODE_FILE: Final = "node"  # the others are named by uuid
+NODE_FILE: Final = "node-use"  # the others are named by uuid
 MINUTE: Final = 60
 TEN_MINUTES: Final = 600
 HOUR: Final = 3600
@@ -46,24 +46,31 @@ class LoadHistory:
                 if file.name not in kept:
                     file.unlink()
         for minute in range(round(since / MINUTE), round(now / MINUTE)):
-            _write(self._folder / NODE_FILE, minute * MINUTE, NodeLoad.of(sample.metrics))
+            _write(self._folder / NODE_FILE, minute * MINUTE, NodeUse.of(sample.metrics))
             for uuid, load in sample.guest_loads.items():
                 _write(self._folder / uuid, minute * MINUTE, load)
 
     def of_guest(self, uuid: str) -> dict[str, list[Figures]]:
         """Each point is the start of its period, followed by a `GuestLoad`. Periods without a record are left out."""
+        return self._read(uuid, len(GuestLoad._fields), GUEST_FRACTIONS)
+
+    def of_node(self) -> dict[str, list[Figures]]:
+        """Like `of_guest`, with a `NodeUse`."""
+        return self._read(NODE_FILE, len(NodeUse._fields), NODE_FRACTIONS)
+
+    def _read(self, name: str, figures: int, fractions: int) -> dict[str, list[Figures]]:
         try:
-            content = (self._folder / uuid).read_bytes()
+            content = (self._folder / name).read_bytes()
         except FileNotFoundError:
             content = b""
-        layout = _layout(len(GuestLoad._fields))
+        layout = _layout(figures)
         whole_bytes = len(content) - len(content) % layout.size  # a full disk can cut the last record
         now = self._clock()
         records = [record for record in layout.iter_unpack(content[:whole_bytes]) if now - DAY < record[0] <= now]
         last_hour = [record for record in records if record[0] > now - HOUR - MINUTE]
         return {
-            "minutes": _means(last_hour, MINUTE)[-HOUR // MINUTE :],
-            "ten_minutes": _means(records, TEN_MINUTES)[-DAY // TEN_MINUTES :],
+            "minutes": _means(last_hour, MINUTE, fractions)[-HOUR // MINUTE :],
+            "ten_minutes": _means(records, TEN_MINUTES, fractions)[-DAY // TEN_MINUTES :],
         }
 
 
@@ -80,14 +87,15 @@ def _write(file: Path, start: int, figures: Figures) -> None:
         os.close(descriptor)
 
 
-def _means(records: Sequence[Sequence[float]], seconds: int) -> list[Figures]:
+def _means(records: Sequence[Sequence[float]], seconds: int, fractions: int) -> list[Figures]:
     periods = defaultdict(list)
     for start, *figures in records:
         periods[start - start % seconds].append(figures)
     points: list[Figures] = []
     for start, rows in sorted(periods.items()):
-        cpu_use, cpu_wait, *amounts = zip(*rows, strict=True)
-        points.append([start, _mean(cpu_use, CPU_DIGITS), _mean(cpu_wait, CPU_DIGITS), *map(_mean, amounts)])
+        columns = list(zip(*rows, strict=True))
+        first = [_mean(column, CPU_DIGITS) for column in columns[:fractions]]
+        points.append([start, *first, *map(_mean, columns[fractions:])])
     return points
 
 

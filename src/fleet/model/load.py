@@ -6,9 +6,12 @@ Rates are means over about a minute. CPU figures count threads: 1.5 is one and a
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Self
 
-from fleet.model.figures import real_or_none
+from fleet.model.figures import real_or_none, whole_or_none
 
 CPU_DIGITS: Final = 3
+# So many of the first figures of a `GuestLoad` and of a `NodeUse` are fractions. The others are whole numbers.
+GUEST_FRACTIONS: Final = 2
+NODE_FRACTIONS: Final = 7
 
 
 class GuestCounters(NamedTuple):
@@ -55,3 +58,33 @@ class NodeLoad(NamedTuple):
 
     def as_metrics(self) -> dict[str, float]:
         return {name: figure for name, figure in self._asdict().items() if figure is not None}
+
+
+class NodeUse(NamedTuple):
+    """What a node's history keeps of a sample. It is sent as a JSON array, so new figures go to the end."""
+
+    cpu_capacity: float | None = None
+    cpu_busy: float | None = None
+    guests_cpu_use: float | None = None
+    guests_cpu_wait: float | None = None
+    pressure_cpu: float | None = None
+    pressure_memory: float | None = None
+    pressure_io: float | None = None
+    swap_in_bytes_per_second: float | None = None
+    memory_mb: int | None = None
+    memory_used_mb: int | None = None
+
+    @classmethod
+    def of(cls, metrics: Mapping[str, Any]) -> Self:
+        figures = NodeLoad.of(metrics)._asdict()
+        del figures["oom_kills"]  # a count, of which a mean says nothing
+        total_mb = whole_or_none(metrics.get("memory_max")) or None
+        available_mb = whole_or_none(metrics.get("memory_available"))
+        used_mb = None if total_mb is None or available_mb is None else max(0, total_mb - available_mb)
+        return cls(**figures, memory_mb=total_mb, memory_used_mb=used_mb)
+
+
+def reported_figures(reported: list[Any], fractions: int) -> list[Any]:
+    """Read an array that a node has sent. What is not a plausible number is unknown."""
+    first = [None if whole_or_none(figure) is None else figure for figure in reported[:fractions]]
+    return [*first, *map(whole_or_none, reported[fractions:])]

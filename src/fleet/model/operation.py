@@ -57,6 +57,11 @@ class StoredOperation:
         return self.kind in {OperationKind.RESIZE, OperationKind.MIGRATE} and "size" in self.params
 
     @property
+    def requested_kind(self) -> OperationKind:
+        """A resize that moves its guest is stored as a migration."""
+        return OperationKind.RESIZE if self.resizes else self.kind
+
+    @property
     def refits(self) -> bool:
         """Whether it is a resize that changes cores, huge pages or devices."""
         return "hardware_options" in self.params

@@ -2,12 +2,14 @@
 
 from dataclasses import replace
 from decimal import Decimal
+from unittest.mock import Mock
 
 from fleet.cli.commands.top import _row
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import loads, samples
 from fleet.ledger.records import namespaces
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.errors import WorkerSilent
 from fleet.model.load import GuestLoad
 from fleet.model.sample import SampleIn
 from fleet.services.access.authentication import Caller
@@ -104,3 +106,17 @@ def test_history_from_a_new_an_old_and_a_broken_worker(db):
         assert (point["at"][:16], point["cpu_use"], point["cpu_wait"]) == ("1970-01-01T00:01", 0.5, None)
         assert "upgrade the node" in client.get(path).json()["detail"]
         assert client.get(path).status_code == 503
+
+
+def test_history_of_a_node_from_a_new_an_old_and_a_missing_one(db):
+    answers = [{"minutes": [[60, 4, 0.5, "much"]], "ten_minutes": []}, {"domains": []}, WorkerSilent("no answer")]
+    ctx = replace(two_nodes(db), ask=Mock(side_effect=answers))
+    with client_for(ctx) as client:
+        assert client.get("/nodes/n3/load-history").status_code == 404
+        history = client.get("/nodes/n1/load-history").json()
+        (point,) = history["minutes"]
+        assert (point["cpu_capacity"], point["cpu_busy"], point["guests_cpu_use"]) == (4, 0.5, None)
+        assert history["sample_age_seconds"] >= 60
+        assert "upgrade the node" in client.get("/nodes/n1/load-history").json()["detail"]
+        db.unit(Sql("UPDATE nodes SET state = 'missing'").run)
+        assert "the node is missing" in client.get("/nodes/n1/load-history").json()["detail"]

@@ -19,7 +19,7 @@ from fleet.ledger.nodes import loads, node_registry
 from fleet.model.errors import Forbidden
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
-from fleet.services.monitoring import guest_load
+from fleet.services.monitoring import guest_load, load_history
 
 router = make_router("instances", "")
 TOP_MAX: Final = 200
@@ -42,6 +42,7 @@ class GuestPointAnswer(GuestFigures):
 class GuestHistoryAnswer(ResponseModel):
     minutes: list[GuestPointAnswer] = Field(description="the last hour, oldest first; gaps are left out")
     ten_minutes: list[GuestPointAnswer] = Field(description="the last day, likewise")
+    sample_age_seconds: float | None = Field(description="of the node's last sample; it takes one each minute")
 
 
 class TopGuestAnswer(GuestFigures):
@@ -65,8 +66,9 @@ async def instance_load(request: Request, ctx: ContextDep, caller: CallerDep, uu
     threads: ConsoleThreads = request.app.state.console_threads
     async with threads.lookups.hold(caller.namespace):
         view = await run_sync(visible_instance, ctx, caller, uuid)
-    history = await threads.run(caller.namespace, view.node, partial(guest_load.history, ctx, view))
-    return GuestHistoryAnswer(
+    history = await threads.run(caller.namespace, view.node, partial(load_history.of_guest, ctx, view))
+    return GuestHistoryAnswer.of(
+        history,
         minutes=[GuestPointAnswer.of(point.load, at=point.at_us) for point in history.minutes],
         ten_minutes=[GuestPointAnswer.of(point.load, at=point.at_us) for point in history.ten_minutes],
     )

@@ -1,20 +1,24 @@
 """The load history of nodes. Admin only."""
 
+from functools import partial
 from typing import Annotated, Final
 
-from fastapi import Query
+from anyio.to_thread import run_sync
+from fastapi import Query, Request
 from pydantic import Field
 
 from fleet.api.dependencies import AdminDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
+from fleet.api.quotas import ConsoleThreads
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
-from fleet.ledger.nodes import load_history
+from fleet.ledger.nodes import load_history, node_registry
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
+from fleet.services.monitoring.load_history import of_node
 
 router = make_router("nodes", "")
 NODES_MAX: Final = 200
@@ -35,6 +39,26 @@ class LoadAnswer(ResponseModel):
     points: list[PointAnswer] = Field(description="oldest first; a bucket without a sample is left out")
 
 
+class NodePointAnswer(ResponseModel):
+    at: Timestamp = Field(description="the start of the period")
+    cpu_capacity: float | None = Field(description="the threads for guests, without dedicated cores; null: unknown")
+    cpu_busy: float | None = Field(description="how many of them are in use, by guests or anything else")
+    guests_cpu_use: float | None = Field(description="in threads")
+    guests_cpu_wait: float | None = Field(description="in threads: the time that vCPUs wait for the host")
+    pressure_cpu: float | None = Field(description="the fraction of time in which some task stalled for a CPU")
+    pressure_memory: float | None
+    pressure_io: float | None
+    swap_in_bytes_per_second: int | None
+    memory_mb: int | None = Field(description="physical memory")
+    memory_used_mb: int | None
+
+
+class NodeHistoryAnswer(ResponseModel):
+    minutes: list[NodePointAnswer] = Field(description="the last hour, oldest first; gaps are left out")
+    ten_minutes: list[NodePointAnswer] = Field(description="the last day, likewise")
+    sample_age_seconds: float | None = Field(description="of the node's last sample; it takes one each minute")
+
+
 class LoadSearch(Paging):
     limit: int = Field(100, ge=1, le=NODES_MAX, description="maximum number of items")
     seconds: Seconds = KEPT_SECONDS
@@ -49,6 +73,22 @@ def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = 
     if not found:
         raise nodes.no_such(ctx.database, name)
     return LoadAnswer.of(found[0])
+
+
+@router.get("/nodes/{name}/load-history", operation_id="node_load_history", responses=errors(404, 409))
+@reads_only
+async def node_load_history(request: Request, ctx: ContextDep, caller: AdminDep, name: Name) -> NodeHistoryAnswer:
+    """Fetch a node's CPU use, memory and pressure over the last hour and day from the node itself."""
+    node = await run_sync(node_registry.get, ctx.database, name)
+    if node is None:
+        raise await run_sync(nodes.no_such, ctx.database, name)
+    threads: ConsoleThreads = request.app.state.console_threads
+    history = await threads.run(caller.namespace, node.name, partial(of_node, ctx, node))
+    return NodeHistoryAnswer.of(
+        history,
+        minutes=[NodePointAnswer.of(point.load, at=point.at_us) for point in history.minutes],
+        ten_minutes=[NodePointAnswer.of(point.load, at=point.at_us) for point in history.ten_minutes],
+    )
 
 
 @router.get("/admin/load", operation_id="cluster_load")

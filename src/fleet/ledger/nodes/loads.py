@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
+from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
 from fleet.model import pressure
 from fleet.model.cluster_config import ClusterConfig
-from fleet.model.figures import whole_or_none
-from fleet.model.load import GuestLoad, NodeLoad
+from fleet.model.load import GUEST_FRACTIONS, GuestLoad, NodeLoad, reported_figures
 from fleet.model.sample import SampleIn
 
 GUEST_LOADS_BYTES_MAX: Final = 512 * 1024  # enough for 4,000 guests
@@ -32,6 +32,10 @@ NODES = Sql(f"""
 """)
 _FLAGGED = " OR ".join(f"JSON_EXTRACT(metrics, '$.{flag}') IS NOT NULL" for flag in pressure.FLAGS.values())
 ANY_PRESSED = Sql(f"SELECT 1 FROM node_metrics WHERE sample_at > {{now}} - :age_us AND ({_FLAGGED}) LIMIT 1")
+PRESSED = Sql(f"""
+    SELECT n.name, m.metrics, COUNT(*) OVER () AS total FROM {_TABLES}
+    WHERE n.state NOT IN ('missing', 'deleted') AND ({_FLAGGED}) ORDER BY n.name LIMIT :limit
+""")
 ALL_IDS = Sql("SELECT node_id FROM node_metrics")
 NAMED_ID = Sql("SELECT id FROM nodes WHERE name = :node")
 NAMESPACE_IDS = Sql("SELECT DISTINCT node_id FROM instances WHERE namespace = :namespace AND state = 'running'")
@@ -46,6 +50,11 @@ class LoadedNode(NamedTuple):
     load: NodeLoad
     causes: tuple[str, ...]  # of its pressure
     sample_at_us: int
+
+
+class PressedNode(NamedTuple):
+    name: str
+    causes: tuple[str, ...]
 
 
 class LoadedGuest(NamedTuple):
@@ -99,12 +108,17 @@ def guest_load_of(reported: object) -> GuestLoad:
     """Read a node's array. What is not a plausible number is unknown, and figures of a later release are left out."""
     if not isinstance(reported, list):
         return GuestLoad()
-    threads: list[Any] = [None if whole_or_none(figure) is None else figure for figure in reported[:2]]
-    return GuestLoad(*threads, *map(whole_or_none, reported[2 : len(GuestLoad._fields)]))
+    return GuestLoad(*reported_figures(reported[: len(GuestLoad._fields)], GUEST_FRACTIONS))
 
 
 def any_under_pressure(db: Database, max_age_seconds: int) -> bool:
     return ANY_PRESSED.first(db, age_us=max_age_seconds * 1_000_000) is not None
+
+
+def pressed(db: Database, limit: int) -> Excerpt[PressedNode]:
+    """Return the nodes under pressure, by name. The last sample of a missing node does not count."""
+    rows = PRESSED.all(db, limit=limit)
+    return Excerpt.of(rows, lambda row: PressedNode(row["name"], pressure.causes_of(json.loads(row["metrics"]))))
 
 
 def of_nodes(db: Database, max_age_seconds: int, names: Collection[str] | None = None) -> dict[str, LoadedNode]:

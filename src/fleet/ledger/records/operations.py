@@ -377,6 +377,12 @@ def get(db: Database, uuid: str) -> OperationView | None:
     return next(iter(GET.load(OperationView, db, uuid=uuid)), None)
 
 
+def among(db: Database, uuids: Collection[str]) -> list[OperationView]:
+    """Return them newest first."""
+    unfiltered = dict.fromkeys(("namespace", "state", "instance", "node", "at"))
+    return LIST_AMONG.load(OperationView, db, **unfiltered, uuids=uuids, limit=len(uuids)) if uuids else []
+
+
 def unfinished(source: Source, instance_uuid: str) -> list[OperationView]:
     """Return the open operations of an instance in the order in which they run. Clean-ups are not among them."""
     return UNFINISHED.load(OperationView, source, instance_uuid=instance_uuid)

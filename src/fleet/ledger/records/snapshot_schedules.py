@@ -5,11 +5,14 @@ do not start together, and a late snapshot does not shift the following ones.
 """
 
 import hashlib
+from dataclasses import dataclass
+from functools import partial
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Source, Sql
+from fleet.ledger.db.excerpt import Excerpt
+from fleet.ledger.db.statements import Batch, Source, Sql, from_row
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
@@ -57,14 +60,30 @@ DUE = Sql(f"""
                     AND o.kind <> 'clean')
     ) waiting WHERE turn = 1 ORDER BY attempt_at LIMIT :limit
 """)
+_HAS_DISKS = "i.state IN ('running', 'stopped', 'lost')"
+_IS_LATE = f"s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}"
 OVERDUE = Sql(f"""
-    SELECT i.namespace, SUM(s.due_at < {{now}} - {OVERDUE_SECONDS * 1_000_000}) AS instances {_OF_INSTANCES}
-    WHERE i.state IN ('running', 'stopped', 'lost') GROUP BY i.namespace
+    SELECT i.namespace, SUM({_IS_LATE}) AS instances {_OF_INSTANCES} WHERE {_HAS_DISKS} GROUP BY i.namespace
+""")
+# DISTINCT makes MariaDB find the late schedules first. Otherwise it reads the wide row of each instance.
+MOST_OVERDUE = Sql(f"""
+    SELECT i.uuid, i.name, i.namespace, late.due_at, COUNT(*) OVER () AS total
+    FROM (SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s WHERE {_IS_LATE}) late
+        JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
+    WHERE {_HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
 """)
 ENDED = Sql(f"""
     SELECT s.instance_uuid FROM snapshot_schedules s LEFT JOIN instances i ON i.uuid = s.instance_uuid
     WHERE s.attempt_at <= {{now}} AND (i.uuid IS NULL OR i.state = 'deleted') LIMIT {ROWS_MAX}
 """)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LateInstance:
+    uuid: str
+    name: str
+    namespace: str
+    due_at_us: int
 
 
 def insert(target: Connection | Batch, uuid: str, every_seconds: int, keep: int) -> None:
@@ -120,6 +139,11 @@ def due(db: Database, limit: int) -> list[str]:
 def overdue(source: Source) -> dict[str, int]:
     """Count the instances whose snapshot is late, in each namespace that has a schedule."""
     return {row["namespace"]: int(row["instances"]) for row in OVERDUE.all(source)}
+
+
+def most_overdue(source: Source, namespace: str | None, limit: int) -> Excerpt[LateInstance]:
+    """Return the instances that `overdue` counts, those that have waited longest first. None: all namespaces."""
+    return Excerpt.of(MOST_OVERDUE.all(source, namespace=namespace, limit=limit), partial(from_row, LateInstance))
 
 
 def forget_ended(db: Database) -> None:

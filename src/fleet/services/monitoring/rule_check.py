@@ -1,6 +1,6 @@
 """Finds the enforced constraints of placed instances that do not hold now."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -48,14 +48,21 @@ def broken_constraints(db: Database, config: ClusterConfig, namespace: str | Non
 
 
 def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> None:
-    count = len(broken_constraints(db, config))
-    leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, {"count": count})
+    by_namespace = Counter(broken.namespace for broken in broken_constraints(db, config))
+    body = {"count": by_namespace.total(), "by_namespace": by_namespace}
+    leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
 
 
-def last_count(db: Database) -> int | None:
+def last_count(db: Database, namespace: str | None = None) -> int | None:
     """None: no reconciler has counted them."""
     stored = summaries.get(db, Subject.BROKEN_CONSTRAINTS)
-    return None if stored is None else int(stored.body["count"])
+    if stored is None:
+        return None
+    if namespace is None or stored.body["count"] == 0:
+        return int(stored.body["count"])
+    if "by_namespace" not in stored.body:  # compat(0.2.0): its reconciler stores only the sum
+        return None
+    return int(stored.body["by_namespace"].get(namespace, 0))
 
 
 def _in_namespace(

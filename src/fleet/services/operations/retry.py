@@ -18,8 +18,7 @@ def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int 
     """Restart an operation at its first attempt. `node_id` restricts the caller to the instances of that node."""
     if operation.state is not OperationState.FAILED:
         raise Conflict(f"only a failed operation can be tried again; this one is {operation.state}")
-    kind = OperationKind.RESIZE if operation.resizes else operation.kind
-    if problem := KINDS[kind].instead_of_retry:
+    if problem := KINDS[operation.requested_kind].instead_of_retry:
         raise Conflict(problem)
     old = {"state": str(operation.state), "attempts": operation.attempts, "error": operation.error}
     event = event_of(operation, "operation retried", by, old=old, new={"state": "pending", "attempts": 0})

@@ -1,0 +1,96 @@
+"""`/attention`."""
+
+from typing import Literal
+
+from pydantic import Field
+
+from fleet.api.dependencies import CallerDep, ContextDep
+from fleet.api.read_only import reads_only
+from fleet.api.routing import make_router
+from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.model.lifecycle import OperationKind
+from fleet.services.monitoring import attention
+
+router = make_router("instances", "/attention")
+
+
+class BrokenNodeAnswer(ResponseModel):
+    name: str
+    state: Literal["missing", "error"]
+    sample_at: Timestamp | None
+    instances: int = Field(description="those that hold capacity on it")
+
+
+class PressedNodeAnswer(ResponseModel):
+    name: str
+    causes: list[str] = Field(description="`cpu` or `memory`")
+
+
+class StrandedInstanceAnswer(ResponseModel):
+    uuid: str
+    name: str
+
+
+class FailureAnswer(ResponseModel):
+    uuid: str
+    kind: OperationKind
+    instance_uuid: str
+    instance_name: str | None = Field(description="null once its record is removed")
+    namespace: str
+    error: str | None
+    finished_at: Timestamp | None
+    instead_of_retry: str | None = Field(description="What to do, for people; null if the admin can retry it")
+
+
+class LateInstanceAnswer(ResponseModel):
+    uuid: str
+    name: str
+    namespace: str
+    due_at: Timestamp
+
+
+class BrokenNodes(ResponseModel):
+    items: list[BrokenNodeAnswer]
+    total: int
+
+
+class PressedNodes(ResponseModel):
+    items: list[PressedNodeAnswer]
+    total: int
+
+
+class StrandedInstances(ResponseModel):
+    items: list[StrandedInstanceAnswer]
+    total: int
+
+
+class Failures(ResponseModel):
+    items: list[FailureAnswer]
+    total: int
+
+
+class LateInstances(ResponseModel):
+    items: list[LateInstanceAnswer]
+    total: int
+
+
+class AttentionAnswer(ResponseModel):
+    broken_nodes: BrokenNodes = Field(description="Missing outside a maintenance, or in error; empty for a tenant")
+    pressed_nodes: PressedNodes = Field(description="Empty for a tenant")
+    instances_on_missing_nodes: StrandedInstances = Field(description="Empty for the admin, who sees the nodes")
+    failed_operations: Failures = Field(
+        description="Those of the last day, and older ones whose instance is still in error or being deleted. "
+        "One is left out once it is retried or requested again, or its instance is deleted."
+    )
+    broken_rules: int | None = Field(description="As the reconciler has last counted them; null: unknown")
+    overdue_snapshots: LateInstances
+    seconds_without_backup: float | None = Field(description="null unless a backup is overdue, and for a tenant")
+    is_reconciler_silent: bool = Field(description="No reconciler has worked in the last two minutes")
+    unknown: list[attention.Unknown] = Field(description="The subjects of which there may be more than is shown")
+
+
+@router.get("", operation_id="attention_show")
+@reads_only
+def show_attention(ctx: ContextDep, caller: CallerDep) -> AttentionAnswer:
+    """Show what needs attention: the first three cases of each subject, and their number. A tenant sees its own."""
+    return AttentionAnswer.of(attention.read(ctx.database, caller.scope))

@@ -1,0 +1,101 @@
+"""What needs attention now, for the admin or for one namespace. The conditions are those of the metrics and alerts."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from fleet.ledger.backup import history as backup_history
+from fleet.ledger.checks import troubles
+from fleet.ledger.checks.troubles import BrokenNode, NamedInstance
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.excerpt import Excerpt
+from fleet.ledger.nodes import loads
+from fleet.ledger.nodes.loads import PressedNode
+from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
+from fleet.ledger.records.snapshot_schedules import LateInstance
+from fleet.model.lifecycle import OperationKind
+from fleet.services.monitoring import rule_check
+from fleet.services.operations.kinds import KINDS
+
+SHOWN_MAX: Final = 3  # of each subject
+BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
+RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
+
+Unknown = Literal["missing_nodes", "failed_operations", "broken_rules"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Failure:
+    uuid: str
+    kind: OperationKind
+    instance_uuid: str
+    instance_name: str | None
+    namespace: str
+    error: str | None
+    finished_at: int | None
+    instead_of_retry: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Attention:
+    broken_nodes: Excerpt[BrokenNode]
+    pressed_nodes: Excerpt[PressedNode]
+    instances_on_missing_nodes: Excerpt[NamedInstance]
+    failed_operations: Excerpt[Failure]
+    broken_rules: int | None
+    overdue_snapshots: Excerpt[LateInstance]
+    seconds_without_backup: float | None
+    is_reconciler_silent: bool
+    unknown: Sequence[Unknown]
+
+
+def read(db: Database, namespace: str | None) -> Attention:
+    """The admin has no `namespace`. A tenant learns nothing about nodes but that its own instances lack theirs."""
+    is_admin = namespace is None
+    sums = summaries.get(db, summaries.Subject.NODES)
+    is_reconciler_silent = sums is None or sums.age_seconds > RECONCILER_SILENT_SECONDS
+    broken_rules = None if is_reconciler_silent else rule_check.last_count(db, namespace)
+    failures = troubles.failures(db, namespace, SHOWN_MAX)
+    unknown: list[Unknown] = []
+    if is_reconciler_silent:  # only the reconciler marks a node as missing
+        unknown.append("missing_nodes")
+    if not failures.is_complete:
+        unknown.append("failed_operations")
+    if broken_rules is None:
+        unknown.append("broken_rules")
+    return Attention(
+        broken_nodes=troubles.broken_nodes(db, SHOWN_MAX) if is_admin else Excerpt(),
+        pressed_nodes=loads.pressed(db, SHOWN_MAX) if is_admin else Excerpt(),
+        instances_on_missing_nodes=Excerpt()
+        if namespace is None
+        else troubles.on_missing_nodes(db, namespace, SHOWN_MAX),
+        failed_operations=Excerpt(_described(db, failures.uuids), failures.total),
+        broken_rules=broken_rules,
+        overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),
+        seconds_without_backup=_overdue_backup_seconds(db) if is_admin else None,
+        is_reconciler_silent=is_reconciler_silent,
+        unknown=unknown,
+    )
+
+
+def _described(db: Database, uuids: Sequence[str]) -> list[Failure]:
+    failed = operations.among(db, uuids)
+    names = instances.names_by_uuid(db, {operation.instance_uuid for operation in failed})
+    return [
+        Failure(
+            uuid=operation.uuid,
+            kind=operation.requested_kind,
+            instance_uuid=operation.instance_uuid,
+            instance_name=names.get(operation.instance_uuid),
+            namespace=operation.namespace,
+            error=operation.error,
+            finished_at=operation.finished_at,
+            instead_of_retry=KINDS[operation.requested_kind].instead_of_retry,
+        )
+        for operation in failed
+    ]
+
+
+def _overdue_backup_seconds(db: Database) -> float | None:
+    seconds = backup_history.seconds_without_backup(db)
+    return seconds if seconds is not None and seconds > BACKUP_OVERDUE_SECONDS else None

@@ -1,0 +1,90 @@
+"""The load of a guest or a node over the last hour and day. The node keeps it, and is asked for it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any, Final, Generic, TypeVar
+
+from pydantic import BaseModel, Field
+
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes.loads import guest_load_of
+from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records.instances import InstanceView
+from fleet.model.errors import Conflict, WorkerSilent, WorkerUnavailable
+from fleet.model.figures import whole_or_none
+from fleet.model.lifecycle import InstanceState
+from fleet.model.load import NODE_FRACTIONS, GuestLoad, NodeUse, reported_figures
+from fleet.model.node import NodeState
+from fleet.queue.questions import MALFORMED, Message
+from fleet.services.base.context import Context
+from fleet.services.operations.node_queries import ask_node
+from fleet.services.operations.submit import require_machine
+
+POINTS_MAX: Final = 200
+UNIX_SECONDS_MAX: Final = 2**33
+
+Load = TypeVar("Load")
+
+
+@dataclass(frozen=True, slots=True)
+class Point(Generic[Load]):
+    at_us: int
+    load: Load
+
+
+@dataclass(frozen=True, slots=True)
+class History(Generic[Load]):
+    minutes: list[Point[Load]]
+    ten_minutes: list[Point[Load]]
+    sample_age_seconds: Decimal | None
+
+
+class _HistoryAnswer(BaseModel, defer_build=True):
+    minutes: list[list[Any]] | None = Field(None, max_length=POINTS_MAX, fail_fast=True)
+    ten_minutes: list[list[Any]] = Field([], max_length=POINTS_MAX, fail_fast=True)
+
+
+def of_guest(ctx: Context, instance: InstanceView) -> History[GuestLoad]:
+    require_machine(instance)
+    state = str(instance.state)
+    node = node_registry.get(ctx.database, instance.node) if instance.node else None
+    if node is None or instance.state is InstanceState.DELETED:
+        raise Conflict(f"the instance is in state {state} and has no load history", state=state)
+    return _fetch(ctx, node, {"load": instance.uuid}, guest_load_of, subject="the instance's node", state=state)
+
+
+def of_node(ctx: Context, node: NodeView) -> History[NodeUse]:
+    return _fetch(ctx, node, {"node_load": True}, _node_use_of, subject="the node", state=str(node.state))
+
+
+def _fetch(
+    ctx: Context, node: NodeView, wanted: Message, load_of: Callable[[list[Any]], Load], *, subject: str, state: str
+) -> History[Load]:
+    """`subject` is what a refusal calls the node."""
+    # compat(0.2.0): its worker ignores `wanted`, and lists the domains whose uuid sorts after "g", which are none.
+    question = {**wanted, "node": node.name, "adopt": None, "requests": False, "after": "g"}
+    try:
+        answer = ask_node(ctx, node.node_id, question, _HistoryAnswer, state=state)
+    except WorkerSilent:
+        if node.state is NodeState.MISSING:
+            raise WorkerSilent(f"{subject} is missing, so its load history is unavailable until it returns") from None
+        raise
+    if answer.minutes is None:
+        raise Conflict(f"{subject} keeps no load history; upgrade the node", state=state)
+    return History(
+        minutes=[Point(_start_us(point), load_of(point[1:])) for point in answer.minutes],
+        ten_minutes=[Point(_start_us(point), load_of(point[1:])) for point in answer.ten_minutes],
+        sample_age_seconds=node.sample_age_seconds,
+    )
+
+
+def _start_us(point: list[Any]) -> int:
+    seconds = whole_or_none(point[0]) if point else None
+    if seconds is None or seconds > UNIX_SECONDS_MAX:
+        raise WorkerUnavailable(MALFORMED)
+    return seconds * 1_000_000
+
+
+def _node_use_of(reported: list[Any]) -> NodeUse:
+    return NodeUse(*reported_figures(reported[: len(NodeUse._fields)], NODE_FRACTIONS))

@@ -1,0 +1,165 @@
+"""`GET /attention`: each case appears for those whom it concerns, and goes once it is dealt with."""
+
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+import yaml
+
+from fleet.ledger.backup import history as backup_history
+from fleet.ledger.checks import troubles
+from fleet.ledger.records import namespaces, snapshot_schedules, summaries
+from fleet.model.cluster_config import ClusterConfig
+from fleet.model.lifecycle import OperationKind
+from fleet.services.access.authentication import Caller
+from fleet.services.monitoring import attention, overview, rule_check
+from tests.support import fleet_setup, placement_setup, time_travel
+from tests.support.api_client import client_for
+from tests.support.fleet_setup import admitted, ask, execute
+
+HOUR = 3600
+DAY = 86_400
+NONE = {"items": [], "total": 0}
+CALM = {
+    "broken_nodes": NONE,
+    "pressed_nodes": NONE,
+    "instances_on_missing_nodes": NONE,
+    "failed_operations": NONE,
+    "broken_rules": 0,
+    "overdue_snapshots": NONE,
+    "seconds_without_backup": None,
+    "is_reconciler_silent": False,
+    "unknown": [],
+}
+
+
+@pytest.fixture
+def node(db, lease):
+    """The node `a` of a fleet whose reconciler works."""
+    node_id = fleet_setup.node(db, "a", cpus=64)
+    for namespace in ("system", "shop", "other"):
+        namespaces.ensure(db, namespace)
+    overview.store_sums(db, lease)
+    rule_check.store_count(db, lease, ClusterConfig())
+    return node_id
+
+
+def guest(db, node_id, state="running"):
+    uuid = admitted(db, ask(node_id, namespace="shop"))
+    execute(db, "UPDATE instances SET state = :state WHERE uuid = :uuid", state=state, uuid=uuid)
+    return uuid
+
+
+def operation(db, node_id, instance, kind, state="failed", *, age_seconds=60, params=None):
+    uuid = str(uuid4())
+    fleet_setup.planned(db, uuid, OperationKind(kind), instance, "shop", node_id, params=params)
+    change = "state = :state, error = 'no luck', finished_at = created_at, created_at = created_at - :age_us"
+    execute(
+        db, f"UPDATE operations SET {change} WHERE uuid = :uuid", state=state, age_us=age_seconds * 10**6, uuid=uuid
+    )
+    return uuid
+
+
+def test_each_caller_sees_its_own_cases(db, node, lease):
+    ctx = placement_setup.context(db, SHOW_NODES_TO_TENANTS="false")
+
+    def seen_by(namespace):
+        return client_for(ctx, lambda: Caller(namespace=namespace, key="test")).get("/attention").json()
+
+    assert attention.read(db, None).unknown == []
+    uuid = guest(db, node)
+    failed = operation(db, node, uuid, "migrate", params={"size": {}})
+    db.unit(lambda conn: snapshot_schedules.insert(conn, uuid, HOUR, 1))
+    execute(db, "UPDATE snapshot_schedules SET due_at = due_at - :us", us=3 * HOUR * 10**6)
+    execute(db, "UPDATE instances SET request = JSON_SET(request, '$.region', 'moon')")
+    rule_check.store_count(db, lease, ClusterConfig())
+    fleet_setup.node(db, "b", cpus=1)
+    execute(db, "UPDATE node_metrics SET metrics = :metrics", metrics='{"under_cpu_pressure": true}')
+    execute(db, "UPDATE nodes SET state = 'missing' WHERE name = 'a'")
+    with time_travel.ago(db, 3 * DAY):
+        backup_history.record_success(db, "c1", "/backup")
+
+    admin = seen_by("system")
+    assert [(one["name"], one["instances"]) for one in admin["broken_nodes"]["items"]] == [("a", 1)]
+    assert admin["pressed_nodes"] == {"items": [{"name": "b", "causes": ["cpu"]}], "total": 1}
+    (failure,) = admin["failed_operations"]["items"]
+    assert (failure["uuid"], failure["kind"], failure["error"]) == (failed, "resize", "no luck")
+    assert "resize the instance again" in failure["instead_of_retry"]
+    assert [one["uuid"] for one in admin["overdue_snapshots"]["items"]] == [uuid]
+    assert admin["broken_rules"] == 1
+    assert admin["seconds_without_backup"] >= 3 * DAY
+    own = {name: admin[name] for name in ("failed_operations", "overdue_snapshots", "broken_rules")}
+    stranded = {"items": [{"uuid": uuid, "name": "instance"}], "total": 1}
+    assert seen_by("shop") == CALM | own | {"instances_on_missing_nodes": stranded}
+    assert seen_by("other") == CALM
+
+
+def test_node_in_maintenance_is_missing_only_while_it_still_drains(db, node):
+    guest(db, node)
+    execute(db, "UPDATE nodes SET state = 'missing'")
+    row = "(node, task_id, state, why, unmovable, state_at) VALUES ('a', :task, 'waiting', '', '[]', 0)"
+    execute(db, f"INSERT INTO maintenance_nodes {row}", task=str(uuid4()))
+
+    for state, expected in {"draining": 1, "ready": 0, "returning": 0, "finished": 1}.items():
+        execute(db, "UPDATE maintenance_nodes SET state = :state", state=state)
+        assert attention.read(db, None).broken_nodes.total == expected, state
+        assert attention.read(db, "shop").instances_on_missing_nodes.total == expected, state
+
+
+def test_failure_goes_once_it_is_dealt_with(db, node):
+    cases = [  # the state of the instance, what failed, its age, a later operation, whether it is shown
+        ("running", "snapshot", HOUR, None, True),
+        ("running", "snapshot", HOUR, ("snapshot", "done"), False),
+        ("running", "snapshot", HOUR, ("snapshot", "pending"), False),
+        ("running", "snapshot", HOUR, ("snapshot", "cancelled"), True),
+        ("running", "snapshot", HOUR, ("reboot", "done"), True),
+        ("running", "reboot", HOUR, ("start", "done"), False),
+        ("running", "migrate", HOUR, ("resize", "done"), True),
+        ("running", "migrate", 2 * DAY, None, False),
+        ("error", "create", 2 * DAY, None, True),
+        ("running", "create", HOUR, None, False),
+        ("deleting", "start", HOUR, None, False),
+        ("deleting", "delete", 2 * DAY, None, True),
+        ("deleted", "delete", HOUR, None, False),
+        ("deleted", "clean", HOUR, None, True),
+    ]
+    by_operation = {}
+    for case in cases:
+        state, kind, age_seconds, later, _ = case
+        uuid = guest(db, node, state)
+        by_operation[operation(db, node, uuid, kind, age_seconds=age_seconds)] = case
+        if later:
+            operation(db, node, uuid, *later)
+
+    expected = {case for case in cases if case[-1]}
+    for namespace in (None, "shop"):
+        assert {by_operation[uuid] for uuid in troubles.failures(db, namespace, 100).uuids} == expected
+    shown = attention.read(db, None).failed_operations
+    assert (len(shown.items), shown.total) == (attention.SHOWN_MAX, len(expected))
+
+
+def test_repeated_failure_is_one_case_and_too_many_are_admitted(db, node, monkeypatch):
+    uuid = guest(db, node)
+    operation(db, node, uuid, "start", age_seconds=HOUR)
+    latest = operation(db, node, uuid, "start")
+
+    assert troubles.failures(db, None, 10) == ([latest], 1, True)
+    monkeypatch.setattr(troubles, "EXAMINED_MAX", 2)
+    assert attention.read(db, None).unknown == ["failed_operations"]
+
+
+def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
+    db.unit(lambda conn: summaries.store(conn, summaries.Subject.BROKEN_CONSTRAINTS, {"count": 2}))  # as 0.2.0 does
+    assert (attention.read(db, None).broken_rules, attention.read(db, "shop").unknown) == (2, ["broken_rules"])
+
+    with time_travel.ago(db, -HOUR):
+        found = attention.read(db, None)
+
+    assert (found.is_reconciler_silent, found.unknown) == (True, ["missing_nodes", "broken_rules"])
+
+
+def test_backup_is_overdue_when_the_alert_says_so():
+    groups = yaml.safe_load((Path(__file__).parents[3] / "deploy/monitoring/alerts.yml").read_text())["groups"]
+    (rule,) = [rule for group in groups for rule in group["rules"] if rule.get("alert") == "FleetBackupOverdue"]
+
+    assert rule["expr"].endswith(f"> {attention.BACKUP_OVERDUE_SECONDS / DAY:g} * {DAY}")
