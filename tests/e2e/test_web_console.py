@@ -365,7 +365,7 @@ def test_read_only_admin_sees_every_view_and_no_action(served: Served, admin: As
 
     for view in (*views, f"nodes/{node}", "namespaces/system", f"instances/{made['uuid']}"):
         page.visit(view)
-        assert not page.texts("main :is(button:not(.pager *), [type=checkbox], .empty[role=status])"), view
+        assert not page.texts("main :is(button:not(.pager *, .periods *), [type=checkbox], .empty[role=status])"), view
 
     assert "Console" not in page.texts("main h2")
     admin.delete(f"/auth/namespaces/system/keys/{name}").raise_for_status()
@@ -454,9 +454,9 @@ def test_placement_is_one_line_whose_stages_are_read_when_it_opens(
 def test_load_average_is_no_percentage(page: Page) -> None:
     page.sees("Sign in")
     module = "import(new URL('ui/chart.js', $('script[type=module]').src))"
-    chart = "loadChart([{at: new Date().toISOString(), cpu: 10.48, memory: 0.5}], {large: true})"
+    chart = "loadChart([{at: new Date().toISOString(), cpu: 10.48, memory: 0.5}])"
 
     legend = page.run(f"{module}.then(({{loadChart}}) => {chart}.querySelector('figcaption').textContent)")
 
-    assert "Load average per thread 10.5" in legend
+    assert "Load/thread 10.5" in legend
     assert "Memory 50 %" in legend

@@ -1,4 +1,4 @@
-// A node's load average and memory use over the last day.
+// The small chart of a node's card: its load average and memory use over the last day.
 
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -39,11 +39,11 @@ function line(points, series, top) {
   return el(`path.${series}`, { d: steps.join("") });
 }
 
-export function loadChart(points, { large = false } = {}) {
+export function loadChart(points) {
   // A load average counts waiting tasks too. It is no share and has no upper end, so it has a scale of its own.
   const loadTop = Math.ceil(Math.max(1, ...points.map((point) => point.cpu)));
   const scales = {
-    cpu: { label: large ? "Load average per thread" : "Load/thread", show: decimal, top: loadTop },
+    cpu: { label: "Load/thread", show: decimal, top: loadTop },
     memory: { label: "Memory", show: percent, top: 1 },
   };
   const lines = [];
@@ -51,27 +51,13 @@ export function loadChart(points, { large = false } = {}) {
   for (const [series, { label, show, top }] of Object.entries(scales)) {
     const known = points.filter((point) => point[series] !== null);
     if (!known.length) continue;
-    const peak = large && `, peak ${show(Math.max(...known.map((point) => point[series])))}`;
     lines.push(line(known, series, top));
-    legend.push(el("small", el(`i.swatch.${series}`), `${label} ${show(known.at(-1)[series])}`, peak));
+    legend.push(el("small", el(`i.swatch.${series}`), `${label} ${show(known.at(-1)[series])}`));
   }
-  const axis = (name, labels) =>
-    large &&
-    el(
-      `div.${name}`,
-      labels.map((label) => el("small", label)),
-    );
-  const yAxis = (series) => {
-    const { show, top } = scales[series];
-    return axis(`y-axis.${series}`, [top, top / 2, 0].map(show));
-  };
   const frame = { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": "Load, last day" };
   return el(
-    `figure.chart.${large ? "large" : ""}`,
-    yAxis("cpu"),
-    el("svg", frame, el("path.gridlines", { d: large ? "M0 0H100M0 50H100M0 100H100" : "M0 100H100" }), lines),
-    yAxis("memory"),
-    axis("x-axis", ["24 h ago", "18 h", "12 h", "6 h", "now"]),
-    el("figcaption.row", legend.length ? legend : el("small", "No load recorded"), !large && el("small.end", "24 h")),
+    "figure.chart",
+    el("svg", frame, el("path.gridlines", { d: "M0 100H100" }), lines),
+    el("figcaption.row", legend.length ? legend : el("small", "No load recorded"), el("small.end", "24 h")),
   );
 }

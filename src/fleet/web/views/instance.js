@@ -1,4 +1,4 @@
-// One instance, with its decision, operations, console and events.
+// One instance, with its decision, load, operations, console and events.
 
 import { instanceActions } from "../actions/instance.js";
 import { settingsOf } from "../lib/addresses.js";
@@ -9,6 +9,7 @@ import { live } from "../lib/live.js";
 import { TIME } from "../lib/types.js";
 import { placementCard } from "../ui/decision.js";
 import { eventList } from "../ui/events.js";
+import { instanceLoad } from "../ui/load.js";
 import { operationTable } from "../ui/operation.js";
 import { serialConsole } from "../ui/serial.js";
 import { stateBadges, stateNotice } from "../ui/state.js";
@@ -108,6 +109,7 @@ export const instanceView = (id) =>
         section("Details", el("div.card", details(instance))),
         section("Decision", placementCard(instance), all("decisions")),
       ),
+      hasConsole && instance.node && instanceLoad(instance),
       instanceDisks(instance),
       instanceSnapshots(instance),
       operations.items.length > 0 && section("Operations", operationTable(operations.items), all("operations")),

@@ -6,10 +6,10 @@ import { el } from "../lib/dom.js";
 import { amount, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { cellMap } from "../ui/cells.js";
-import { loadChart } from "../ui/chart.js";
 import { eventList } from "../ui/events.js";
 import { fencingTable } from "../ui/fencing.js";
 import { pagedList } from "../ui/list.js";
+import { nodeLoad } from "../ui/load.js";
 import { taskTable } from "../ui/task.js";
 import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
 import { gpuUnitTable, instanceNames } from "./gpus.js";
@@ -32,11 +32,6 @@ const details = (node) =>
     "Last sample": sampleAge(node),
     "Not measured": Object.entries(node.failed_collectors).map((failure) => el("p.bad", failure.join(": "))),
   });
-
-function dayChart(name) {
-  const load = async () => loadChart((await get(`/nodes/${name}/load`)).points, { large: true });
-  return live(load, { seconds: 60 });
-}
 
 export const nodeView = (name) =>
   live(async () => {
@@ -74,7 +69,7 @@ export const nodeView = (name) =>
         section("Details", el("div.card", details(node))),
       ),
       hasHardware && section("Hardware", cellMap(node.hardware)),
-      section("Load over the last day", el("div.card", dayChart(name))),
+      nodeLoad(node),
       tasks.items.length > 0 && section("Tasks", taskTable(tasks.items), link("All tasks", "tasks", { node: name })),
       fencings.items.length > 0 && section("Fencings", fencingTable(fencings.items)),
       units.length > 0 && section("GPUs", gpuUnitTable(units, holders)),

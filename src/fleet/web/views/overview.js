@@ -1,10 +1,11 @@
-// The cluster's totals or a tenant's use, what needs attention, and the latest instances and decisions.
+// What needs attention, the cluster's totals or a tenant's use, and the latest instances and decisions.
 
 import { rebalanceButton } from "../actions/maintenance.js";
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, amount, percent, resourceStyle } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { attentionSection } from "../ui/attention.js";
 import { loadReader } from "../ui/chart.js";
 import { decisionList } from "../ui/decision.js";
 import { taskTable } from "../ui/task.js";
@@ -53,13 +54,13 @@ async function fleetSummary(withLoad) {
   const shown = overview.first_nodes;
   const none = empty("No node is registered yet: ", el("code", "fleet node register NAME"));
   return [
-    el("div.tiles", [...tiles(overview)]),
+    section("Totals", el("div.tiles", [...tiles(overview)])),
     tasks.items.length > 0 && section("Running tasks", taskTable(tasks.items), link("All tasks", "tasks")),
     section("Nodes", shown.length ? nodeGrid(await withLoad(shown)) : none, link("All nodes", "nodes")),
   ];
 }
 
-const ownUse = async () => useTiles((await get("/auth/namespaces")).items[0]);
+const ownUse = async () => section("Use", useTiles((await get("/auth/namespaces")).items[0]));
 
 function latest(name, draw) {
   const content = live(async () => {
@@ -73,6 +74,7 @@ export function overviewView() {
   const withLoad = loadReader();
   return [
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
+    attentionSection(),
     live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
     el("div.columns", latest("instances", instanceTable), latest("decisions", decisionList)),
   ];
