@@ -154,7 +154,8 @@
 
 - name: Install the wheel and its pinned dependencies
   ansible.builtin.command:
-    argv: "{{ ['/opt/sf/sf-deploy', 'install', sf_release] + ([sf_fleet_wheel] + sf_extra_packages) | map('basename') }}"
+    argv: >-
+      {{ ['/opt/sf/sf-deploy', 'install', sf_release] + ([sf_fleet_wheel] + sf_extra_packages) | map('basename') }}
     stdin: "{{ lookup('ansible.builtin.file', sf_fleet_requirements | realpath) if sf_fleet_requirements else ' ' }}"
     creates: /opt/sf/venvs/{{ sf_release }}/installed
   environment: "{{ {'PIP_NO_INDEX': '1', 'PIP_FIND_LINKS': sf_fleet_find_links} if sf_fleet_find_links else {} }}"
