@@ -3,6 +3,7 @@
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 from ansible.parsing.dataloader import DataLoader
@@ -40,5 +41,6 @@ def test_text_options_get_the_text_of_the_play(monkeypatch, tmp_path):
         "tags": {"version": "1.10", "rack": "010", "country": "no", "07": "a"},
     }
     assert typed_text.with_typed_text({"tags": {"a": 7, "b": True}}, spec) == {"tags": {"a": "7", "b": "true"}}
-    with pytest.raises(typed_text.CannotApply, match="put it in quotes"):
-        typed_text.with_typed_text({"tags": {"computed": 1.1}}, spec)
+    with mock.patch.object(typed_text, "Display") as display:
+        assert typed_text.with_typed_text({"tags": {"computed": 1.1}}, spec) == {"tags": {"computed": "1.1"}}
+    assert "put it in quotes" in display().warning.call_args.args[0]

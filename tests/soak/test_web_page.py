@@ -482,7 +482,13 @@ def test_search_pages_gpus_and_claims(admin: As, page: Page) -> None:
     admin.put("/nodes/spare-26/gpus", {"gpus": [{"uuid": "GPU-1", "model": "A100"}]}).raise_for_status()
     limits = {f"limit_{name}": 30 * amount for name, amount in SMALL.items()}
     admin.post("/auth/namespaces/system/claims", limits | {"expires_in_seconds": 3600})
-    views = {"gpus": "0 of 1", "claims": "27 of 30", "nodes/hv1": "peak", "operations": "vm-3", "decisions": "placed"}
+    views = {
+        "gpus": "0 of 1",
+        "claims": "27 of 30",
+        "nodes/hv1": "Last hour",
+        "operations": "vm-3",
+        "decisions": "placed",
+    }
     for path, text in (views | {"nodes/absent": "no such node", "nodes/../tasks": "Not found"}).items():
         page.visit(path)
         page.sees(text)

@@ -18,6 +18,7 @@ from fleet.model.body_problems import problems_of
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, parse_placement_request
 from fleet.model.similar_tags import similar_tag_warnings
+from fleet.model.ssh_key import parse_ssh_keys
 from tests.support.scripted_api import scripted_api
 
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
@@ -131,6 +132,11 @@ def test_what_yaml_would_misread_is_refused_with_a_remedy(text, remedy):
         read_json_option(text, "--affinity")
 
     assert remedy in refused.value.hint
+
+
+def test_huge_file_of_keys_is_refused_before_it_is_parsed():
+    with pytest.raises(ValueError, match="more than 2000 lines"):
+        parse_ssh_keys(["---- BEGIN SSH2 PUBLIC KEY ----" + "\n" * 500_000])
 
 
 def test_entry_of_ssh_keys_may_be_a_file_with_several():

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 SSH_KEYS_MAX: Final = 32
+FILE_LINES_MAX: Final = 2000
 SSH_KEY_CHARACTERS_MAX: Final = 16_384
 RFC4716_BEGIN: Final = "---- BEGIN SSH2 PUBLIC KEY ----"  # as PuTTYgen and `ssh-keygen -e` save a key
 RFC4716_END: Final = "---- END SSH2 PUBLIC KEY ----"
@@ -39,24 +40,26 @@ def key_entries(text: str) -> dict[int, str]:
     """Return each key of a file by the number of its first line. A key in PuTTY's format has several."""
     if is_private_key(text) or text.lstrip().startswith("-----BEGIN"):
         return {1: text}
-    entries: dict[int, str] = {}
+    entries: dict[int, list[str]] = {}
     block_start = None
     for number, line in enumerate(text.replace("\ufeff", "").splitlines(), 1):  # joined files have several BOMs
         if block_start is not None:
-            entries[block_start] += f"\n{line}"
+            entries[block_start].append(line)
             if RFC4716_END in line:
                 block_start = None
         elif line.strip()[:1] not in {"", "#"}:
-            entries[number] = line
+            entries[number] = [line]
             if RFC4716_BEGIN in line:
                 block_start = number
-    return entries
+    return {number: "\n".join(lines) for number, lines in entries.items()}
 
 
 def parse_ssh_keys(texts: Iterable[str]) -> list[str]:
     """Return the distinct keys. Each text is one key, or the content of a file with several."""
     keys: list[str] = []
     for text in texts:
+        if len(text.splitlines()) > FILE_LINES_MAX:
+            raise ValueError(f"has more than {FILE_LINES_MAX} lines; keep only those with keys")
         entries = key_entries(text) or {1: text}
         if len(keys) + len(entries) > SSH_KEYS_MAX:
             raise ValueError(f"has more than {SSH_KEYS_MAX} keys; give the others in the user data")

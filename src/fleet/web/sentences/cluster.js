@@ -35,8 +35,10 @@ export const CLUSTER = {
   "key replaced": ({ key }) => `The key${named(key)} was replaced`,
   "key deleted": ({ key }) => `The key${named(key)} was deleted`,
   "expired key removed": ({ key }) => `The expired key${named(key)} was removed`,
-  "too many failed authentications": ({ failures, window_seconds: seconds }) =>
-    `Sign-ins are held back after${named(failures)} failed attempts${phrase(" within ", duration)(seconds)}`,
+  "too many failed authentications": ({ budget, failures, window_seconds: seconds }) => {
+    const subject = budget === "tokens" ? "Invalid tokens" : "Sign-ins";
+    return `${subject} are held back after${named(failures)} failed attempts${phrase(" within ", duration)(seconds)}`;
+  },
 
   "create namespace claim request from REST API": (payload) => `A claim${forLimits(payload)} was requested`,
   "delete namespace claim request from REST API": () => "The deletion of a claim was requested",

@@ -66,8 +66,10 @@ export const NODES = {
   "node removed": () => "The node was removed",
   "node token made": ({ replaced }) => (replaced ? "The node's token was replaced" : "The node got a token"),
   "node token revoked": () => "The node's token was revoked",
-  "node state changed": ({ from: before, to: state, reason }) =>
-    `${STATES[state] ?? `The node's state changed${from(before)}${to(state)}`}${because(reason)}`,
+  "node state changed": ({ from: before, to: state, by, ...failed }) => {
+    const causes = Object.values(failed).join("; ");
+    return `${STATES[state] ?? `The node's state changed${from(before)}${to(state)}`}${because(causes)}`;
+  },
   "node scheduling changed": ({ to: scheduling }) => SCHEDULING[scheduling] ?? "The node's scheduling has changed",
   "node capacity counted changed": ({ counted: counts }) =>
     `The node's capacity ${counts ? "counts" : "no longer counts"} in the cluster's totals`,

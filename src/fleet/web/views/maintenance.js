@@ -95,11 +95,15 @@ function content(maintenance) {
   ];
 }
 
-export const maintenanceView = () =>
-  live(async () => {
+export function maintenanceView() {
+  const region = live(async () => {
     const maintenance = await get("/maintenance").catch((error) =>
       error.status === 404 ? null : Promise.reject(error),
     );
+    // The answer lists every node.
+    region.seconds = 2 + (maintenance?.nodes.length ?? 0) / 100;
     if (maintenance) return content(maintenance);
     return [pageHeader("Maintenance", null, startButton()), empty("No maintenance has run yet. ", howToStart())];
   });
+  return region;
+}

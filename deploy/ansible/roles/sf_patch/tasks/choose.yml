@@ -13,7 +13,9 @@
 - name: Check that YAML has changed no label
   ansible.builtin.assert:
     that: sf_patch_labels.values() | reject('string') | reject('integer') | list == []
-    fail_msg: sf_patch_labels has a value such as 1.10 or yes, which YAML does not read as text; put it in quotes
+    fail_msg: >-
+      sf_patch_labels has a value such as 1.10 or yes, which YAML does not read as text;
+      put it in quotes, as `fleet node show` prints it
     quiet: true
 
 - name: Find the MariaDB primary

@@ -8,7 +8,7 @@
   ansible.builtin.debug:
     msg: >-
       {{ inventory_hostname }} is not patched, because it is the MariaDB primary and has replicas;
-      promote a replica (docs/operator/failover.md), then run patch.yml with --limit {{ inventory_hostname }}
+      see docs/operator/patching.md#patch-the-mariadb-primary
   when: sf_patch_is_primary
 
 - name: Report on the maintenance

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
-from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply
+from ansible.utils.display import Display
 
 TEXT_COLLECTIONS: Final = ("tags", "labels", "node_labels", "placement_rules", "fixed_addresses")
 _VALUE: Final = re.compile(r"([\w.:+-]*\w)")
@@ -20,7 +20,7 @@ _VALUE_AFTER_KEY: Final = re.compile(r"[^:]*:\s+(\w+)")
 
 
 def with_typed_text(arguments: Mapping[str, Any], spec: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments with text in all options that hold text. Raises CannotApply."""
+    """Return the arguments with text in all options that hold text."""
     typed = dict(arguments)
     for name, value in arguments.items():
         option = spec.get(name, {})
@@ -44,7 +44,7 @@ def _as_text(value: Any, option: str, key: object = None) -> Any:
         return value
     text = _source_text(value, _VALUE, value)
     if text is None and isinstance(value, float):
-        raise CannotApply(f"{option}: a text has become a number, which can change it (1.10 to 1.1); put it in quotes")
+        Display().warning(f"{option}: a text has become a number, which can change it (1.10 to 1.1); put it in quotes")
     return text or str(value)
 
 
