@@ -11,6 +11,7 @@ include_patterns = ["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/
 exclude_patterns = [".*", "build", "var"]
 highlight_language = "none"
 smartquotes = False  # it would turn the two hyphens of an option into a dash
+suppress_warnings = ["misc.highlighting_failure"]  # Pygments does not know all of HCL
 
 myst_heading_anchors = 4
 myst_fence_as_directive = ["mermaid"]
