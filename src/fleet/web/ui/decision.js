@@ -35,6 +35,8 @@ function details({ id, request, record, ...decision }) {
   const help = ({ text, by }) =>
     text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
   const storedText = [decision.code, decision.summary].filter(Boolean).map((text) => el("p", el("code", text)));
+  // The stored ranking includes the simulated nodes, even if the request went past them to a real one.
+  const passedOver = decision.walk?.find((step) => step.outcome === "simulated");
   return [
     notice(decision.outcome === "refused" ? "bad" : "good", withCode(sentence(decisionSentence(decision)))),
     facts({
@@ -44,6 +46,7 @@ function details({ id, request, record, ...decision }) {
         : decision.instance_name,
       Node: nodeLink(decision.node),
       ...rankingFacts(record),
+      "Passed over": passedOver && `${counted(passedOver.nodes, "simulated node")}, where no image boots`,
       "Would help": remedies.map(help),
       Decided: new Date(decision.created_at).toLocaleString(),
       ID: copyable(id),
