@@ -49,8 +49,8 @@ def tag_warnings(ctx: Context, namespace: str, request: InstanceRequest, *, refr
     labels = labels_named(request.placement_rules)
     if labels and (namespace == SYSTEM or ctx.configuration().show_nodes_to_tenants):
         frame = ctx.snapshots.peek().frame if refresh else ctx.snapshots.last_frame()
-        unused = [label for label in labels if not frame.nodes.labelled(label.key).equal(label.value).any()]
-        if unused:  # only then is it worth reading the labels of all nodes
+        are_all_used = all(frame.nodes.labelled(label.key).equal(label.value or "").any() for label in labels)
+        if not are_all_used:  # only then is it worth reading the labels of all nodes
             of_nodes = (label for node in frame.nodes.attributes for label in node.labels.items())
             warnings += similar_tag_warnings(labels, of_nodes, "no node has the label")
     return tuple(warnings)
