@@ -21,7 +21,7 @@ from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.records import cluster_config, leases, summaries
 from fleet.ledger.records.summaries import Subject
-from fleet.services.monitoring import overview, rule_check, verification
+from fleet.services.monitoring import node_troubles, overview, rule_check, verification
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
@@ -39,7 +39,7 @@ CREATES = 200  # before any view, so that the worker has the memory of one that 
 LEASE_SECONDS = 3600
 TENANT = "tenant-1"
 WHOLE_FLEET = ("/metrics", "/admin/resources")
-LATEST = ("/instances?limit=8", "/decisions?limit=8")
+OF_EVERY_OVERVIEW = ("/attention", "/instances?limit=8", "/decisions?limit=8")
 ADMIN_LISTS = (
     *("/nodes", "/admin/load", "/instances", "/instances?state=deleted", "/instances?state=paused"),
     *("/instances?node=node-00007", "/instances?name=node-00007-guest-1", "/instances?tag=role"),
@@ -50,8 +50,8 @@ ADMIN_LISTS = (
 TEXT_SEARCH = "search for a rare part of a name"  # no bar: it reads the index of all names
 # Who asks, and for what.
 PAGES: Mapping[str, tuple[str, Sequence[str]]] = {
-    "overview poll": ("admin", ("/admin/overview", "/tasks?state=running&limit=8", *LATEST)),
-    "overview poll, tenant": ("tenant", ("/auth/namespaces", *LATEST)),
+    "overview poll": ("admin", ("/admin/overview", "/tasks?state=running&limit=8", *OF_EVERY_OVERVIEW)),
+    "overview poll, tenant": ("tenant", ("/auth/namespaces", *OF_EVERY_OVERVIEW)),
     **{path: ("admin", (path,)) for path in ADMIN_LISTS},
     **{f"{path}, tenant": ("tenant", (path,)) for path in ("/instances", "/operations", "/decisions")},
     TEXT_SEARCH: ("admin", ("/instances?search=00007-guest",)),
@@ -137,6 +137,7 @@ def _renew_sums(site: Site, lease: leases.LeaderLease) -> None:
     db = site.database
     if summaries.get(db, Subject.NODES).age_seconds > overview.RENEW_SECONDS:
         overview.store_sums(db, lease)
+        node_troubles.store(db, lease)
     if summaries.get(db, Subject.NAMESPACE_USE).age_seconds > namespace_use.RENEW_SECONDS:
         namespace_use.store_large(db, lease)
 
@@ -167,6 +168,7 @@ def _run_duties(site: Site, lease: leases.LeaderLease) -> list[Figure]:
         pass
     duties = {
         "sums of the overview": partial(overview.store_sums, db, lease),
+        "nodes that need attention": partial(node_troubles.store, db, lease),
         "sums of the namespaces": partial(namespace_use.store_large, db, lease),
         "count of broken rules": partial(rule_check.store_count, db, lease, cluster_config.load(db)),
         "verification": partial(verification.store_if_due, db, lease, 0),

@@ -15,6 +15,7 @@ UUID = "CONCAT('00000000-0000-4000-8000-', LPAD(seq, 12, '0'))"
 NAMESPACE = "CONCAT('ns-', seq % 2)"
 NODE_ID = f"1 + (seq - 1) % {ROWS // 20}"
 NODE_NAME = f"CONCAT('node-', {NODE_ID})"
+NEXT_SNAPSHOT = "IF(seq <= 2, 1, (UNIX_TIMESTAMP() + 86400) * 1000000)"
 # Columns without a value here or a default in the schema get an empty one.
 TABLES = {
     "nodes": {"id": "seq", "name": "CONCAT('node-', seq)", "state": "'active'"},
@@ -67,6 +68,7 @@ TABLES = {
     "task_moves": {"task_id": UUID, "state": "'done'"},
     "fencings": {"id": UUID, "node": NODE_NAME, "action": "'off'", "state": "'done'"},
     "images": {"id": UUID, "name": "CONCAT('image-', seq)", "format": "'qcow2'", "arch": "'amd64'"},
+    "snapshot_schedules": {"instance_uuid": UUID, "due_at": NEXT_SNAPSHOT, "attempt_at": NEXT_SNAPSHOT},
     "disk_snapshots": {
         "uuid": UUID,
         "instance_uuid": UUID,

@@ -12,7 +12,7 @@ from fleet.ledger.records import namespaces, snapshot_schedules, summaries
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
-from fleet.services.monitoring import attention, overview, rule_check
+from fleet.services.monitoring import attention, node_troubles, overview, rule_check
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.api_client import client_for
 from tests.support.fleet_setup import admitted, ask, execute
@@ -71,6 +71,7 @@ def test_each_caller_sees_its_own_cases(db, node, lease):
     failed = operation(db, node, uuid, "migrate", params={"size": {}})
     db.unit(lambda conn: snapshot_schedules.insert(conn, uuid, HOUR, 1))
     execute(db, "UPDATE snapshot_schedules SET due_at = due_at - :us", us=3 * HOUR * 10**6)
+    snapshot_schedules.postpone(db, uuid)
     execute(db, "UPDATE instances SET request = JSON_SET(request, '$.region', 'moon')")
     rule_check.store_count(db, lease, ClusterConfig())
     fleet_setup.node(db, "b", cpus=1)
@@ -92,6 +93,28 @@ def test_each_caller_sees_its_own_cases(db, node, lease):
     stranded = {"items": [{"uuid": uuid, "name": "instance"}], "total": 1}
     assert seen_by("shop") == CALM | own | {"instances_on_missing_nodes": stranded}
     assert seen_by("other") == CALM
+
+
+def test_only_a_large_fleet_gets_stored_nodes_and_only_while_they_are_recent(db, node, lease, monkeypatch):
+    guest(db, node)
+    fleet_setup.node(db, "b", cpus=1)
+    execute(db, "UPDATE node_metrics SET metrics = :metrics", metrics='{"under_cpu_pressure": true}')
+    execute(db, "UPDATE nodes SET state = 'missing' WHERE name = 'a'")
+    node_troubles.store(db, lease)
+    assert node_troubles.stored(db) is None
+    found = attention.read(db, None)
+    monkeypatch.setattr(overview, "SMALL_FLEET_NODES", 0)
+
+    with time_travel.still(db) as stored_at_us:
+        node_troubles.store(db, lease)
+        assert attention.read(db, "shop").instances_on_missing_nodes.total == 1
+        execute(db, "UPDATE nodes SET state = 'active'")
+        assert attention.read(db, None) == found
+    with time_travel.still(db, stored_at_us + 21 * 10**6):
+        later = attention.read(db, None)
+
+    assert (found.broken_nodes.total, found.pressed_nodes.total) == (1, 1)
+    assert (later.broken_nodes.total, later.pressed_nodes.total) == (0, 2)
 
 
 def test_node_in_maintenance_is_missing_only_while_it_still_drains(db, node):

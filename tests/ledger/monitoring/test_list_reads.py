@@ -11,13 +11,14 @@ from starlette.testclient import TestClient
 from fleet import bootstrap
 from fleet.api.app import application
 from fleet.config import load_settings
+from fleet.ledger.checks import troubles
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import events, instance_search, leases
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining import timeline
-from fleet.services.monitoring import overview
+from fleet.services.monitoring import node_troubles, overview
 from tests.servers import MariaDBServer, fresh_database
 from tests.support import long_tables
 from tests.support.api_client import ADMIN, client_for
@@ -125,6 +126,7 @@ def reader(filled: Reader, monkeypatch: pytest.MonkeyPatch) -> Reader:
     monkeypatch.setattr(overview, "AGE_SECONDS_MAX", 3600)
     lease = leases.acquire(filled.db, "reconciler", "test", 600)
     overview.store_sums(filled.db, lease)
+    node_troubles.store(filled.db, lease)
     namespace_use.store_large(filled.db, lease)
     leases.drop(filled.db, lease)
     return filled
@@ -179,4 +181,14 @@ def test_overview_reads_few_rows(reader: Reader) -> None:
     response, reads = reader.get("admin", "/admin/overview")
 
     assert (response.json()["nodes"], len(response.json()["first_nodes"])) == (ROWS, overview.NODES_SHOWN)
+    assert reads < READS_MAX
+
+
+@pytest.mark.parametrize("caller", CALLERS)
+def test_attention_reads_few_rows(reader: Reader, caller: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(troubles, "EXAMINED_MAX", 20)
+
+    response, reads = reader.get(caller, "/attention")
+
+    assert response.json()["overdue_snapshots"]["items"][0]["uuid"] == INSTANCE
     assert reads < READS_MAX

@@ -66,10 +66,13 @@ OVERDUE = Sql(f"""
     SELECT i.namespace, SUM({_IS_LATE}) AS instances {_OF_INSTANCES} WHERE {_HAS_DISKS} GROUP BY i.namespace
 """)
 # DISTINCT makes MariaDB find the late schedules first. Otherwise it reads the wide row of each instance.
+# Only `attempt_at` has an index, and the next attempt of a late schedule is at most one retry away.
 MOST_OVERDUE = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, late.due_at, COUNT(*) OVER () AS total
-    FROM (SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s WHERE {_IS_LATE}) late
-        JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
+    FROM (
+        SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s
+        WHERE s.attempt_at <= {{now}} + {_RETRY_US} AND {_IS_LATE}
+    ) late JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
     WHERE {_HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
 """)
 ENDED = Sql(f"""

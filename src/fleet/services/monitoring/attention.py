@@ -9,15 +9,14 @@ from fleet.ledger.checks import troubles
 from fleet.ledger.checks.troubles import BrokenNode, NamedInstance
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
-from fleet.ledger.nodes import loads
 from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
 from fleet.ledger.records.snapshot_schedules import LateInstance
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import rule_check
+from fleet.services.monitoring import node_troubles, rule_check
+from fleet.services.monitoring.node_troubles import SHOWN_MAX, NodeTroubles
 from fleet.services.operations.kinds import KINDS
 
-SHOWN_MAX: Final = 3  # of each subject
 BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
 RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
 
@@ -63,12 +62,17 @@ def read(db: Database, namespace: str | None) -> Attention:
         unknown.append("failed_operations")
     if broken_rules is None:
         unknown.append("broken_rules")
+    nodes = NodeTroubles(Excerpt(), Excerpt())
+    stranded: Excerpt[NamedInstance] = Excerpt()
+    stored_nodes = node_troubles.stored(db)
+    if namespace is None:
+        nodes = stored_nodes or node_troubles.find(db)
+    elif stored_nodes is None or stored_nodes.broken.total:
+        stranded = troubles.on_missing_nodes(db, namespace, SHOWN_MAX)
     return Attention(
-        broken_nodes=troubles.broken_nodes(db, SHOWN_MAX) if is_admin else Excerpt(),
-        pressed_nodes=loads.pressed(db, SHOWN_MAX) if is_admin else Excerpt(),
-        instances_on_missing_nodes=Excerpt()
-        if namespace is None
-        else troubles.on_missing_nodes(db, namespace, SHOWN_MAX),
+        broken_nodes=nodes.broken,
+        pressed_nodes=nodes.pressed,
+        instances_on_missing_nodes=stranded,
         failed_operations=Excerpt(_described(db, failures.uuids), failures.total),
         broken_rules=broken_rules,
         overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),

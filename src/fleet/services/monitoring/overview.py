@@ -26,10 +26,10 @@ class Overview:
 
 
 def read(db: Database) -> Overview:
-    stored = _recent(db, Subject.NODES)
+    stored = recent(db, Subject.NODES)
     if stored is not None and stored.body["nodes"] > SMALL_FLEET_NODES:
         sums = NodeSums(**stored.body)
-        stored_resources = _recent(db, Subject.CUSTOM_RESOURCES)
+        stored_resources = recent(db, Subject.CUSTOM_RESOURCES)
         age_seconds = stored.age_seconds
     else:
         sums = node_sums.read(db, NODES_SHOWN)
@@ -43,7 +43,7 @@ def read(db: Database) -> Overview:
     )
 
 
-def _recent(db: Database, subject: Subject) -> Summary | None:
+def recent(db: Database, subject: Subject) -> Summary | None:
     stored = summaries.get(db, subject)
     return stored if stored is not None and stored.age_seconds <= AGE_SECONDS_MAX else None
 

@@ -22,7 +22,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
-from fleet.services.monitoring import overview, rule_check, verification
+from fleet.services.monitoring import node_troubles, overview, rule_check, verification
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
@@ -166,6 +166,7 @@ class Reconciler:
     def sum_nodes(self) -> None:
         assert self.leadership.lease
         overview.store_sums(self.database, self.leadership.lease)
+        node_troubles.store(self.database, self.leadership.lease)
 
     def sum_namespaces(self) -> None:
         assert self.leadership.lease
