@@ -69,6 +69,21 @@ def test_suggests_dropping_region_arch_and_pin() -> None:
     assert remedy_texts(a_node(), placement={"node": "n9"}) == ["Drop the pin to n9: then n1 fits."]
 
 
+@pytest.mark.parametrize(
+    ("config", "asked", "need"),
+    [
+        ({}, {"machine": "pc-q35-10.0"}, "the machine type pc-q35-10.0"),
+        ({"CPU_MODEL": "Skylake-Server"}, {}, "the CPU model Skylake-Server"),
+    ],
+)
+def test_new_node_is_described_with_what_the_old_hypervisor_lacks(config: Any, asked: Any, need: str) -> None:
+    node = a_node(worker=True, machines=["pc-q35-7.2"], cpu_models=["EPYC"])
+
+    (remedy,) = remedies(request_of(**asked), snapshot_of(node, config=config), 0)
+
+    assert remedy.text.endswith(f", with {need}.")
+
+
 def test_dropping_networks_takes_their_fixed_addresses_along() -> None:
     node = a_node(worker=True, networks=["nat"], user_networks=["nat"])
     fixed = {"addresses": ["192.0.2.50/24"]}

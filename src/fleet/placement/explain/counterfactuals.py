@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 import numpy as np
 
 from fleet.model import storage_pools
+from fleet.model.arch import ARM64
 from fleet.model.decision import Decision
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.request import Placement, PlacementRequest, Reason
@@ -52,6 +53,7 @@ from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import failure_reserve
+from fleet.placement.stages.image import required_cpu_model
 
 REMEDIES_MAX: Final = 8  # not counting other hardware or pools, waiting, a new node and those that are not verified
 KIND_MAX: Final = 3  # remedies of one kind
@@ -290,6 +292,8 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
         "own_labels": unique,
         "arch": node.arch,
         "networks": list(node.offer.networks) if node.offer else [],
+        "machine": request.machine if node.offer else "",
+        "cpu_model": required_cpu_model(frame) if node.offer and node.arch != ARM64 else None,
         "sleepy_pool": node.sleepy_pool,
         "custom_resources": request.custom_resources,
         "storage_pools": dict(pools_gb),
@@ -306,6 +310,8 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     needs += [amount_text(amount, name) for name, amount in request.custom_resources.items()]
     needs += [amount_text(need.amount, need.name) for need in storage_pools.needs_of(request.disks)]
     needs += [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
+    needs += [f"the machine type {shape['machine']}"] if "machine" in shape else []
+    needs += [f"the CPU model {shape['cpu_model']}"] if "cpu_model" in shape else []
     needs += [f"the network {name}" for name in optional["networks"]]
     needs += [f"label {key}={value}" for key, value in optional["labels"].items()]
     needs += [f"a {key} of its own" for key in unique]

@@ -32,10 +32,16 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
         found.append((MIN_DISK, real))
     if machine := request.machine:
         found.append((MACHINE, offers.where(lambda offer: bool(offer.machines) and machine not in offer.machines)))
-    if (model := frame.config.cpu_model) != "host-model":
+    model = required_cpu_model(frame)
+    if model is not None:
         lacking = offers.where(lambda offer: bool(offer.cpu_models) and model not in offer.cpu_models)
         found.append((CPU_MODEL, lacking & ~frame.nodes.running(ARM64)))  # arm64 guests get the host's CPU
     return found or None
+
+
+def required_cpu_model(frame: FleetColumns) -> str | None:
+    """None: each guest gets the model of its host."""
+    return None if frame.config.cpu_model == "host-model" else frame.config.cpu_model
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
