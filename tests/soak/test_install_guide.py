@@ -21,7 +21,7 @@ from tests.soak.runbooks import ALERTS, blocks
 # The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
-RELEASES = {"c1": 12, "h1": 12, "h2": 13, "c2": 12, "c3": 12}  # in the order of their addresses
+RELEASES = {"c1": 12, "h1": 13, "h2": 13, "c2": 12, "c3": 12}  # in the order of their addresses
 API_ADDRESS = "192.0.2.10:13000"
 GUIDE = (REPOSITORY / "docs/tutorials/install.md").read_text()
 *INSTALLATION, FIRST_GUEST = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
