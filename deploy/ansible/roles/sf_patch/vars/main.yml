@@ -1,8 +1,8 @@
 ---
 # Internal.
 
-# Holds the boot id with which the host entered an unfinished run.
-sf_patch_note: /opt/sf/boot-before-patch
+# Holds the boot id with which the host entered an unfinished run. A host with only MariaDB or Redis has no /opt/sf.
+sf_patch_note: /var/lib/sf-boot-before-patch
 sf_patch_tasks_file: "{{ [inventory_dir, sf_patch_tasks | expanduser] | path_join }}"
 sf_patch_store_hosts: "{{ groups.get('mariadb', []) | union(groups.get('redis', [])) }}"
 sf_patch_server_hosts: "{{ sf_patch_store_hosts + groups.get('control', []) + groups.get('database_nodes', []) }}"
