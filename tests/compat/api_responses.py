@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
+from pathlib import Path
 from typing import Any
 
 import httpx
@@ -15,7 +16,13 @@ from fleet.ledger.db.database import Database
 from tests.support import time_travel
 from tests.support.api_client import client_for
 
-QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1"}
+QUERIES = {
+    "/placements/capacity": "?cpus=1&memory_mb=512&disk_gb=1",
+    # These lists are longer than a default page.
+    "/decisions": "?limit=1000",
+    "/instances": "?limit=1000",
+    "/operations": "?limit=1000",
+}
 MORE = ("/instances?state=deleted", "/sf/instances", "/sf/nodes", "/sf/auth/namespaces")
 NOT_STORED = {
     "/metrics",
@@ -25,6 +32,7 @@ NOT_STORED = {
     "/instances/{uuid}/console",
     "/instances/{uuid}/load",
     "/nodes/{name}/load-history",
+    "/placements/stages",
     "/snapshots/{snapshot}/disk",
 }
 LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
@@ -32,12 +40,12 @@ LONG = {"/decisions/{uuid}/inputs", "/decisions/{uuid}/events"}
 
 
 @contextmanager
-def api(database_url: str, at_us: int, key: str) -> Iterator[TestClient]:
-    """Serve a ledger at a fixed time, with the given admin key."""
-    context = bootstrap.with_parts(load_settings(None, {}), Database(database_url), lambda _wake: None, {})
+def api(database_url: str, at_us: int | None, key: str, config: Path | None = None) -> Iterator[TestClient]:
+    """Serve a ledger at a fixed time, or else at the present one, with the given admin key."""
+    context = bootstrap.with_parts(load_settings(config, {}), Database(database_url), lambda _wake: None, {})
     with (
         closing(context.database),
-        time_travel.still(context.database, at_us),
+        nullcontext() if at_us is None else time_travel.still(context.database, at_us),
         client_for(context) as client,
     ):
         client.headers["Authorization"] = f"Bearer {login(client, 'system', key).json()['token']}"
@@ -68,6 +76,6 @@ def _filled(route: str, found: dict[str, Any]) -> Iterator[str]:
         yield route
         return
     parameter, _, end = rest.partition("}")
-    for item in found[start].get("items", ()):
+    for item in found[start + QUERIES.get(start, "")].get("items", ()):
         name = next(item[key] for key in (parameter, "name", "id") if key in item)
         yield from _filled(f"{start}/{name}{end}", found)

@@ -14,28 +14,35 @@ from typing import Any
 
 import pytest
 from sqlalchemy import inspect
+from starlette.testclient import TestClient
 
+from fleet.hypervisor.simulated_state import read_state
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate, run_alembic
-from fleet.ledger.records import leases
+from fleet.ledger.nodes import abilities, outages
+from fleet.ledger.records import instances as instance_records
+from fleet.ledger.records import leases, snapshot_hosts, snapshot_schedules
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
+from fleet.services.disk_snapshots.history import newest_ancestor
 from fleet.services.explaining.decisions import replay_last
 from fleet.services.monitoring import verification
 from tests.compat.api_responses import api, login
 from tests.compat.packed_files import unpack
 from tests.compat.sql_script import load
-from tests.e2e.served import clean_environment
+from tests.e2e.served import METRICS, clean_environment
 from tests.servers import wait_until
+from tests.support import time_travel
 from tests.support.fleet_setup import execute, rows
 
 BASELINES = Path(__file__).parent / "baselines"
 SCRIPTS = sorted(BASELINES.glob("*.sql"))
 OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]
 OF_LATER_RELEASES = [script for script in SCRIPTS if script not in OF_FIRST_RELEASE]
+SINCE_0_3_0 = [script for script in SCRIPTS if script.stem >= "r0022"]
 WORKER_SECONDS_MAX = 120
 CHANGED = {
     r"/instances/\S+/why sentences": "reworded; the verdict and the facts are compared",
@@ -49,6 +56,8 @@ OPEN_WORK = """
         AND nodes.state <> 'missing'
     UNION ALL SELECT kind FROM tasks WHERE finished_at IS NULL
     UNION ALL SELECT name FROM instances WHERE state = 'creating' AND node_id IS NULL
+    UNION ALL SELECT node FROM maintenance_guests
+    UNION ALL SELECT name FROM disk_snapshots WHERE state = 'creating' AND operation_uuid = ''
 """
 MOVED = (
     "to-prepare",
@@ -72,19 +81,46 @@ ENDS = {
     "asleep": ("sleeping", "sim-sleepy"),
     "falling-asleep": ("sleeping", "sim-sleepy"),
 }
-"""The state and node of the instances of build_baseline.py, once their open work has ended."""
+"""The state and node of the instances of the scenario, once their open work has ended."""
 ENDS_WITH_SNAPSHOTS = {
     "restored": ("running", "restored-to"),
     "to-snapshot": ("running", "keeper"),
     "to-restore": ("stopped", "keeper"),
     "waiting-for-snapshot": ("running", "keeper"),
 }
+ENDS_SINCE_0_3_0 = {
+    **{name: ("running", name) for name in ("disk-growing", "disk-removing", "disk-released")},
+    **{name: ("running", name) for name in ("patch-finished", "patch-ready", "patch-draining", "patch-skipped")},
+    "patch-waiting": ("running", "patch-waiting-to"),
+    "moving-disks": ("running", "equipped-to"),
+    "moving-cores": ("running", "equipped-to"),
+    "moving-devices": ("stopped", "equipped-to"),
+    "to-refit": ("stopped", "equipped"),
+    "disk-adding": ("running", "equipped"),
+    "disks-to-restore": ("stopped", "equipped"),
+    "waiting-for-import": ("running", "keeper"),
+    "salvaged": ("running", "salvaged-to"),
+}
+FIRST_DISKS = {"data": (2, "bulk"), "shared": (3, "ceph"), "scratch": (4, "default")}
+DATA_DISKS = {
+    "disk-growing": FIRST_DISKS | {"data": (9, "bulk")},
+    "disk-removing": {"shared": (3, "ceph"), "scratch": (4, "default")},
+    "disk-released": FIRST_DISKS,
+    "disk-adding": FIRST_DISKS | {"added": (7, "ceph")},
+    "disks-to-restore": FIRST_DISKS,
+    "moving-disks": FIRST_DISKS,
+    "salvaged": FIRST_DISKS | {"shared-scratch": (5, "ceph")},
+    "waiting-for-import": {"archive": (3, "default")},
+}
+"""The GiB and the pool of each disk, once the open work has ended."""
+EVACUATED = {"rebuilt-from", "restarted-from", "restored-from", "salvaged-from"}
 
 
 @dataclass(frozen=True)
 class Ledger:
     """A migrated ledger of an earlier release, with that release's responses."""
 
+    script: Path
     url: str
     database: Database
     at_us: int
@@ -103,6 +139,7 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
     with closing(Database(url)) as database:
         migrate(database)
         yield Ledger(
+            script=script,
             url=url,
             database=database,
             at_us=kept["at_us"],
@@ -176,10 +213,44 @@ def test_old_keys_log_in(ledger: Ledger) -> None:
 
 
 def test_old_decisions_replay(ledger: Ledger) -> None:
+    # The baselines before 0.3.0 have all their decisions on a default page.
+    listed = ledger.answers.get("/decisions?limit=1000") or ledger.answers["/decisions"]
+
     replayed = replay_last(ledger.database, 1000)
 
     assert replayed.differing == {}
-    assert (replayed.same, replayed.not_kept) == (len(ledger.answers["/decisions"]["items"]), 0)
+    assert (replayed.same, replayed.not_kept) == (len(listed["items"]), 0)
+
+
+@pytest.mark.parametrize("ledger", SINCE_0_3_0, indirect=True, ids=lambda path: path.stem)
+def test_values_that_no_response_shows_are_read(ledger: Ledger) -> None:
+    db = ledger.database
+    uuids = {instance["name"]: instance["uuid"] for instance in ledger.answers["/instances?limit=1000"]["items"]}
+    ancestors = {}
+    for name in ("rolled-back", "fork-of-rolled-back", "of-snapshot", "of-import"):
+        instance = instance_records.get(db, uuids[name])
+        assert instance is not None
+        ancestor = newest_ancestor(db, instance)
+        ancestors[name] = ancestor and (ancestor.snapshot.name, ancestor.is_certain)
+    with time_travel.still(db, ledger.at_us):
+        needed_bytes = snapshot_schedules.needed_bytes(db, uuids["too-large"])
+        free_bytes = snapshot_hosts.free_bytes_by_host(db, 3600)
+        cluster = outages.read(db)
+    (cut_off,) = abilities.listing(db, ["cut-off"])
+
+    assert ancestors == {
+        "rolled-back": ("older", True),
+        "fork-of-rolled-back": ("older", True),
+        "of-snapshot": ("older", True),
+        "of-import": ("imported", True),
+    }
+    assert needed_bytes == 5 * 256 * 1024  # five empty qcow2 files
+    assert free_bytes["control"] > 0
+    assert cluster.attempts == 1  # both were made in one outage
+    assert {outage.name for outage in cluster.outages if outage.heard_at} == {"cut-off"}
+    assert cut_off.landing is not None
+    assert cut_off.landing.pools == {"bulk": "/srv/bulk"}
+    assert (cut_off.landing.shared_cpus, cut_off.landing.unshared_cells) == ("0-3", (1,))
 
 
 @pytest.mark.system
@@ -226,7 +297,26 @@ def finish_open_work(ledger: Ledger, redis_url: str, folder: Path) -> None:
             process = stack.enter_context(subprocess.Popen(command, env=clean_environment()))
             stack.callback(process.terminate)
         stack.callback(lambda: print("open:", rows(ledger.database, OPEN_WORK)))
-        wait_until(lambda: not rows(ledger.database, OPEN_WORK), seconds=WORKER_SECONDS_MAX, what="all work has ended")
+        client = stack.enter_context(api(ledger.url, None, ledger.secrets["system"], config))
+        for snapshot in client.get("/snapshots").json()["items"]:
+            if snapshot["imported"] and snapshot["state"] == "creating":
+                client.post(f"/snapshot-imports/{snapshot['uuid']}/complete").raise_for_status()
+
+        def has_all_ended() -> bool:
+            if ledger.script in SINCE_0_3_0:
+                patch_nodes(client)
+            return not rows(ledger.database, OPEN_WORK)
+
+        wait_until(has_all_ended, seconds=WORKER_SECONDS_MAX, what="all work has ended", poll_seconds=0.1)
+
+
+def patch_nodes(client: TestClient) -> None:
+    """Do the part of a maintenance that falls to the operator's tool, and to a node that has rebooted."""
+    for member in client.get("/maintenance").json()["nodes"]:
+        if member["state"] == "ready":
+            client.post(f"/maintenance/nodes/{member['node']}/done").raise_for_status()
+        elif member["state"] == "returning":
+            client.put(f"/nodes/{member['node']}/metrics", json={"metrics": METRICS}).raise_for_status()
 
 
 @pytest.mark.system
@@ -238,13 +328,19 @@ def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_
     finish_open_work(ledger, redis_url, tmp_path)
 
     with api(ledger.url, now_us(ledger.database), ledger.secrets["system"]) as client:
-        instances = {instance["name"]: instance for instance in client.get("/instances").json()["items"]}
+        instances = {instance["name"]: instance for instance in client.get("/instances?limit=1000").json()["items"]}
         operations = [client.get(f"/operations/{uuid}").json() for uuid in was_open]
         assert {task["state"] for task in client.get("/tasks").json()["items"]} == {"done"}
         assert {snapshot["state"] for snapshot in client.get("/snapshots").json()["items"]} <= {"ready"}
+        if ledger.script in SINCE_0_3_0:
+            check_data_disks(client, instances, tmp_path)
+            check_hardware(client, instances, tmp_path)
+            check_maintenance(client)
     undone = [(op["instance_uuid"], op["state"]) for op in operations if op["finished_at"] and op["state"] != "done"]
     assert undone == [(instances["cancelled-copy"]["uuid"], "cancelled")]
     ends = ENDS | ENDS_WITH_SNAPSHOTS if ledger.snapshot_store else ENDS
+    if ledger.script in SINCE_0_3_0:
+        ends = ends | ENDS_SINCE_0_3_0
     for name, (state, node) in ends.items():
         instance = instances[name]
         assert (name, instance["state"], instance["node"]) == (name, state, node)
@@ -257,12 +353,53 @@ def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_
     assert verify(ledger.database).differences == ()
 
 
+def check_data_disks(client: TestClient, instances: dict[str, Any], folder: Path) -> None:
+    for name, expected in DATA_DISKS.items():
+        instance = instances[name]
+        listed = {disk["name"]: (disk["size_gb"], disk["pool"]) for disk in instance["data_disks"]}
+        hypervisor = read_state(folder / "simulated-domains" / f"{instance['node']}.json")
+        files = {disk.name: (disk.size_gb, disk.pool) for disk in hypervisor.data_files[instance["uuid"]].values()}
+        assert (name, listed, instance["unconfirmed_disks"]) == (name, expected, [])
+        assert (name, files, hypervisor.get(instance["uuid"]).detached_disks) == (name, expected, ())
+    for name, sizes_gb in (
+        ("unfinished-with-disks", {"root": 1, "shared": 8, "added": 6}),
+        ("unfinished-import", {"root": 2, "archive": 4}),
+    ):
+        held = client.get(f"/snapshots/{name}").json()["disks"]
+        assert {disk["name"]: disk["size_gb"] for disk in held} == sizes_gb
+
+
+def check_hardware(client: TestClient, instances: dict[str, Any], folder: Path) -> None:
+    for name, cores, page_size_mb, devices, resources in (
+        ("moving-cores", 1, 2, 0, {"licence": 3}),
+        ("moving-devices", 0, 0, 2, {"nic": 2}),
+        ("to-refit", 1, 2, 0, {"licence": 2}),
+    ):
+        instance = instances[name]
+        domain = read_state(folder / "simulated-domains" / f"{instance['node']}.json").get(instance["uuid"])
+        held = instance["hardware"]
+        assert (name, len(held["cores"]), len(held["devices"])) == (name, cores, devices)
+        assert (name, instance["huge_pages_mb"], instance["custom_resources"]) == (name, page_size_mb, resources)
+        assert [list(core) for core in domain.hardware.cores] == held["cores"]
+        assert domain.hardware.page_size_mb == page_size_mb
+    (claim,) = client.get("/auth/namespaces/lab/claims").json()["items"]
+    used = {"gpus": 0, "dedicated-cpus": 7, "huge-pages-mb": 2048, "nic": 3, "licence": 5, "pool/bulk": 2}
+    assert claim["used_resources"] == used
+
+
+def check_maintenance(client: TestClient) -> None:
+    states = {member["node"]: member["state"] for member in client.get("/maintenance").json()["nodes"]}
+    finished = {f"patch-{name}": "finished" for name in ("finished", "returning", "ready", "draining", "waiting")}
+    assert states == finished | {"patch-skipped": "skipped", "patch-left-out": "left_out"}
+    assert {client.get(f"/nodes/{name}").json()["scheduling"] for name in states} == {"enabled"}
+
+
 def disks_gb(instance: dict[str, Any], folder: Path) -> dict[str, int]:
     """The instance's disk on each node that has its domain. An evacuated node keeps its own until it returns."""
     return {
         file.stem: domain["disk_gb"]
         for file in folder.glob("simulated-domains/*.json")
-        if file.stem not in {"rebuilt-from", "restarted-from", "restored-from"}
+        if file.stem not in EVACUATED
         for domain in json.loads(file.read_text())["domains"]
         if domain["uuid"] == instance["uuid"]
     }
