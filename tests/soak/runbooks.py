@@ -1,4 +1,4 @@
-"""Runs the commands of the operator pages against a test's own MariaDB."""
+"""Runs the commands of the operator pages against a test's own MariaDB, and checks their result."""
 
 import re
 import subprocess
@@ -16,7 +16,9 @@ RECOVERY = "../reference/limits/recovery.md"
 
 
 def blocks(page, heading):
-    section = (ROOT / "docs/operator" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """Return the commands under a heading of the first or second level, up to the next of the second."""
+    text = (ROOT / "docs/operator" / page).read_text()
+    section = re.split(rf"(?m)^##? {re.escape(heading)}$", text)[1].split("\n## ")[0]
     return [textwrap.dedent(block) for block in re.findall(r"(?s)```sh\n(.*?) *```", section)]
 
 
@@ -24,6 +26,18 @@ def restore_by_hand():
     """Its last step refers to the commands of the rebuild."""
     _, rebuild = blocks("backup.md", "Rebuild without a backup")
     return [*blocks(RECOVERY, "Restore by hand"), rebuild]
+
+
+def assert_replicates(primary, *replicas):
+    """The arguments are container hosts."""
+
+    def ask(host, statement):
+        return host.run("mariadb -BN", stdin=statement)
+
+    assert ask(primary, "SELECT @@read_only, @@rpl_semi_sync_master_enabled; SHOW SLAVE STATUS") == "0\t1"
+    position = ask(primary, "SELECT @@gtid_binlog_pos")
+    for replica in replicas:
+        assert ask(replica, f"SELECT @@read_only, MASTER_GTID_WAIT('{position}', 100)") == "1\t0"
 
 
 def mariadb_of_role(server_id, *more_options):

@@ -10,7 +10,7 @@ from tests.deploy.container_hosts import boot, has_room, qemu_pids
 from tests.deploy.images import build_wheel
 from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import FAILOVER_GROUPS, wait_until
-from tests.soak.runbooks import RECOVERY, blocks, restore_by_hand
+from tests.soak.runbooks import RECOVERY, assert_replicates, blocks, restore_by_hand
 
 GROUPS = FAILOVER_GROUPS | {"hypervisors": "c2 c3"}
 LOG_IN = """
@@ -62,13 +62,6 @@ def assert_works(host, node):
     fleet(host, "instance delete probe --wait")
     wait_until(lambda: fleet(host, "ctl audit-domains >&2 && echo agree", check=False), "domains and charges agree")
     fleet(host, "ctl verify-ledger")
-
-
-def assert_replicates(primary, *replicas):
-    assert sql(primary, "SELECT @@read_only, @@rpl_semi_sync_master_enabled; SHOW SLAVE STATUS") == "0\t1"
-    position = sql(primary, "SELECT @@gtid_binlog_pos")
-    for replica in replicas:
-        assert sql(replica, f"SELECT @@read_only, MASTER_GTID_WAIT('{position}', 100)") == "1\t0"
 
 
 def install(site, wheel):

@@ -1,6 +1,6 @@
-"""Run the commands of docs/tutorials/install.md on empty machines, then those of monitoring.md and checklist.md.
+"""Run the commands of docs/tutorials/install.md on empty machines, then those of the pages that follow it.
 
-With -s, print how long each step took.
+The tests run in order. With -s, print how long each step took.
 """
 
 import json
@@ -16,13 +16,14 @@ from tests.deploy.roots import REPOSITORY
 from tests.deploy.site import wait_until
 from tests.provision import PROMETHEUS, required
 from tests.soak.debian_image import debian_image
-from tests.soak.runbooks import ALERTS, blocks
+from tests.soak.runbooks import ALERTS, assert_replicates, blocks
 
 # The site has no package index, and its hosts may be smaller than the guide requires.
 LAB_VALUES = {"sf_fleet_find_links": "/srv/wheels", "sf_node_cpu_reservation_threads": 0}
 PROMETHEUS_ADDRESS = "127.0.0.1:9090"  # in the site's own network
 RELEASES = {"c1": 12, "h1": 13, "h2": 13, "c2": 12, "c3": 12}  # in the order of their addresses
 API_ADDRESS = "192.0.2.10:13000"
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 GUIDE = (REPOSITORY / "docs/tutorials/install.md").read_text()
 *INSTALLATION, FIRST_GUEST = re.findall(r"^```sh\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
 
@@ -37,7 +38,7 @@ def shell(site, script, enter=None):
 
 def follow(site, step, enter=None):
     began = time.monotonic()
-    output = shell(site, step, enter)
+    output = shell(site, step.replace("INVENTORY", "~/fleet-site/hosts.yml"), enter)
     print(f"{output[-1500:]}\n{step.splitlines()[0]} ...: {time.monotonic() - began:.0f} s", flush=True)
 
 
@@ -115,10 +116,30 @@ def test_checklist_adds_failover_to_the_fleet_of_the_guide(site):
 
     follow(site, apply)
 
-    position = site.hosts["c1"].run("mariadb -Ne 'SELECT @@gtid_binlog_pos'")
-    for replica in ("c2", "c3"):
-        caught_up = f"mariadb -Ne \"SELECT @@read_only, MASTER_GTID_WAIT('{position}', 100)\""
-        assert site.hosts[replica].run(caught_up) == "1\t0"
+    assert_replicates(*(site.hosts[name] for name in ("c1", "c2", "c3")))
     site.hosts["c1"].run("systemctl stop sf-api")
     assert "from-before" in shell(site, "fleet namespace list")
     assert [node["state"] for node in json.loads(shell(site, "fleet --json node list"))["items"]] == ["active"] * 2
+    site.hosts["c1"].run("systemctl start sf-api")
+
+
+def test_all_hosts_of_the_checklist_are_patched(site):
+    _, patch, _ = blocks("patching.md", "Patch and reboot all hosts")
+    [promote] = blocks("failover.md", "Promote a replica")
+    [patch_primary] = blocks("patching.md", "Patch the hosts that were left out")
+    c1, c2, c3 = (site.hosts[name] for name in ("c1", "c2", "c3"))
+    (site.inventory / "group_vars/all.json").write_text(json.dumps(LAB_VALUES | {"sf_patch_reboot": "always"}))
+    before = {name: host.run(BOOT_ID) for name, host in site.hosts.items()}
+
+    def not_rebooted():
+        return [name for name, host in site.hosts.items() if host.run(BOOT_ID) == before[name]]
+
+    follow(site, patch)
+    assert not_rebooted() == ["c1"]
+    c1.run("systemctl stop mariadb")
+    assert c2.run(promote) == "promoted"
+    follow(site, patch_primary.replace("HOST", "c1"))
+
+    assert not_rebooted() == []
+    assert_replicates(c2, c1, c3)
+    c1.run(". /etc/sf/admin.sh; fleet ctl verify-ledger")
