@@ -132,6 +132,27 @@ def test_wait_prints_login_hint_for_guest_with_key(
     assert ("is booting" in out) == ("--ssh-key" in words)  # the start finds it running
 
 
+@pytest.mark.parametrize(("address", "needs_jump"), [("192.168.122.140", True), ("192.168.12.14", False)])
+def test_login_behind_nat_names_the_jump_host(
+    address: str, needs_jump: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    guest = {
+        "uuid": UUID,
+        "name": "web",
+        "operation_id": UUID,
+        "node": "n1",
+        "state": "running",
+        "addresses": [address],
+    }
+    monkeypatch.setenv("FLEET_KEY", "unused")
+    monkeypatch.setattr(Client, "request", lambda *_, **__: guest)
+    monkeypatch.setattr(Client, "get", lambda _, path: {"state": "done"} if "/operations/" in path else guest)
+
+    assert app.run(["instance", "start", UUID, "--wait"]) == 0
+
+    assert ("-J USER@NODE" in capsys.readouterr().out) == needs_jump
+
+
 def test_progress_text_is_not_parsed_as_markup(monkeypatch):
     running = {"kind": "stop", "state": "running", "node": "n1", "progress": "copying [/var/lib]"}
     responses = iter([{"uuid": UUID, "operation_id": UUID}, running, {"state": "done"}, {"state": "stopped"}])

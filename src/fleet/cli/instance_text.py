@@ -14,6 +14,7 @@ from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
 
 KEY_CHARACTERS_SHOWN: Final = 12
+NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
 
 
 def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
@@ -75,6 +76,8 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
     if is_booting:
         watch = f"fleet instance console {instance['name']} --follow"
         cli.output.text(f"The guest is booting, and refuses ssh until it is up. Watch it: {watch}")
+    if not forwarded and addresses[0].startswith(NAT_PREFIX):
+        cli.output.text("Its address is behind its node's NAT. From other machines, add `-J USER@NODE`.")
     cli.output.text(f"Log in: {command}")
 
 
