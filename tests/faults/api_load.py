@@ -143,9 +143,9 @@ class Api:
         client.close()
         return answer
 
-    def client(self) -> Client:
+    def client(self, *, new_token: bool = False) -> Client:
         """A caller of the namespace `system`."""
-        if not self._token:
+        if new_token or not self._token:
             login = Client(self.port)
             answer = login.call(
                 "POST", "/auth", {"namespace": "system", "key": self._key_file.read_text(encoding="ascii").strip()}

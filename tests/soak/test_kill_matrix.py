@@ -32,6 +32,9 @@ def test_work_survives_kill(request: pytest.FixtureRequest, shared: Shared, driv
         cluster = Cluster(
             stack, matrix.POINTS, request.getfixturevalue("host_packages") if driver == "libvirt" else None
         )
+    # The whole matrix takes longer than a token lasts.
+    cluster.client.close()
+    cluster.client = cluster.api.client(new_token=True)
     try:
         matrix.run(cluster, case)
     except BaseException:
