@@ -29,6 +29,7 @@ from fleet.model.sample import SampleIn
 from fleet.queue.connection import connect
 from fleet.queue.jobs import Inbox, WakeUps
 from fleet.services.base.wake import sweep_once
+from fleet.services.monitoring import overview
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.faults.rig import METRICS
 from tests.servers import wait_until
@@ -233,7 +234,10 @@ def test_last_pass_is_stored_with_age_and_duration(db: Database, client: fakered
     assert json.dumps(last.duration_seconds)
 
 
-def test_first_turn_stores_what_the_views_read(db: Database, client: fakeredis.FakeStrictRedis) -> None:
+def test_first_turn_stores_what_the_views_read(
+    db: Database, client: fakeredis.FakeStrictRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overview, "SMALL_FLEET_NODES", -1)  # some are stored only for a large fleet
     candidate(db, client, "one").turn()
 
     stored_elsewhere = {Subject.BACKUP, Subject.RECOVERY_OBSTACLES, Subject.USAGE_RETENTION}
