@@ -1,5 +1,6 @@
 """What generated clients need of the OpenAPI document."""
 
+import asyncio
 import json
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from fleet.api.app import application
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import parse_placement_request
+from tests.support.api_client import admin_on_sqlite
 
 DOCUMENT = application("any").openapi()
 SCHEMAS = DOCUMENT["components"]["schemas"]
@@ -81,3 +83,15 @@ def test_schema_agrees_with_the_parsers_of_rules_and_affinity(given: dict, is_va
     else:
         with pytest.raises(InvalidRequest):
             parse_placement_request(body)
+
+
+def test_document_is_not_built_on_the_event_loop(tmp_path, monkeypatch):
+    def document(_app):
+        with pytest.raises(RuntimeError, match="no running event loop"):
+            asyncio.get_running_loop()
+        return {"paths": {}}
+
+    monkeypatch.setattr("fleet.api.app._Application.openapi", document)
+
+    with admin_on_sqlite(tmp_path) as admin:
+        assert admin.get("/openapi.json").json() == {"paths": {}}

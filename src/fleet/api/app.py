@@ -13,6 +13,8 @@ import anyio.to_thread
 from fastapi import FastAPI
 from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import allocator, openapi, problems
@@ -132,6 +134,7 @@ def application(version: str) -> FastAPI:
         description="Chooses a node for an instance, reserves its capacity and explains the choice. "
         "Errors are RFC 9457 problem documents with a stable `code`.",
         lifespan=_lifespan,
+        openapi_url=None,
         docs_url=None,
         redoc_url=None,
         redirect_slashes=False,
@@ -144,10 +147,16 @@ def application(version: str) -> FastAPI:
     app.add_middleware(OverloadGuard, is_behind=partial(_is_behind, app))
     app.add_middleware(_Instrumentation)
     app.add_middleware(ShakenFistErrors)
+    app.add_route("/openapi.json", partial(_serve_document, app, anyio.CapacityLimiter(1)), include_in_schema=False)
     # include_router() would build every route again, in each worker process.
     app.routes.extend(route for module in _ROUTERS for route in module.router.routes)
     app.routes.extend(shakenfist.ROUTES)
     return app
+
+
+async def _serve_document(app: FastAPI, one_thread: anyio.CapacityLimiter, _request: Request) -> JSONResponse:
+    """FastAPI's own route builds the document on the event loop, which stalls all other requests for seconds."""
+    return JSONResponse(await anyio.to_thread.run_sync(app.openapi, limiter=one_thread))
 
 
 def _is_behind(app: FastAPI) -> bool:
