@@ -1,6 +1,7 @@
 """Automatic recovery with the real fence_ipmilan and its own timeouts, against ipmi_sim on the loopback."""
 
 import json
+import shutil
 import socket
 import subprocess
 from contextlib import closing
@@ -14,7 +15,6 @@ from tests.deploy import images
 from tests.faults.fencing_site import Site
 from tests.servers import HOST
 from tests.support.bmc import BMC, FENCE
-from tests.user_shell import download_environment
 
 SWITCH = 'echo "$3" > /root/bmc/power'
 TROUBLES = {
@@ -33,11 +33,11 @@ def site(tmp_path, mariadb_ledger_url, redis_url):
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
     root = tmp_path_factory.mktemp("ipmi")
-    # The hosts' image has this library, so it is not among the further packages.
-    subprocess.run(["apt-get", "download", "libpopt0"], cwd=root, env=download_environment(), check=True)
     packages = images.further_packages(12, "fence-agents ipmitool openipmi")
-    for package in [*root.glob("*.deb"), *packages.glob("*ipmi*.deb")]:
+    for package in packages.glob("*ipmi*.deb"):
         subprocess.run(["dpkg", "-x", package, root], check=True)
+    # The hosts' image has this library, so it is not among the further packages.
+    shutil.copy(images.preinstalled_root(12) / "usr/lib/x86_64-linux-gnu/libpopt.so.0", root / "usr/lib")
     return root / "usr"
 
 
