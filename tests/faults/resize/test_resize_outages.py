@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.services.operations.resize import resize_instance
+from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED
 from tests.faults import sites
 from tests.faults.operation_steps import assert_sizes
 from tests.faults.sites import Outage
@@ -24,7 +25,13 @@ def test_charge_and_domain_agree_after_evacuation(site: Outage, shared: bool, lo
     for _ in range(steps):
         site.carry_out(accepted.operation_id)
 
-    site.run(site.evacuate("n1" if loses_source else accepted.node, rebuild=True))
+    lost_node = "n1" if loses_source else accepted.node
+    task = site.run(site.evacuate(lost_node, rebuild=True))
+    if steps == 1 and not loses_source and not shared:
+        # The preview showed the guest on its source, but the copy still arrives. Its rebuild needs a new consent.
+        assert site.instance(uuid).state == "lost"
+        assert task.moves[0].why == NOT_ANNOUNCED
+        site.run(site.evacuate(lost_node, rebuild=True))
     for _ in range(3):
         site.work()
 
