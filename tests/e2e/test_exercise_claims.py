@@ -134,7 +134,6 @@ def test_every_check_passes_on_good_cluster_and_nothing_is_left(embedded: Cluste
     embedded.assert_as_before()
 
 
-@pytest.mark.soak
 def test_hard_claims_are_checked_as_ceilings(embedded: Cluster) -> None:
     with embedded.set("CLAIM_ENFORCEMENT", "hard", "advisory"):
         done = typed(embedded, "--no-expiry", "--timeout", LONG)

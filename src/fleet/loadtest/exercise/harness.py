@@ -164,6 +164,8 @@ class Harness:
             UUID(answer.body["uuid"])
             for prefix in ("limit", "used"):
                 amounts(prefix, answer.body)
+            if answer.body.get("warnings"):  # they are about this request, so a later read has none
+                return answer.body | {"warnings": []}
         return answer.body
 
     def claim_request(self, instances: int = 2) -> dict[str, int]:
