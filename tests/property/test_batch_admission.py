@@ -85,8 +85,9 @@ def db(sqlite_url):
         yield database
 
 
+@pytest.mark.timeout(sized(300, soak=900))  # as long as the nodes' only samples stay fresh
 def test_batches_admit_and_warn_like_single_creates(db):
-    ctx = placement_setup.context(db, scheduler_target_load="0")
+    ctx = placement_setup.context(db, scheduler_target_load="0", node_metrics_max_age_seconds="900")
     for name, labels in NODES.items():
         placement_setup.node(db, ctx, name, labels, cpus=10**6)
     numbers = count()
