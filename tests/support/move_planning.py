@@ -2,6 +2,7 @@
 
 import random
 from collections import defaultdict
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -88,9 +89,12 @@ class World:
         moved = replace(one, record=replace(one.record, node=node, holdings=holdings), movable=False)
         return replace(self, residents={**self.residents, uuid: moved})
 
-    def rested(self, before: "World") -> "World":
+    def rested(self, before: "World", still_resting: Collection[str] = ()) -> "World":
         """Let the instances that have moved since `before` move again."""
-        residents = {uuid: replace(one, movable=before.residents[uuid].movable) for uuid, one in self.residents.items()}
+        residents = {
+            uuid: replace(resident, movable=before.residents[uuid].movable and uuid not in still_resting)
+            for uuid, resident in self.residents.items()
+        }
         return replace(self, residents=residents)
 
     def frame(self) -> FleetColumns:

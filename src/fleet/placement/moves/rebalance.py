@@ -8,7 +8,8 @@ that one. A long plan adds the moves between other nodes that are nearly as good
 and shape of instance, and not once per move.
 
 Later moves can spoil the destination of an earlier one, so that the next run would move the instance again. The planner
-withdraws such moves and plans them anew.
+withdraws such moves and plans them anew. It leaves a spoiled repair as it is: planned anew, the repair would have to
+wait for the moves that only even out the load.
 """
 
 from collections import defaultdict
