@@ -130,7 +130,7 @@ def rotate(site):
     assert "c1" not in redis_primaries(site.hosts.values())
     with pytest.raises(AssertionError, match="Access denied"):
         write(site, "refused", old)
-    with pytest.raises(AssertionError, match=r"port=26379.*AuthenticationError"):
+    with pytest.raises(AssertionError, match=r"Sentinel at .*:26379 refused the login"):
         client(site, "connect(redis['node']).ping()", old)
     discovery = re.compile(r"sentinel_password=\w+")
     with pytest.raises(AssertionError, match="invalid username-password"):
