@@ -31,8 +31,9 @@ SUBJECTS = (
         "run": 0.3,
     },  # what is copied from a guest
     {"snapshot": 4, "restore": 2, "power_off": 0.7},  # whose data a disk has
+    {"power_off": 2, "remove_lost": 6, "register": 3, "power_on": 3, "create": 8, "delete": 0.5},  # what a node holds
 )
-SUBJECT_SHARES = (0.3, 0.15, 0.15)
+SUBJECT_SHARES = (0.3, 0.15, 0.15, 0.1)
 # A subject with seeds of its own, on hosts that have cores, pages and devices.
 HARDWARE = {"power": 2, "stop": 2, "resize": 0.5, "migrate": 1.5, "power_off": 0.5, "cancel": 1, "disturb": 1}
 HARDWARE_WEIGHTS = {"create_with": 5, "refit": 12, "equip": 1.5}

@@ -1,29 +1,63 @@
-"""Without the fix for a known fault, random steps alone find that fault within the time of the soak."""
+"""Without the fix for a known fault, the simulation finds that fault."""
 
-import itertools
 import time
 
 import pytest
 
-from tests.overlap.runs import explore, replay
-from tests.overlap.undone_fixes import UNDONE_FIXES
+from tests.overlap import undone_fixes
+from tests.overlap.runs import explore, play, replay
+from tests.overlap.violation import Violation
 
-SECONDS_MAX = 20 * 60
+SEEDS_MAX = 500
+BROKEN_RULES = {
+    undone_fixes.removing_a_node_strands_its_work: "work stays open",
+    undone_fixes.a_returning_node_opens_at_once: "a node is over its limit",
+    undone_fixes.a_fork_keeps_the_size_of_a_cancelled_resize: "a recorded size was never true",
+    undone_fixes.an_evacuation_undoes_a_rollback: "an evacuation brings back rejected data",
+}
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(SECONDS_MAX)
-@pytest.mark.parametrize("undo", UNDONE_FIXES)
+@pytest.mark.timeout(20 * 60)
+@pytest.mark.parametrize("undo", BROKEN_RULES)
 def test_random_steps_find_the_fault(undo, monkeypatch, record_property):
     undo(monkeypatch)
     began = time.monotonic()
     steps = 0
-    for seed in itertools.count():
+    for seed in range(SEEDS_MAX):
         run = explore(seed)
         steps += run.steps
         if run.violation is not None:
             break
+    else:
+        pytest.fail(f"none of {SEEDS_MAX} seeds found the fault; give it a subject in swarm.py")
+    # Any crash is a violation, even one that the test's timeout causes inside SQLite.
+    assert run.violation.rule == BROKEN_RULES[undo], run.report()
     effort = f"seed {seed}, {steps:,} steps, {time.monotonic() - began:.0f} s"
-    record_property("summary", f"overlap: {undo.__name__} was found ({run.violation.rule}): {effort}")
+    record_property("summary", f"overlap: {undo.__name__} was found: {effort}")
     monkeypatch.undo()
     assert replay(run.lines).violation is None, "these steps fail even with the fix"
+
+
+def test_a_fence_ends_the_move_that_holds_the_reservation(monkeypatch):
+    """Only between a moving resize's arrival and its end can a second move wait. Random steps miss that moment."""
+    script = """
+        node n1 2
+        create a
+        run n1 a.create
+        node n2 4
+        resize a cpus=3
+        node n3 4
+        run n2 a.migrate
+        run n1 a.migrate
+        run n2 a.migrate hypervisor.resize
+        migrate a n3
+        power_off n2
+        evacuate n2 rebuild
+        lead
+    """
+    assert play(script) == {"a": "running on n3"}
+
+    undone_fixes.recovery_takes_the_first_move_for_the_holder(monkeypatch)
+    with pytest.raises(Violation, match="a guest has vanished"):
+        play(script)

@@ -41,12 +41,3 @@ def an_evacuation_undoes_a_rollback(monkeypatch):
 
     newest_ancestor = history.newest_ancestor
     monkeypatch.setattr(history, "newest_ancestor", latest)
-
-
-UNDONE_FIXES = (
-    recovery_takes_the_first_move_for_the_holder,
-    removing_a_node_strands_its_work,
-    a_returning_node_opens_at_once,
-    a_fork_keeps_the_size_of_a_cancelled_resize,
-    an_evacuation_undoes_a_rollback,
-)
