@@ -174,6 +174,7 @@ def test_node_check_finds_only_the_missing_kvm(site, name):
     verdicts = {item["check"]: item["verdict"] for item in report["items"]}
     assert verdicts.pop("kvm") in {"ok", "failed"}
     assert verdicts.pop("ksm") in {"ok", "warning"}  # the kernel is that of the machine that runs the tests
+    assert verdicts.pop("offer", "ok") == "ok"  # only if that machine has cores or memory to spare
     assert verdicts == {"libvirt": "ok", "firmware": "ok", "iommu": "skipped", "ownership": "ok", "locking": "skipped"}
 
 
