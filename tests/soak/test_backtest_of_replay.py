@@ -15,6 +15,10 @@ POINTS_MAX = 2
 NODES = 18
 TASKS = 1350
 TRACE_SECONDS = 20_000
+# A node counts as at least as full as its last sample. Where vCPUs run out, a replay at full speed therefore lets one
+# or two samples decide its refusals. At this speed the creates span 30 samples, below which a report warns.
+SLOW = ["--speed", "11"]
+SECONDS_MAX = 3000
 
 
 def write_trace(folder: Path, *, gpus: bool) -> list[str]:
@@ -36,10 +40,11 @@ def write_trace(folder: Path, *, gpus: bool) -> list[str]:
     return list(map(str, files))
 
 
+@pytest.mark.timeout(SECONDS_MAX)
 @pytest.mark.parametrize(
     ("gpus", "flags"),
     [
-        pytest.param(False, ["--cpu-ratio", "1"], id="cpus"),
+        pytest.param(False, ["--cpu-ratio", "1", *SLOW], id="cpus"),
         pytest.param(True, ["--strategy", "best-fit"], id="gpus"),
     ],
 )
@@ -51,7 +56,7 @@ def test_unchanged_settings_refuse_the_real_share(
         def fleet(*words: str) -> dict:
             access = ["--url", plane.url, "--key-file", str(plane.state / "admin.key"), "--json"]
             command = [sys.executable, "-m", "fleet.cli.app", *words, *access]
-            return json.loads(subprocess.check_output(command, timeout=250))
+            return json.loads(subprocess.check_output(command, timeout=SECONDS_MAX))
 
         real = fleet("replay", *write_trace(tmp_path, gpus=gpus), *flags, "--out", str(tmp_path / "out"))
         report = fleet("simulate", "--history", "1d")
