@@ -50,11 +50,15 @@ def churn(plane: LocalControlPlane, uuids: list[str], seed: int, stop: threading
     return rounds
 
 
-def vcpu_spread(instances: list[dict], moved_from: dict[str, str]) -> float:
+def avoidable_spread(instances: list[dict], moved_from: dict[str, str]) -> float:
+    """Return the spread of vCPUs above that of a fleet in which each instance has its own node."""
     used = Counter()
     for instance in instances:
         used[moved_from.get(instance["uuid"], instance["node"])] += instance["cpus"]
-    return statistics.pstdev(used[f"n{number}"] for number in range(NODES))
+    spread = statistics.pstdev(used[f"n{number}"] for number in range(NODES))
+    alone = [instance["cpus"] for instance in instances]
+    empty = [0] * (NODES - len(instances))
+    return spread - statistics.pstdev(alone + empty)
 
 
 @pytest.mark.timeout(1500)
@@ -97,4 +101,7 @@ def test_a_run_ends_as_done_with_a_lower_imbalance(tmp_path: Path, mariadb_url: 
     assert len(moved_from) == task["progress"]["done"]
     assert task["reached"]["imbalance"] < task["imbalance_before"]
     # The deletes lower the imbalance too, so compare with the same instances as they would be without the moves.
-    assert vcpu_spread(instances, {}) < 0.7 * vcpu_spread(instances, moved_from)
+    with_moves = avoidable_spread(instances, {})
+    without_moves = avoidable_spread(instances, moved_from)
+    print(f"avoidable spread of vCPUs: {with_moves:.2f}; without the moves {without_moves:.2f}")
+    assert with_moves < 0.5 * without_moves
