@@ -107,10 +107,16 @@ class Machine:
 
     def wait_for_boot(self) -> None:
         def booted() -> bool:
-            assert self.is_on, self._log.read_text() + self._console.read_text(errors="replace")[-2000:]
+            assert self.is_on, f"the QEMU of {self.name} has ended"
             return self.run("systemctl is-system-running --wait", check=False) in {"running", "degraded"}
 
-        wait_until(booted, f"{self.name} boots", BOOT_SECONDS_MAX)
+        try:
+            wait_until(booted, f"{self.name} boots", BOOT_SECONDS_MAX)
+        except AssertionError as failure:
+            # Both files go with the site's folder.
+            failure.add_note(self._log.read_text()[-2000:])
+            failure.add_note(self._console.read_text(errors="replace")[-6000:])
+            raise
 
     def run(self, script: str, *, check: bool = True, stdin: str = "") -> str:
         """Run a script as root."""
