@@ -21,7 +21,7 @@ from tests.hypervisor.conftest import host_packages
 from tests.servers import free_port, wait_until
 
 DEVMODE = [sys.executable, "-m", "fleet.loadtest.dev"]
-DEMO_SECONDS_MAX = 240
+DEMO_SECONDS_MAX = 900
 START_SECONDS_MAX = 180
 STOP_SECONDS_MAX = 90
 
@@ -42,7 +42,21 @@ def lives(process: psutil.Process) -> bool:
         return False
 
 
-@pytest.mark.usefixtures("host_packages")
+@pytest.fixture(params=[0, pytest.param(8, marks=pytest.mark.soak)], ids=["alone", "busy machine"])
+def other_programs(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Busy loops, that many for each CPU. Each has its own session, because Linux shares a CPU among sessions."""
+    count = request.param * len(os.sched_getaffinity(0))
+    command = ["timeout", str(DEMO_SECONDS_MAX), "sh", "-c", "while :; do :; done"]
+    loops = [subprocess.Popen(command, start_new_session=True) for _ in range(count)]
+    yield
+    for loop in loops:
+        loop.terminate()
+    for loop in loops:
+        loop.wait(STOP_SECONDS_MAX)
+
+
+@pytest.mark.timeout(DEMO_SECONDS_MAX + STOP_SECONDS_MAX)
+@pytest.mark.usefixtures("host_packages", "other_programs")
 def test_demo_boots_guest_places_refuses_and_leaves_nothing_running(tmp_path: Path) -> None:
     # User folders may contain spaces and apostrophes.
     state = tmp_path / "it's my var"

@@ -24,7 +24,9 @@ from fleet.trial.embedded_hosts.nodes import NAMES
 
 CLIENTS: Final = 16
 CREATES: Final = 240
-GUEST_SECONDS_MAX: Final = 60.0
+# Without KVM, a boot takes up to 13 s of a 2 GHz processor, and a busy machine gives QEMU only a small share of one.
+GUEST_SECONDS_MAX: Final = 300.0
+CONSOLE_BYTES_SHOWN: Final = 2000
 SETTLE_SECONDS_MAX: Final = 40.0
 NODES_PER_REASON: Final = 2
 SIZES: Final = ((1, 2048, 10), (2, 4096, 20), (4, 8192, 40), (8, 16384, 80), (2, 49152, 20), (2, 4096, 200))
@@ -107,27 +109,35 @@ def _show_guest(client: AdminClient, console: Console) -> None:
                 served_at = time.monotonic()
         return served_at
 
-    def show_page() -> str:
+    echo(console, f"\nOne guest of the image {IMAGE} boots on {source}", "bold")
+    finish(created)
+    address = _show_page(client, console, path)
+    moving = time.monotonic()
+    echo(console, f"  It answered {moving - started:.1f} s after the request")
+    echo(console, f"  It moves to {destination} while its page is read")
+    served_at = finish(client.request("POST", f"{path}/migrate", {"node": destination}), address)
+    _show_page(client, console, path)
+    now = time.monotonic()
+    echo(console, f"  The move took {now - moving:.1f} s; the page did not answer for {now - served_at:.1f} s of them")
+    finish(client.request("DELETE", path))
+    echo(console, "  It is deleted again\n")
+
+
+def _show_page(client: AdminClient, console: Console, path: str) -> str:
+    """Wait for the web page of the instance at `path`, and print it. Return its address."""
+    try:
         for _ in client.poll("the guest serves no page", GUEST_SECONDS_MAX):
             address: str = client.get(path)["ports"].get("80", "")
             page = _page(address)
             if page:
                 break
-        echo(console, f"  {page}")
-        return address
-
-    echo(console, f"\nOne guest of the image {IMAGE} boots on {source}", "bold")
-    finish(created)
-    address = show_page()
-    moving = time.monotonic()
-    echo(console, f"  It answered {moving - started:.1f} s after the request")
-    echo(console, f"  It moves to {destination} while its page is read")
-    served_at = finish(client.request("POST", f"{path}/migrate", {"node": destination}), address)
-    show_page()
-    now = time.monotonic()
-    echo(console, f"  The move took {now - moving:.1f} s; the page did not answer for {now - served_at:.1f} s of them")
-    finish(client.request("DELETE", path))
-    echo(console, "  It is deleted again\n")
+    except Unexpected as error:
+        # The demo's hosts are gone before the user could ask for the log.
+        log = client.get(f"{path}/console?offset=-{CONSOLE_BYTES_SHOWN}")["content"]
+        lines = log.splitlines() or ["(empty)"]
+        raise Unexpected("\n    ".join([f"{error}. The end of its console:", *lines])) from None
+    echo(console, f"  {page}")
+    return address
 
 
 def _page(address: str) -> str | None:
