@@ -10,7 +10,7 @@ from fleet.ledger.nodes import node_rows, supplies
 from fleet.model import storage_pools
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.resources import DIMENSIONS
-from fleet.model.sample import HUGE_PAGES_MB, storage_problem
+from fleet.model.sample import storage_problem
 
 
 class Counters(NamedTuple):
@@ -50,18 +50,13 @@ class GaugedNode(NamedTuple):
     failing: int
     emulated: int
     storage_offline: int
+    metrics: Mapping[str, Any]  # as the node has sent them
     counters: Counters | None
     counted: int | None
     cpu_load_1: float | None
     cpu_schedulable: int | None
     sample_age_seconds: float | None
     memory_available: int | None
-    memory_reserved_mb: Any  # as the node has sent it; None without sleepy memory, which saves parsing the sample
-    memory_max: int | None
-    memory_huge_pages_mb: Any  # as the node has sent it
-    memory_swap_mb: Any  # this and the next as the node has sent them; None while the committed memory fits without
-    memory_ksm_saved_mb: Any
-    certificate_expiry: Any  # as the node has sent it
     domain_differences: int | None
 
 
@@ -74,19 +69,11 @@ _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :l
 _SAMPLED = "SELECT JSON_ARRAY(n.id, n.name, n.state, n.scheduling, ROUND(({now} - m.sample_at) / 1e6, 3)), m.metrics"
 SAMPLED = Sql(f"{_SAMPLED}, {_COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
 SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
-_HAS_PAGES = f"INSTR(m.metrics, '{HUGE_PAGES_MB}') > 0"  # cheaper than parsing each sample
-_PAGES = f"CASE WHEN {_HAS_PAGES} THEN JSON_EXTRACT(m.metrics, '$.{HUGE_PAGES_MB}') END"
-_MAY_BE_SHORT = f"c.used_memory_mb > m.memory_max OR {_HAS_PAGES}"
 GAUGED = Sql(f"""
     SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
             CASE WHEN m.disk_total_gb IS NULL THEN JSON_EXTRACT(m.metrics, '$.storage_offline') END,
-            c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available,
-            CASE WHEN c.sleepy_memory_mb > 0 THEN JSON_EXTRACT(m.metrics, '$.memory_reserved_mb') END,
-            m.memory_max, {_PAGES},
-            CASE WHEN {_MAY_BE_SHORT} THEN JSON_EXTRACT(m.metrics, '$.memory_swap_mb') END,
-            CASE WHEN {_MAY_BE_SHORT} THEN JSON_EXTRACT(m.metrics, '$.memory_ksm_saved_mb') END,
-            JSON_EXTRACT(m.metrics, '$.certificate_expiry')),
-        {_COUNTERS}, n.domain_differences
+            c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available),
+        m.metrics, {_COUNTERS}, n.domain_differences
     FROM {node_rows.TABLES} {_PAGE}
 """)
 SUPPLY_SUMS = Sql(f"""
@@ -116,11 +103,12 @@ def gauged(db: Database, limit: int, after: str) -> list[GaugedNode]:
     with db.read() as conn:
         rows: Sequence[Any] = GAUGED.run(conn, limit=limit, after=after).all()
     nodes = []
-    for array, counters, differences in rows:
+    for array, metrics, counters, differences in rows:
         name, state, scheduling, failing, emulated, offline, *figures = json.loads(array)
         unresolved = len(json.loads(differences)) if differences else 0
         status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)), int(bool(offline)))
-        nodes.append(GaugedNode._make([*status, _counters(counters), *figures, unresolved if counters else None]))
+        parsed = (json.loads(metrics or "{}"), _counters(counters))
+        nodes.append(GaugedNode._make([*status, *parsed, *figures, unresolved if counters else None]))
     return nodes
 
 

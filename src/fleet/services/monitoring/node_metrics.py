@@ -8,9 +8,9 @@ from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fencings, maintenance_nodes, node_figures, recovery_obstacles
-from fleet.ledger.nodes.node_figures import GaugedNode, SampledNode
+from fleet.ledger.nodes.node_figures import GaugedNode
 from fleet.model import capacity, pressure
-from fleet.model.figures import whole_or_none
+from fleet.model.figures import memory_shortfall_of, whole_or_none
 from fleet.model.load import NodeLoad
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
@@ -52,10 +52,10 @@ def exposition(db: Database) -> list[bytes]:
             affected = [name for name in reasons if reasons[name] == reason]
             column = Column("node_not_recoverable", {"reason": reason}, [1] * len(affected))
             parts[column.name].append(_lines(column, affected))
-        page = node_figures.sampled(db, NODES_PER_READ, after, with_counters=False)
-        sampled = [node for node in page if node.name <= names[-1] and node.state != NodeState.MISSING]
-        for column in _load_columns(sampled):
-            parts[column.name].append(_lines(column, [node.name for node in sampled]))
+        present = [node for node in nodes if node.state != NodeState.MISSING]
+        present_names = [node.name for node in present]
+        for column in _load_columns(present):
+            parts[column.name].append(_lines(column, present_names))
         for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
             totals, used = zip(*by_node.values(), strict=True)
             for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
@@ -103,7 +103,7 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
         yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])
     yield Column("node_wake_risk_mb", {}, [_wake_risk_mb(node) for node in nodes])
     yield Column("node_memory_shortfall_mb", {}, [_memory_shortfall_mb(node) for node in nodes])
-    expiries = [whole_or_none(node.certificate_expiry) for node in nodes]
+    expiries = [whole_or_none(node.metrics.get("certificate_expiry")) for node in nodes]
     yield Column("node_certificate_expiry_timestamp_seconds", {}, expiries)
     yield Column("node_sleepy_memory_mb", {}, _counter(nodes, "sleepy_memory_mb"))
     yield Column(CAPACITY + "node_expected_demand", {}, _counter(nodes, "expected_demand"))
@@ -112,7 +112,7 @@ def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterat
         yield Column(CAPACITY + "node_used", {"dimension": dimension}, _counter(nodes, f"used_{dimension}"))
 
 
-def _load_columns(nodes: Sequence[SampledNode]) -> Iterator[Column]:
+def _load_columns(nodes: Sequence[GaugedNode]) -> Iterator[Column]:
     for cause, flag in pressure.FLAGS.items():
         yield Column("node_under_pressure", {"cause": cause}, [node.metrics.get(flag) is True for node in nodes])
     for name in NodeLoad._fields:
@@ -136,17 +136,11 @@ def _wake_risk_mb(node: GaugedNode) -> int | None:
     if node.counters is None:
         return None
     sleepy_mb = node.counters.sleepy_memory_mb
-    reserved_mb = whole_or_none(node.memory_reserved_mb) if sleepy_mb else 0
+    reserved_mb = whole_or_none(node.metrics.get("memory_reserved_mb")) if sleepy_mb else 0
     return capacity.wake_risk_mb(sleepy_mb, node.memory_available, reserved_mb)
 
 
 def _memory_shortfall_mb(node: GaugedNode) -> int | None:
     if node.counters is None:
         return None
-    return capacity.memory_shortfall_mb(
-        node.counters.used_memory_mb,
-        physical_mb=node.memory_max or None,
-        swap_mb=whole_or_none(node.memory_swap_mb),
-        ksm_saved_mb=whole_or_none(node.memory_ksm_saved_mb),
-        huge_pages_mb=whole_or_none(node.memory_huge_pages_mb) or 0,
-    )
+    return memory_shortfall_of(node.metrics, node.counters.used_memory_mb)
