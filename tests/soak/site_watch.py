@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import psutil
@@ -83,11 +83,14 @@ class SiteWatch:
         """Print the figures at the end. No process may start or end in the block."""
         groups = self._processes()
         clocks = {group: ProcessorTime(processes) for group, processes in groups.items()}
+        began_at = datetime.now(UTC)
         phase = Phase(name)
         self.current = phase
         self.phases.append(phase)
         yield phase
         phase.ended = time.monotonic()
+        ended = [group for group, processes in groups.items() if not all(map(psutil.Process.is_running, processes))]
+        assert not ended, f"a process of {ended} ended: {problems(list(log_lines(self.site, began_at)))}"
         seconds = phase.ended - phase.began
         cores = (f"{group} {clock.seconds() / seconds:.2f}" for group, clock in clocks.items())
         memory = (f"{group} {max(one.memory_info().rss for one in groups[group]) / 1e6:.0f}" for group in groups)

@@ -5,6 +5,7 @@ import logging
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final, cast
@@ -23,6 +24,7 @@ from fleet.model.errors import FleetError
 BACKLOG: Final = 128
 """In a longer queue, every node of a reconnecting fleet could give up before its TLS handshake begins."""
 ACCEPTS_PER_TURN: Final = 32
+HEARTBEAT_SECONDS: Final = 1.0
 GRACE_SECONDS: Final = 20
 KEEP_ALIVE_SECONDS: Final = 75
 WEBSOCKET_MESSAGE_BYTES_MAX: Final = 64 * 1024
@@ -88,6 +90,7 @@ class ApiServer(uvicorn.Server):
         )
         super().__init__(config)
         self._heartbeat = heartbeat
+        self._heartbeat_due = 0.0
         self._open_files = OpenFilesWatch()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
@@ -104,6 +107,10 @@ class ApiServer(uvicorn.Server):
         if counter % 10 == 0:  # uvicorn ticks ten times a second
             for connection in list(self.server_state.connections):
                 cast("BoundedProtocol", connection).tick()  # a WebSocket has that method too
+        # By the clock: ten ticks of a busy loop can take so long that the parent would kill a worker that still serves.
+        now = time.monotonic()
+        if now >= self._heartbeat_due:
+            self._heartbeat_due = now + HEARTBEAT_SECONDS
             if not self._heartbeat():
                 return True
         return await super().on_tick(counter)
