@@ -212,11 +212,13 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
         }
         equal = {name: replace(variant, tokens=variant.tokens[:1]) for name, variant in started.items()}
         unequal = {name: replace(variant, bodies=mixed) for name, variant in started.items()}
+        apart = {name: replace(variant, bodies=_apart(None)) for name, variant in equal.items()}
         for work, variants, clients, ratio_max in (
             (EQUAL, equal, CLIENTS, 0.70),
             (MIXED, unequal, CLIENTS, 0.88),
             (MIXED, unequal, 1, 1.05),
             (EQUAL, equal, 64, PROCESSOR_TIME_RATIO_MAX),
+            (APART, apart, CLIENTS, PROCESSOR_TIME_RATIO_MAX),  # last: `reset` keeps the rules of its instances
         ):
             of_work = {f"{work}, {name}": variant for name, variant in variants.items()}
             own, peers = in_turns(server, of_work, clients, pace).values()
