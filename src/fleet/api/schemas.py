@@ -3,9 +3,12 @@
 import json
 from collections.abc import AsyncIterator, Mapping, Sequence
 from enum import StrEnum
+from functools import cache
+from types import SimpleNamespace
 from typing import Annotated, Any, Final, Self
 
 from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic_core import to_jsonable_python
 from starlette.responses import Response, StreamingResponse
 
 from fleet.model.json_schemas import IsoTime
@@ -14,6 +17,7 @@ from fleet.model.timestamps import iso
 
 LIFETIME_SECONDS_MAX: Final = 10 * 366 * 86_400
 NO_STORE: Final = {"Cache-Control": "no-store"}
+_ABSENT: Final = object()
 
 Lifetime = Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)]
 Timestamp = Annotated[IsoTime, BeforeValidator(lambda value: iso(value) if isinstance(value, int) else value)]
@@ -35,15 +39,25 @@ class ResponseModel(BaseModel):
     @classmethod
     def of(cls, record: object, **computed: Any) -> Self:
         """Read the fields that are not given in `computed` from `record`."""
-        return cls.model_validate(_Overlay(record, computed) if computed else record)
+        if not computed:
+            return cls.model_validate(record)
+        # A proxy with `__getattr__` would double the time, and a list has hundreds of these.
+        for name in _sources(cls).difference(computed):
+            value = getattr(record, name, _ABSENT)
+            if value is not _ABSENT:
+                computed[name] = value
+        return cls.model_validate(SimpleNamespace(**computed))
 
 
-class _Overlay:
-    def __init__(self, record: object, computed: Mapping[str, Any]) -> None:
-        vars(self).update(computed, _record=record)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._record, name)
+@cache
+def _sources(model: type[ResponseModel]) -> frozenset[str]:
+    """Return the attributes of a record that the fields of `model` may read."""
+    names = []
+    for field in model.model_fields.values():
+        alias = field.validation_alias
+        choices = alias.choices if isinstance(alias, AliasChoices) else [alias]
+        names += [choice.path[0] if isinstance(choice, AliasPath) else choice for choice in choices]
+    return frozenset(map(str, names))
 
 
 class Anything(BaseModel, extra="allow"):
@@ -52,7 +66,17 @@ class Anything(BaseModel, extra="allow"):
 
 def source(path: str, default: Any = ..., description: str | None = None) -> Any:
     """Declare a field of a `ResponseModel` that is read from a dotted path of attributes or keys."""
-    return Field(default, validation_alias=AliasPath(*path.split(".")), description=description)
+    alias = AliasPath(*path.split("."))
+    if isinstance(default, list | dict | BaseModel):
+        # pydantic would make a deep copy for each response, although nothing changes it.
+        documented = {"default": to_jsonable_python(default)}
+        return Field(
+            default_factory=lambda: default,
+            validation_alias=alias,
+            description=description,
+            json_schema_extra=documented,
+        )
+    return Field(default, validation_alias=alias, description=description)
 
 
 def json_bytes(content: Any) -> bytes:

@@ -13,7 +13,8 @@ def iso(at_us: int | None) -> str | None: ...
 def iso(at_us: int | None) -> str | None:
     if at_us is None:
         return None
-    return (_EPOCH + timedelta(microseconds=at_us)).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    moment = _EPOCH + timedelta(microseconds=at_us)
+    return moment.isoformat(timespec="microseconds").replace("+00:00", "Z")  # faster than `strftime`
 
 
 def format_duration(seconds: int) -> str:
