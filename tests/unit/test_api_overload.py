@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from collections import Counter
 from functools import wraps
 from pathlib import Path
@@ -295,6 +296,23 @@ async def test_others_pass_a_flood_while_work_queues(monkeypatch: pytest.MonkeyP
     assert api.started == [token_of("other")] * FLOOD_PLACES
     api.is_behind = False
     await api.until_started(HALF + FLOOD_PLACES)
+
+
+@in_event_loop
+async def test_others_pass_a_flood_while_the_event_loop_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(overload, "FLOOD_PAUSE_SECONDS_MAX", 3600)
+    api = Api()
+    api.is_behind = True
+    await api.request(token_of("flood"), HALF)
+    await api.request(token_of("other"))
+    api.is_behind = False
+
+    for _ in range(20):
+        time.sleep(1.5 * overload.ROUND_SECONDS_MAX)  # noqa: ASYNC251 - like a thread that holds the interpreter
+        await asyncio.sleep(0)
+
+    assert api.started == [token_of("other")]
+    await api.until_started(HALF + 1)
 
 
 @in_event_loop

@@ -45,7 +45,9 @@ BUSY_TURN_SECONDS_MAX: Final = 1.0
 """Applies while that many of the common threads work. More would only take the interpreter from the nodes."""
 FLOOD_PLACES: Final = 16
 FLOOD_PAUSE_SECONDS_MAX: Final = 1.0
-"""While work queues, a namespace with more than that many places pauses before each turn, and lets the others pass."""
+"""A namespace with more than that many places pauses before each turn, while work queues or the event loop is slow."""
+ROUND_SECONDS_MAX: Final = 0.02
+"""A longer round of the event loop is slow."""
 WAIT_SECONDS_MAX: Final = 20.0
 """Then a request is refused after all: its client would not wait for the answer much longer."""
 POLL_SECONDS: Final = 0.005
@@ -161,12 +163,19 @@ class OverloadGuard:
                     while is_read and self._reads_enough(namespace):  # noqa: ASYNC110 - time alone may end it
                         await asyncio.sleep(POLL_SECONDS)
                     if self._held[namespace] > FLOOD_PLACES:
-                        await self._wait_while_behind(FLOOD_PAUSE_SECONDS_MAX)
+                        await self._pause_flood()
                     async with self._turn:
                         await self._wait_while_behind(_turn_seconds())
             return not limit.cancelled_caught
         finally:
             self._waiting -= 1
+
+    async def _pause_flood(self) -> None:
+        deadline = time.monotonic() + FLOOD_PAUSE_SECONDS_MAX
+        while time.monotonic() < deadline:
+            if not self._is_behind() and not await _loop_is_slow():
+                return
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _wait_while_behind(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
@@ -193,6 +202,13 @@ def _count_down(counts: Counter[str], key: str) -> None:
     counts[key] -= 1
     if counts[key] == 0:
         del counts[key]
+
+
+async def _loop_is_slow() -> bool:
+    """Time one round of the event loop. A node's call needs several, even if its threads have nothing else to do."""
+    began = time.monotonic()
+    await asyncio.sleep(0)
+    return time.monotonic() - began > ROUND_SECONDS_MAX
 
 
 def _turn_seconds() -> float:
