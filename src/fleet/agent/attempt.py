@@ -2,8 +2,8 @@
 
 import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, Final, Self
 
@@ -36,7 +36,7 @@ class Heartbeat:
 
     def __init__(self, control: ControlPlane, *, seconds: float = LEASE_SECONDS) -> None:
         self.seconds = seconds
-        self.held: set[LeasedOperation] = set()
+        self.held: dict[LeasedOperation, float] = {}  # since when, by `time.monotonic`
         self._control = control
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._beat, name="heartbeat", daemon=True)
@@ -49,18 +49,36 @@ class Heartbeat:
         self._ended.set()
         self._thread.join(self.seconds)
 
-    def renew(self, uuid: str | None = None) -> None:
-        """Extend the lease of one operation, or all leases."""
+    @contextmanager
+    def holding(self, leased: LeasedOperation) -> Iterator[None]:
+        self.held[leased] = time.monotonic()
+        try:
+            yield
+        finally:
+            self.held.pop(leased, None)
+
+    def renew(self, uuid: str) -> None:
+        """Extend the lease of an operation, if it is held."""
         for leased in self.held.copy():
-            if uuid not in {None, leased.uuid}:
+            if leased.uuid != uuid:
                 continue
             errors = logged_errors(_log, "operation.heartbeat_missed", "operation.broke", operation_id=leased.uuid)
             with errors, suppress(FencedOff):
                 self._control.call(held_operation.renew, leased, self.seconds)
 
     def _beat(self) -> None:
-        while not self._ended.wait(self.seconds / BEATS_PER_LEASE):
-            self.renew()
+        """Each lease has its own rhythm, so a short operation costs the API no renewal and no second connection."""
+        period = self.seconds / BEATS_PER_LEASE
+        due: dict[LeasedOperation, float] = {}
+        pause = period
+        while not self._ended.wait(pause):
+            due = {leased: due.get(leased, since + period) for leased, since in self.held.copy().items()}
+            looked_at = time.monotonic()
+            for leased, due_at in due.items():
+                if due_at <= looked_at:
+                    self.renew(leased.uuid)
+                    due[leased] = time.monotonic() + period
+            pause = min([looked_at + period, *due.values()]) - time.monotonic()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

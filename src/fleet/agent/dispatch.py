@@ -51,13 +51,11 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
         return WorkResult.NOT_TAKEN
     leased = begun.leased
     worker.remote_fault("worker_after_lease")
-    worker.heartbeat.held.add(leased)
     try:
-        result = _run(OperationAttempt(worker, leased, begun.results, leased_at))
+        with worker.heartbeat.holding(leased):
+            result = _run(OperationAttempt(worker, leased, begun.results, leased_at))
     except FencedOff:
         result = WorkResult.LEASE_LOST
-    finally:
-        worker.heartbeat.held.discard(leased)
     _log.info(
         "operation.attempted",
         operation_id=leased.uuid,

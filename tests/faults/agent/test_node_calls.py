@@ -215,8 +215,8 @@ def test_copy_and_heartbeat_outlive_errors() -> None:
     control = Mock(**{"call.side_effect": [DatabaseUnavailable("down"), RuntimeError]})
     leased, heartbeat = Mock(uuid="a", attempts=1, attempts_max=1), Heartbeat(control)
     assert not OperationAttempt(Mock(control=control), leased).is_interrupted()
-    heartbeat.held.add(leased)
-    heartbeat.renew()
+    with heartbeat.holding(leased):
+        heartbeat.renew("a")
     assert control.call.call_count == 2
 
 
