@@ -37,6 +37,7 @@ class Release(NamedTuple):
 FIRST = Release("0.1.0-preview", "3580f2e", "r0009", has_node_tokens=False)
 SECOND = Release("0.1.0", "5c5a996", "r0012", has_node_tokens=True)
 THIRD = Release("0.2.0", "764b247a", "r0017", has_node_tokens=True)
+FOURTH = Release("0.3.0", "45e8d4e5", "r0022", has_node_tokens=True)
 # The last step of a migration comes first, so that each held migration is past the points that are held after it.
 MIGRATION_POINTS = (
     "worker_after_hypervisor_migrate",
@@ -191,7 +192,7 @@ def from_releases(*releases: Release) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", releases, ids=lambda release: release.commit)
 
 
-@from_releases(FIRST, SECOND, THIRD)
+@from_releases(FIRST, SECOND, THIRD, FOURTH)
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -215,7 +216,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FIRST, SECOND, THIRD)
+@from_releases(FIRST, SECOND, THIRD, FOURTH)
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -255,7 +256,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(SECOND, THIRD)
+@from_releases(SECOND, THIRD, FOURTH)
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -290,7 +291,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(SECOND, THIRD)
+@from_releases(SECOND, THIRD, FOURTH)
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
