@@ -23,7 +23,7 @@ def test_each_lease_is_renewed_a_period_after_it_began_or_was_renewed() -> None:
     times = {"early": [time.monotonic()]}
 
     with heartbeat, heartbeat.holding(Mock(uuid="early")):
-        time.sleep(0.75 * PERIOD_SECONDS)
+        time.sleep(0.75 * PERIOD_SECONDS)  # a shared timer would renew the next lease almost at once
         times["late"] = [time.monotonic()]
         with heartbeat.holding(Mock(uuid="late")):
             while min(map(len, times.values())) < 3:
