@@ -32,6 +32,8 @@ def test_work_survives_kill(request: pytest.FixtureRequest, shared: Shared, driv
         cluster = Cluster(
             stack, matrix.POINTS, request.getfixturevalue("host_packages") if driver == "libvirt" else None
         )
+    # A delete can end before the API that its case has killed listens again.
+    cluster.wait(lambda: cluster.api.status("/readyz") == 200, "the API is ready")
     # The whole matrix takes longer than a token lasts.
     cluster.client.close()
     cluster.client = cluster.api.client(new_token=True)
