@@ -254,7 +254,7 @@ def _snapshot(world: World, name: str):
 def restore(world, name, source):
     instance = _instance(world, name)
     found = _snapshot(world, source)
-    accepted = restore_instance(world.ctx, instance.uuid, instance.namespace, found.name)
+    accepted = _placed(restore_instance(world.ctx, instance.uuid, instance.namespace, found.name))
     world.invariants.contents.asked_for[accepted.operation_id] = found.uuid
 
 
