@@ -63,6 +63,8 @@ def _prepare(attempt: OperationAttempt, job: EvacuationJob, spec: DomainSpec) ->
             return
         # An unfinished create may or may not have left its disks.
         spec = replace(spec, unconfirmed_disks=tuple(disk.name for disk in spec.disks))
+    if attempt.domain() is None:  # otherwise `receive` refuses, and the domain must outlast this evacuation
+        attempt.call(evacuate.mark_receiving, attempt.lease_seconds)
     attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
 
 
@@ -70,4 +72,4 @@ def _abort(attempt: OperationAttempt, job: EvacuationJob, why: str, *, has_begun
     if has_begun and job.displacement:
         with suppress(HypervisorError, StorageOffline):  # the next node that uses the disks tries again
             clean.put_back(attempt, job.displacement)
-    return attempt.call(evacuate.abort, why, has_begun=has_begun)
+    return attempt.call(evacuate.abort, why)

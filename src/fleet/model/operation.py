@@ -26,6 +26,7 @@ RESTART = "restart"  # a parameter of the start after a crash: its number among 
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
 KEEPS_ROOT: Final = "keeps_root"  # a parameter of an evacuation that rebuilds only data disks
+RECEIVING_STEP: Final = "receive"  # of an evacuation: from now on, its destination may have files of the guest
 CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
 # How the `error` of an operation begins while it waits for its disk.
 WAITS_FOR_LOCK: Final = "waits for the lock on its disk"

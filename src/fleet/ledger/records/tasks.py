@@ -49,7 +49,7 @@ ENDED_BEFORE_COPY = Sql("""
     SELECT DISTINCT t.id
     FROM operations o JOIN task_moves m ON m.operation_id = o.uuid JOIN tasks t ON t.id = m.task_id
     WHERE o.state IN ('pending', 'running') AND o.kind IN ('migrate', 'evacuate')
-        AND o.step IN ('', 'prepare', 'cancel') AND t.state <> 'running'
+        AND o.step IN ('', 'receive', 'prepare', 'cancel') AND t.state <> 'running'
 """)
 INSERT = Sql("""
     INSERT INTO tasks (id, kind, node, state, active, reason, started_by, expected_seconds, details, params,

@@ -5,7 +5,7 @@ from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan, SettleMove
-from fleet.ledger.records import migration
+from fleet.ledger.records import migration, operations
 from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
@@ -18,6 +18,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
     KEEPS_ROOT,
+    RECEIVING_STEP,
     STALE_MEMORY,
     EvacuationMethod,
     LeasedOperation,
@@ -33,6 +34,7 @@ from fleet.services.operations.held_operation import (
     Definition,
     Details,
     HeldOperation,
+    LeaseSeconds,
     Text,
     facts_of,
     facts_with_disk,
@@ -40,7 +42,7 @@ from fleet.services.operations.held_operation import (
 )
 from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.operations.undo import abort_move, leftovers_of
 
 CLEAN_UP_SECONDS: Final = 2.0
 STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
@@ -127,6 +129,13 @@ def _definition(operation: HeldOperation, instance: InstanceView, fates: Fates) 
     return operation.definition_from(instance, snapshot_of(operation.leased, instance), **overrides)
 
 
+@operation_call("evacuate.mark_receiving", OperationKind.EVACUATE)
+def mark_receiving(operation: HeldOperation, seconds: LeaseSeconds) -> None:
+    """Record that the destination may have files from now on, so that whoever ends the move has them removed."""
+    if not operations.heartbeat(operation.db, operation.leased, seconds, step=RECEIVING_STEP):
+        raise FencedOff
+
+
 @operation_call("evacuate.done", OperationKind.EVACUATE)
 def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details | None = None) -> WorkResult:
     """`kept_paths` has the files that were set aside, by the name of the disk."""
@@ -179,13 +188,14 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
 
 
 @operation_call("evacuate.abort", OperationKind.EVACUATE)
-def abort(operation: HeldOperation, error: Text, *, has_begun: bool) -> WorkResult:
+def abort(operation: HeldOperation, error: Text, *, has_begun: bool = False) -> WorkResult:
+    """compat(0.2.0): its workers send `has_begun`, which the stored step says too."""
     reservation = _reservation(operation, operation.instance())
-    if reservation is None:
+    stored = operations.get(operation.db, operation.leased.uuid)  # `leased` may have the step from before this attempt
+    if reservation is None or stored is None:
         raise FencedOff
     state, why = operation.ending(error)
     if why == OVERDUE and (wait := disk_waits.current_wait(operation)):
         why = f"{why}; it still {wait}"
-    leftovers = Leftovers.DELETED if has_begun else Leftovers.UNTOUCHED
-    operation.commit(abort_move(reservation, why, leftovers), state, error=why)
+    operation.commit(abort_move(reservation, why, leftovers_of(stored)), state, error=why)
     return WorkResult(state)

@@ -16,7 +16,15 @@ from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import OperationUpdate
 from fleet.model.disk_change import DiskChange
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import CHANGING_STEP, DISKS_BEFORE, MigrationStep, OperationView, StoredOperation
+from fleet.model.operation import (
+    CHANGING_STEP,
+    CREATING_STEP,
+    DISKS_BEFORE,
+    RECEIVING_STEP,
+    MigrationStep,
+    OperationView,
+    StoredOperation,
+)
 from fleet.model.sizes import GuestSizes
 from fleet.services.operations import clean
 
@@ -27,6 +35,16 @@ class Leftovers(Enum):
     UNTOUCHED = auto()  # there are none, the node is gone, or they may be the guest itself
     DELETED = auto()  # the source has the guest
     DISK_KEPT = auto()  # the source is dead, and this copy of the disk may be the only one
+
+
+def leftovers_of(move: OperationView) -> Leftovers:
+    """For a move that ends while its destination holds it.
+
+    What an evacuation has found there stays: with the source dead, it may be the only copy of the guest.
+    """
+    is_evacuation = move.kind is OperationKind.EVACUATE
+    has_files = move.step in {RECEIVING_STEP, CREATING_STEP} if is_evacuation else move.was_leased
+    return Leftovers.DELETED if has_files else Leftovers.UNTOUCHED
 
 
 def abort_move(
@@ -110,7 +128,7 @@ def migrate(db: Database, operation: OperationView, why: str) -> Plan | None:
         return None
     if operation.node_id != reservation.destination or operation.step == MigrationStep.SETTLE:
         return None
-    return abort_move(reservation, why, Leftovers.DELETED if operation.was_leased else Leftovers.UNTOUCHED)
+    return abort_move(reservation, why, leftovers_of(operation))
 
 
 def evacuate(db: Database, operation: OperationView, why: str) -> Plan | None:

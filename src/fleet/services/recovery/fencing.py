@@ -34,7 +34,7 @@ from fleet.services.operations import clean, displaced_disks, evacuate, migrate,
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.operations.undo import Leftovers, abort_move, leftovers_of
 from fleet.services.recovery import moves_in_doubt
 
 FENCED: Final = "its node was fenced"
@@ -158,7 +158,7 @@ def _end_move(
         clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
         arrived = migrate.arrival(instance, move, reservation)
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
-    leftovers = Leftovers.DELETED
+    leftovers = leftovers_of(move) if move.kind is OperationKind.EVACUATE else Leftovers.DELETED
     if move.node_id == reservation.source:
         copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
         if copy is Copy.COMPLETE:

@@ -31,7 +31,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, NewParams
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.operation import OperationView
+from fleet.model.operation import CREATING_STEP, OperationView
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.services.base.context import Context
@@ -39,7 +39,7 @@ from fleet.services.inventory.offer_limits import assignment_problem
 from fleet.services.operations import clean
 from fleet.services.operations.node_queries import Copy, copy_on, domains_if_answering
 from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.operations.undo import abort_move, leftovers_of
 from fleet.services.recovery.domain_comparison import FOUND
 
 OLDER_DISK: Final = "if the guest had already switched to it, what it wrote there is lost, and it keeps its older disk"
@@ -89,10 +89,10 @@ def _withdraw_evacuation(ctx: Context, uuid: str) -> None:
     """End an evacuation that no worker holds and that has no domain yet. It may be waiting for the clean-up."""
     reservation = migration.reservation(ctx.database, uuid)
     move = operations.get(ctx.database, reservation.holder or "") if reservation else None
-    if reservation is None or move is None or move.kind is not OperationKind.EVACUATE or move.step:
+    if reservation is None or move is None or move.kind is not OperationKind.EVACUATE or move.step == CREATING_STEP:
         return
     ending = Ending(move.uuid, FOUND_ON_DESTINATION, lease_number=move.lease_number, at_step=move.step)
-    submit(ctx, abort_move(reservation, FOUND_ON_DESTINATION, Leftovers.UNTOUCHED, ending))
+    submit(ctx, abort_move(reservation, FOUND_ON_DESTINATION, leftovers_of(move), ending))
 
 
 def leave_source(ctx: Context, uuid: str, source: int) -> None:

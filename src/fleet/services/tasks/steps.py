@@ -18,7 +18,7 @@ from fleet.model import storage_pools
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import MigrationStep, OperationView, disk_wait
+from fleet.model.operation import RECEIVING_STEP, MigrationStep, OperationView, disk_wait
 from fleet.model.supply import totals_of
 from fleet.model.task import (
     DEADLINE_SECONDS,
@@ -40,7 +40,7 @@ from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.held_operation import CANCELLED
 from fleet.services.operations.migrate import Migrating, TaskMove, begin_migration
 from fleet.services.operations.submit import submit
-from fleet.services.operations.undo import Leftovers, abort_move
+from fleet.services.operations.undo import abort_move, leftovers_of
 from fleet.services.scheduling.place import Refusal
 
 ATTEMPTS_MAX: Final = 3  # moves of one instance; waiting for room is not counted
@@ -169,12 +169,11 @@ def withdraw_stalled(ctx: Context, task: Task) -> None:
             at_step=operation.step,
             state=OperationState.CANCELLED if move.was_cancel_requested else OperationState.FAILED,
         )
-        has_files = operation.kind is OperationKind.MIGRATE and operation.was_leased
-        submit(ctx, abort_move(reservation, why, Leftovers.DELETED if has_files else Leftovers.UNTOUCHED, ending))
+        submit(ctx, abort_move(reservation, why, leftovers_of(operation), ending))
 
 
 def _is_stalled(operation: OperationView, now_us: int) -> bool:
-    if operation.step not in {"", MigrationStep.PREPARE, MigrationStep.CANCEL}:
+    if operation.step not in {"", RECEIVING_STEP, MigrationStep.PREPARE, MigrationStep.CANCEL}:
         return False
     if operation.lease_expires_at is not None:
         return operation.lease_expires_at <= now_us
