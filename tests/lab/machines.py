@@ -34,11 +34,14 @@ class Hardware:
 
 def hypervisor(cpu_model: str) -> Hardware:
     # Without xsaveopt, the emulator refuses XSAVE too, and Linux hangs at boot.
+    # x2apic and eim make Linux end interrupts through a register instead of memory-mapped I/O. While one processor
+    # sizes the PCI BARs, QEMU 10.0 can resolve another's write with an index into the previous memory map. After such a
+    # lost end of interrupt, that processor gets no timer interrupt again, and the boot hangs.
     options = f"""
-        -cpu {cpu_model},+svm,+npt,+xsaveopt -smp 6,sockets=2,cores=3 -m 3584M
+        -cpu {cpu_model},+svm,+npt,+xsaveopt,+x2apic -smp 6,sockets=2,cores=3 -m 3584M
         -object memory-backend-ram,id=cell0,size=1792M -numa node,nodeid=0,cpus=0-2,memdev=cell0
         -object memory-backend-ram,id=cell1,size=1792M -numa node,nodeid=1,cpus=3-5,memdev=cell1
-        -device intel-iommu,intremap=on,caching-mode=on
+        -device intel-iommu,intremap=on,eim=on,caching-mode=on
         -device pcie-root-port,id=slot1,chassis=1 -device edu,bus=slot1
         -device pcie-root-port,id=slot2,chassis=2 -device nvme-subsys,id=nvme
         -device nvme,bus=slot2,serial=lab,subsys=nvme,sriov_max_vfs=2,sriov_vq_flexible=4,sriov_vi_flexible=2
