@@ -38,8 +38,20 @@ class Guest:
         return run(*self.lab.site.enter, *SSH, self.address(), script, check=check)
 
     def wait_for_boot(self) -> None:
-        wait_for(self.address, f"{self.name} gets an address")
-        wait_for(lambda: self.run("hostname", check=False) == self.name, f"{self.name} answers on SSH")
+        try:
+            wait_for(self.address, f"{self.name} gets an address")
+            wait_for(lambda: self.run("hostname", check=False) == self.name, f"{self.name} answers on SSH")
+        except AssertionError as failure:
+            # Both go when the test deletes the guest.
+            failure.add_note(self.lab.attempt(f"instance console {self.name}").stdout[-6000:])
+            failure.add_note(self.processor_state())
+            raise
+
+    def processor_state(self) -> str:
+        """The registers and the interrupt controller of the first vCPU, from QEMU's monitor."""
+        machine = self.lab.hypervisors[self.shown()["node"]]
+        monitor = f"virsh qemu-monitor-command {self.uuid} --hmp"
+        return machine.run(f"{monitor} 'info registers'; {monitor} 'info lapic'", check=False)
 
     def boot_id(self) -> str:
         return self.run("cat /proc/sys/kernel/random/boot_id")
