@@ -34,9 +34,9 @@ class Hardware:
 
 def hypervisor(cpu_model: str) -> Hardware:
     # Without xsaveopt, the emulator refuses XSAVE too, and Linux hangs at boot.
-    # x2apic and eim make Linux end interrupts through a register instead of memory-mapped I/O. While one processor
-    # sizes the PCI BARs, QEMU 10.0 can resolve another's write with an index into the previous memory map. After such a
-    # lost end of interrupt, that processor gets no timer interrupt again, and the boot hangs.
+    # x2apic and eim make Linux end interrupts through a register instead of memory-mapped I/O. Without them, a
+    # processor sometimes loses that write and gets no timer interrupt again, so the boot hangs. The likely cause: while
+    # Linux sizes the PCI BARs, QEMU 10.0 can resolve a write with an index into the previous memory map.
     options = f"""
         -cpu {cpu_model},+svm,+npt,+xsaveopt,+x2apic -smp 6,sockets=2,cores=3 -m 3584M
         -object memory-backend-ram,id=cell0,size=1792M -numa node,nodeid=0,cpus=0-2,memdev=cell0
