@@ -24,9 +24,11 @@ def packed(folder: Path) -> World:
         world.add_node(node.cpus, node.memory_mb, node.disk_gb, backend="simulated", gpu=GpuInventory(count=node.gpus))
     frame = world.frame()
     for shape in (task.shape for task in read_tasks(folder / OPENB[1])):
+        # A task with GPUs stays, so only its size matters. For its cards, `add` would build the whole fleet anew.
+        size = request_for(shape.cpus, shape.memory_mb, disk_gb=shape.disk_gb, strategy="binpack")
         request = request_for(shape.cpus, shape.memory_mb, disk_gb=shape.disk_gb, gpus=shape.gpus, strategy="binpack")
         for at in decide_on(request, frame, 0).ranked_indices[:1].tolist():
-            world.add(f"n{at}", request, movable=not shape.gpus)
+            world.add(f"n{at}", size, movable=not shape.gpus)
             frame = frame.after(LocalCharge(at, shape.cpus, shape.memory_mb, shape.disk_gb, 1, 0, 0))
             gpus = frame.gpus.inventory(at)
             frame = frame.with_gpus(frame.gpus.replace({at: replace(gpus, used=gpus.used + shape.gpus)}))
