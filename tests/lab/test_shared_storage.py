@@ -10,6 +10,7 @@ from tests.lab.stages import NFS_MOUNT
 
 STAGE = "nfs"
 MISSING_SECONDS = 120  # the default of NODE_METRICS_MAX_AGE_SECONDS
+WAITS = "waits for the lock on its disk"
 
 
 @pytest.fixture(scope="module")
@@ -109,15 +110,21 @@ def test_guest_of_a_fenced_host_waits_for_the_lock_and_restarts_with_its_data(la
     web.write("before the fence")
     inode = disk_inode(lab, web)
 
+    # The power goes last. Otherwise a slow lab first tries the lock after the lease has ended, and nothing waits.
+    dead.run("systemctl stop sf-resources sf-worker")
+    lab.fleet(f"node cordon {dead.name}")
+    wait_for(lambda: lab.json(f"node show {dead.name}")["state"] == "missing", "the node is missing")
+    task = lab.json(f"node evacuate {dead.name} --fenced")["id"]
+    wait_for(lambda: WAITS in lab.fleet(f"--json task show {task}"), "the restart waits for the lock")
+    assert web.shown()["state"] == "lost"
+
     with dead.powered_off():
-        lab.fleet(f"node cordon {dead.name}")
-        wait_for(lambda: lab.json(f"node show {dead.name}")["state"] == "missing", "the node is missing")
-        lab.fleet(f"node evacuate {dead.name} --fenced --wait")
+        lab.fleet(f"task show {task} --wait")
         web.wait_for_boot()
 
         web.assert_confined_kvm(survivor)
         assert web.read() == "before the fence"
-        assert "waits for the lock on its disk" in lab.fleet("--json instance events web")
+        assert WAITS in lab.fleet("--json instance events web")
         restarts = [row for row in web.operations() if row["kind"] == "evacuate"]
         assert [(restart["state"], restart["attempts"]) for restart in restarts] == [("done", 1)]
 
