@@ -25,6 +25,9 @@ mv *.deb /srv/packages
 apt-get update -qq
 DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends openipmi
 """
+SAMPLED_SINCE_FENCING = """
+mariadb fleet -Ne 'SELECT sample_at > (SELECT MAX(finished_at) FROM fencings) FROM scheduler_node_capacity'
+"""
 # Further simulators stand in for the outlets of two power supplies.
 PORTS = {"bmc": 6230, "outlet-a": 6231, "outlet-b": 6232}
 OUTLETS = ("outlet-a", "outlet-b")
@@ -129,6 +132,8 @@ def test_failure_shows_no_password(host):
 
 
 def test_reconciler_sees_its_services_and_refuses_a_manual_node(host):
+    # A fencing by hand since the last sample would prove that the node is off, and `manual` would not count.
+    wait_until(lambda: host.run(SAMPLED_SINCE_FENCING) == "1", "a sample follows the last fencing")
     host.run("systemctl stop sf-resources")
     for setting in ("NODE_METRICS_MAX_AGE_SECONDS 1", "FENCE_AFTER_SECONDS 1", "AUTO_EVACUATE true"):
         fleet(host, f"ctl set-config {setting}")
