@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import statistics
 import threading
-import time
 
 from fleet.ledger.checks.reconcile import PassReport, reconcile
 from fleet.ledger.records import cluster_config, leases
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.load import Load, drive
+from tests.benchmarks.load import START_SECONDS_MAX, Load, drive
 from tests.benchmarks.stage import Stage, token_of
+from tests.servers import wait_until
 
 INSTANCES = 10_000
 FILL_ROUNDS_MAX = 60
@@ -31,8 +31,9 @@ def reconcile_pass(stage: Stage, passes: int) -> list[Figure]:
                 drive(plane.port, token, clients=BUSY_CLIENTS, seconds=2.0 + 1.5 * passes, warm_s=0.5)
             )
         )
+        filled = instances_in(stage)
         busy.start()
-        time.sleep(1.5)
+        wait_until(lambda: instances_in(stage) > filled, seconds=START_SECONDS_MAX, what="the clients create")
         reports = _passes(stage, passes)
         busy.join(120)
     seconds = statistics.median(report.seconds for report in reports)

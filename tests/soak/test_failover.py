@@ -51,7 +51,7 @@ def stack():
 
 
 def wait(done, what):
-    wait_until(lambda: done() or time.sleep(0.1), seconds=WAIT_SECONDS_MAX, what=what)
+    wait_until(done, seconds=WAIT_SECONDS_MAX, what=what, poll_seconds=0.1)
 
 
 def start_mariadb(stack, server_id):
