@@ -18,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.layers import LayerTimes
+from tests.matrices import left_to_soak
 from tests.numbered import MARK, VectorCount
 from tests.provision import MARIADB, REDIS, required
 from tests.selection import Selection
@@ -95,6 +96,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for item in items
         if not selection.runs({mark.name for mark in item.iter_markers()}, named=item.path.resolve() in named)
     }
+    names_cases = config.option.keyword or any("::" in argument for argument in config.args)
+    if not SOAK and not names_cases:
+        deselected |= left_to_soak([item for item in items if item not in deselected])
     config.hook.pytest_deselected(items=list(deselected))
     items[:] = [item for item in items if item not in deselected]
 
