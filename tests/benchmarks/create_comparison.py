@@ -28,7 +28,6 @@ from tests.benchmarks.load import BODY, SIZES, Bodies, Load, drive, joined, medi
 from tests.benchmarks.peer import (
     FLEET,
     PEER,
-    PROCESSOR_TIME_RATIO_MAX,
     TURNS_PER_ROUND,
     against_peer,
     by_round,
@@ -213,17 +212,17 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
         equal = {name: replace(variant, tokens=variant.tokens[:1]) for name, variant in started.items()}
         unequal = {name: replace(variant, bodies=mixed) for name, variant in started.items()}
         apart = {name: replace(variant, bodies=_apart(None)) for name, variant in equal.items()}
-        for work, variants, clients, ratio_max in (
-            (EQUAL, equal, CLIENTS, 0.70),
-            (MIXED, unequal, CLIENTS, 0.88),
-            (MIXED, unequal, 1, 1.05),
-            (EQUAL, equal, 64, PROCESSOR_TIME_RATIO_MAX),
-            (APART, apart, CLIENTS, PROCESSOR_TIME_RATIO_MAX),  # last: `reset` keeps the rules of its instances
+        for work, variants, clients in (
+            (EQUAL, equal, CLIENTS),
+            (MIXED, unequal, CLIENTS),
+            (MIXED, unequal, 1),
+            (EQUAL, equal, 64),
+            (APART, apart, CLIENTS),  # last: `reset` keeps the rules of its instances
         ):
             of_work = {f"{work}, {name}": variant for name, variant in variants.items()}
             own, peers = in_turns(server, of_work, clients, pace).values()
             name = f"processor time of a create, {_clients(clients)}, {work}"
-            figures += [*own, *peers, against_peer(name, own.processor_time, peers.processor_time, ratio_max)]
+            figures += [*own, *peers, against_peer(name, own.processor_time, peers.processor_time)]
     return figures
 
 

@@ -22,7 +22,6 @@ GUESTS = 20
 USAGE_GUESTS = 10_000
 USAGE_PER_SECOND = 56  # of 200,000 guests
 SWEEPS = 3
-RATIO_MAX = 1.10
 LOAD_BUCKETS = load_history.KEPT_SECONDS // load_history.BUCKET_SECONDS
 SIZES = """
     SELECT table_name AS name, data_length + index_length AS bytes FROM information_schema.tables
@@ -87,7 +86,7 @@ def of_idle_fleet(releases: Sequence[Release]) -> list[Figure]:
             sizes[name] = _figure(f"an idle node with {GUESTS} guests: {name}", _sizes(site), NODES)
     figures = list(sizes.values())
     if PEER in sizes:
-        figures.append(against_peer("database of an idle fleet", sizes[FLEET], sizes[PEER], RATIO_MAX))
+        figures.append(against_peer("database of an idle fleet", sizes[FLEET], sizes[PEER]))
     return figures
 
 

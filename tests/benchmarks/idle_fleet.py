@@ -25,7 +25,6 @@ from tests.support.production_site import START_SECONDS_MAX, Site
 from tests.support.releases import Release
 
 NODES = 1000
-RATIO_MAX = 1.25  # the peer's samples lack the guests' load
 SETTLE_SECONDS = 3  # for the first calls of the last nodes
 IDLE_SECONDS = 6  # an API reads new samples once in this time
 IDLE_CORES_MAX = 0.06
@@ -75,7 +74,7 @@ def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
             figures += [costs[name], _calls(site, site.requests() - before, schedule)]
     if PEER in costs:
         name = f"idle fleet of {NODES:,} nodes, processor time"
-        figures.append(against_peer(name, costs[FLEET], costs[PEER], RATIO_MAX))
+        figures.append(against_peer(name, costs[FLEET], costs[PEER]))
     return figures
 
 

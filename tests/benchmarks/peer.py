@@ -12,9 +12,9 @@ from tests.support.production_site import Node, Site, production_site
 from tests.support.releases import TODAY, Release, installed
 
 T = TypeVar("T")
-PEER = "764b247a"  # release 0.2.0
+PEER = "63217bf3"  # release 0.3.0
 FLEET = TODAY.name
-PROCESSOR_TIME_RATIO_MAX = 1.10
+COST_RATIO_MAX = 1.10
 # A virtual machine's speed drifts by a quarter within seconds. Short turns spread that over all variants of a round.
 TURNS_PER_ROUND = 8
 
@@ -52,6 +52,6 @@ def by_round(turns: Sequence[T], per_round: int = TURNS_PER_ROUND) -> list[Seque
     return [turns[first : first + per_round] for first in range(0, len(turns), per_round)]
 
 
-def against_peer(name: str, own: Figure, peers: Figure, at_most: float = PROCESSOR_TIME_RATIO_MAX) -> Figure:
+def against_peer(name: str, own: Figure, peers: Figure) -> Figure:
     """The ratio of two costs, with its bar."""
-    return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=at_most)
+    return Figure(name=f"{name}: {FLEET} / {PEER}", value=own.value / peers.value, unit="", at_most=COST_RATIO_MAX)

@@ -25,7 +25,6 @@ from tests.benchmarks.load import BODY, Load
 from tests.benchmarks.peer import (
     FLEET,
     PEER,
-    PROCESSOR_TIME_RATIO_MAX,
     against_peer,
     by_round,
     in_rotation,
@@ -50,7 +49,6 @@ POLL_SECONDS = 0.005
 LAST_ANSWER_SECONDS = 0.02  # the API counts an operation's last call after its commit
 OPERATION_SECONDS_MAX = 60
 KINDS = ("create", "delete")
-PEER_RATIO_MAX = {"create": 0.95, "delete": PROCESSOR_TIME_RATIO_MAX}
 UNFINISHED = "SELECT 1 FROM operations WHERE state IN ('pending', 'running') LIMIT 1"
 FAILED = "SELECT kind, error FROM operations WHERE state IN ('failed', 'cancelled') LIMIT 1"
 # The ledger does not keep the time of a lease.
@@ -132,7 +130,7 @@ def measure(releases: Sequence[Release], rounds: int) -> list[Figure]:
             figures += [rate, costs[name]]
         if PEER in costs:
             title = f"whole {kind}, processor time"
-            figures.append(against_peer(title, costs[FLEET], costs[PEER], PEER_RATIO_MAX[kind]))
+            figures.append(against_peer(title, costs[FLEET], costs[PEER]))
     return figures
 
 
