@@ -26,7 +26,9 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.services.runtime import cluster_config
+from tests.compat import baseline_files
 from tests.compat.api_responses import answers, api
+from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import pack
 from tests.compat.scenario import basics, equipment, maintenance, open_work, snapshots, upkeep
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating
@@ -37,7 +39,6 @@ from tests.servers import MariaDBServer, RedisServer, fresh_database
 from tests.support import time_travel
 from tests.support.fleet_setup import execute
 
-BASELINES = Path(__file__).parent / "baselines"
 SAMPLE_AGE_MAX_SECONDS = 500
 CONTROL_HOST = "control"
 
@@ -128,15 +129,14 @@ def build(database_url: str, redis_url: str, folder: Path, target: Path) -> None
     store = pack(folder / "snapshots")
     kept = {"at_us": at_us, "secrets": scenario.secrets, "domains": domains, "snapshot_store": store, **responses}
     lines = (f"{json.dumps(key)}: {json.dumps(value, separators=(',', ':'))}" for key, value in kept.items())
-    target.with_suffix(".json").write_text("{\n" + ",\n".join(lines) + "\n}\n")
-    target.with_suffix(".sql").write_text(dump(database_url))
+    baseline_files.add(target.with_suffix(".json"), "{\n" + ",\n".join(lines) + "\n}\n")
+    baseline_files.add(target.with_suffix(".sql"), dump(database_url))
     database.close()
 
 
 def main() -> None:
     """Build the baseline of this release on both databases."""
-    BASELINES.mkdir(exist_ok=True)
-    (BASELINES / f"{migrate.head()}-surface.json").write_text(json.dumps(surface(), indent=0) + "\n")
+    baseline_files.add(BASELINES / f"{migrate.head()}-surface.json", json.dumps(surface(), indent=0) + "\n")
     with RedisServer() as redis, MariaDBServer() as mariadb, fresh_database(mariadb) as mariadb_url:
         for name, url in (("sqlite", "sqlite:///{}/ledger.db"), ("mariadb", mariadb_url)):
             with tempfile.TemporaryDirectory(prefix="fleet-baseline-") as folder:

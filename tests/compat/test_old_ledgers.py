@@ -30,7 +30,9 @@ from fleet.services.base.wake import sweep_once
 from fleet.services.disk_snapshots.history import newest_ancestor
 from fleet.services.explaining.decisions import replay_last
 from fleet.services.monitoring import verification
+from tests.compat import baseline_files
 from tests.compat.api_responses import api, login
+from tests.compat.baseline_files import BASELINES
 from tests.compat.packed_files import unpack
 from tests.compat.sql_script import load
 from tests.e2e.served import METRICS, clean_environment
@@ -38,8 +40,7 @@ from tests.servers import wait_until
 from tests.support import time_travel
 from tests.support.fleet_setup import execute, rows
 
-BASELINES = Path(__file__).parent / "baselines"
-SCRIPTS = sorted(BASELINES.glob("*.sql"))
+SCRIPTS = baseline_files.matching("*.sql")
 OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]
 OF_LATER_RELEASES = [script for script in SCRIPTS if script not in OF_FIRST_RELEASE]
 SINCE_0_3_0 = [script for script in SCRIPTS if script.stem >= "r0022"]
@@ -134,8 +135,8 @@ class Ledger:
 def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
     script: Path = request.param
     url = request.getfixturevalue(f"{script.stem.rpartition('-')[2]}_url")
-    load(url, script.read_text())
-    kept = json.loads(script.with_suffix(".json").read_text())
+    load(url, baseline_files.read(script))
+    kept = json.loads(baseline_files.read(script.with_suffix(".json")))
     with closing(Database(url)) as database:
         migrate(database)
         yield Ledger(
@@ -411,7 +412,7 @@ def test_each_revision_keeps_all_rows(ledger_url: str) -> None:
         "r0011": "INSERT INTO storages (name, used_disk_gb, updated_at) VALUES ('nfs', 7, 1)",
     }
     with closing(Database(ledger_url)) as db:
-        load(ledger_url, (BASELINES / f"r0009-{'sqlite' if db.is_sqlite else 'mariadb'}.sql").read_text())
+        load(ledger_url, baseline_files.read(BASELINES / f"r0009-{'sqlite' if db.is_sqlite else 'mariadb'}.sql"))
         for revision in (*later_data, "head"):
             tables = set(inspect(db.engine).get_table_names()) - {"alembic_version"}
             before = {table: rows(db, f"SELECT * FROM {table}") for table in tables}

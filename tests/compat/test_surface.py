@@ -5,14 +5,16 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat import baseline_files
 from tests.compat.surface import REQUIRED, surface
 
-SURFACES = sorted((Path(__file__).parent / "baselines").glob("*-surface.json"))
+SURFACES = baseline_files.matching("*-surface.json")
 
 
 @pytest.mark.parametrize("path", SURFACES, ids=lambda path: path.stem)
 def test_old_names_exist_and_no_required_input_was_added(path: Path) -> None:
-    old, new = json.loads(path.read_text()), surface()
+    old = json.loads(baseline_files.read(path))
+    new = surface()
     callable_then = {*old["routes"], *old["commands"]}
 
     gone = [f"{kind}: {name}" for kind in old if kind != REQUIRED for name in sorted({*old[kind]} - {*new[kind]})]

@@ -23,7 +23,7 @@ from fleet.ledger.migrations.versions import r0009_done_by
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
 from fleet.model.resources import Amounts
-from tests.compat import sql_script
+from tests.compat import baseline_files, sql_script
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.fleet_setup import execute
 from tests.support.reflected_schema import reflected
@@ -35,8 +35,8 @@ def test_migrated_schema_equals_fresh_one(ledger_url: str, start: str) -> None:
     """Early revisions are derived from the schema, so only a released ledger shows a change without a revision."""
     db = Database(ledger_url)
     if start == "released":
-        baselines = Path(sql_script.__file__).parent / "baselines"
-        sql_script.load(ledger_url, min(baselines.glob("*sqlite.sql" if db.is_sqlite else "*mariadb.sql")).read_text())
+        oldest = min(baseline_files.matching("*sqlite.sql" if db.is_sqlite else "*mariadb.sql"))
+        sql_script.load(ledger_url, baseline_files.read(oldest))
     migrate.migrate(db)
     migrated = reflected(db)
     assert migrate.current(db) == migrate.head()
