@@ -295,6 +295,7 @@ table(
     column("descent", JSON, null=True, since=18),  # of its disk (`model/descent.py`); NULL: unknown
     column("descent_at", Moment, "0", since=18),  # `descent` includes the operations that were requested until then
     column("unconfirmed_disks", JSON, null=True, since=21),
+    column("disk_ids", JSON, null=True, since=23),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
