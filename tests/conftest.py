@@ -20,8 +20,9 @@ from hypothesis import HealthCheck, settings
 from tests.layers import LayerTimes
 from tests.matrices import left_to_soak
 from tests.numbered import MARK, VectorCount
+from tests.ordering import FileOrder
 from tests.provision import MARIADB, REDIS, required
-from tests.selection import Selection
+from tests.selection import Selection, marks_of_folder
 from tests.servers import MariaDBServer, RedisServer, fresh_database
 from tests.support.sizes import SOAK
 
@@ -38,6 +39,9 @@ EMPTIED = 1
 
 PROCESSES_MAX = 8
 """Each process starts its own servers."""
+
+TIDY = Path(__file__).with_name("tidy")
+"""`./dev check` runs this folder."""
 
 LAB = Path(__file__).with_name("lab")
 LAB_TEST_SECONDS_MAX = 5400
@@ -64,8 +68,13 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LayerTimes(), "layer-times")
+    if hasattr(config, "workerinput"):
+        number = int(config.workerinput["workerid"].removeprefix("gw"))
+        config.pluginmanager.register(FileOrder(number, config.workerinput["workercount"]), "file-order")
     if MARK in config.option.markexpr:
         config.pluginmanager.register(VectorCount(Path(__file__).parent), "vector-count")
+    gc.set_threshold(20_000)  # as in the daemons
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its idle threads spin in each process that imports NumPy
     # Without bytecode every daemon that a test starts compiles its libraries again.
     sys.dont_write_bytecode = False
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -83,12 +92,16 @@ def _interrupt(signum: int, frame: FrameType | None) -> None:
     raise KeyboardInterrupt
 
 
+def _selection(config: pytest.Config) -> Selection:
+    return Selection(system=config.option.system, quick=config.option.quick, soak=SOAK)
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     named = {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
-    selection = Selection(system=config.getoption("--system"), quick=config.getoption("--quick"), soak=SOAK)
+    selection = _selection(config)
     for item in items:
-        if item.path.is_relative_to(Path(__file__).with_name("faults")):
-            item.add_marker(pytest.mark.system)
+        for mark in marks_of_folder(item.path):
+            item.add_marker(mark)
         if item.path.is_relative_to(LAB):
             item.add_marker(pytest.mark.timeout(LAB_TEST_SECONDS_MAX))
     deselected = {
@@ -112,7 +125,12 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """pytest does not ask about the paths that the command line names."""
     if collection_path.is_relative_to(LAB) != config.option.lab:
+        return True
+    if collection_path == TIDY:
+        return True
+    if collection_path.match("test_*.py") and not _selection(config).needs_file(collection_path):
         return True
     return True if collection_path == Path(__file__).with_name("soak") and not SOAK else None
 

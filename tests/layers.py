@@ -1,4 +1,4 @@
-"""The time each layer took: a table before pytest's last line. A layer is the first folder under tests/."""
+"""The slowest files and the time of each layer, before pytest's last line. A layer is the first folder under tests/."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import PurePosixPath
 import pytest
 
 OUTCOMES = ("passed", "failed", "skipped")
+FILES_SHOWN = 15
 
 
 def layer_of(nodeid: str) -> str:
@@ -22,12 +23,14 @@ class LayerTimes:
 
     def __init__(self) -> None:
         self.seconds: defaultdict[str, float] = defaultdict(float)
+        self.file_seconds: Counter[str] = Counter()
         self.outcomes: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self.summaries: list[str] = []  # from `record_property("summary", …)`
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         layer = layer_of(report.nodeid)
         self.seconds[layer] += report.duration
+        self.file_seconds[report.nodeid.partition("::")[0]] += report.duration
         if report.when == "call":
             self.summaries += [str(value) for name, value in report.user_properties if name == "summary"]
         # Setup and teardown count only when they fail or skip.
@@ -40,6 +43,10 @@ class LayerTimes:
         if self.summaries:
             terminalreporter.section("summaries")
             terminalreporter.write_line("\n".join(self.summaries))
+        if len(self.file_seconds) > 1:
+            terminalreporter.section("slowest files")
+            for path, seconds in self.file_seconds.most_common(FILES_SHOWN):
+                terminalreporter.write_line(f"{seconds:7.1f} s  {path}")
         terminalreporter.section("time per layer")
         terminalreporter.write_line(f"{'layer':<14}{'seconds':>9}" + "".join(f"{word:>9}" for word in OUTCOMES))
         for layer in sorted(self.seconds, key=lambda name: -self.seconds[name]):

@@ -54,8 +54,12 @@ def proof_of(path: Path, function: str) -> Proof | None:
 
 def marked(path: Path) -> Iterator[Proof]:
     """Find a file's proofs by parsing it."""
-    tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
-    whole_file = any("pytestmark" in ast.unparse(node) and _is_mark(node) for node in tree.body)
+    text = path.read_text(encoding="utf-8")
+    if f".{MARK}" not in text:
+        return
+    tree = ast.parse(text, filename=str(path))
+    assignments = [node for node in tree.body if isinstance(node, ast.Assign)]
+    whole_file = any("pytestmark" in ast.unparse(node) and _is_mark(node) for node in assignments)
     for node in tree.body:
         if isinstance(node, ast.FunctionDef) and (whole_file or any(_is_mark(one) for one in node.decorator_list)):
             proof = proof_of(path, node.name)

@@ -1,6 +1,16 @@
 """Which tests a command runs, by their marks."""
 
+import re
 from dataclasses import dataclass
+from pathlib import Path
+
+FAULTS = Path(__file__).with_name("faults")
+MARK = re.compile(r"\bmark\.(\w+)")
+MARKS_OF_MODULE = re.compile(r"(?m)^pytestmark = .*")
+
+
+def marks_of_folder(path: Path) -> set[str]:
+    return {"system"} if path.is_relative_to(FAULTS) else set()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,3 +30,13 @@ class Selection:
         if self.system:
             return "system" in marks
         return self.soak or "system" not in marks
+
+    def needs_file(self, path: Path) -> bool:
+        """Whether a test of this file may run. It reads the text, because every process would pay for the import."""
+        text = path.read_text(encoding="utf-8")
+        common = marks_of_folder(path)
+        for line in MARKS_OF_MODULE.findall(text):
+            common.update(MARK.findall(line))
+        if self.runs(common):
+            return True
+        return "system" in MARK.findall(text) and self.runs(common | {"system"})

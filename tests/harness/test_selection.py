@@ -26,6 +26,25 @@ def test_command_runs_tests_by_their_marks(selection: Selection, named: bool, ex
     assert {name for name, marks in MARKS.items() if selection.runs(marks, named=named)} == expected
 
 
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("def test_a(): ...", {"test", "soak"}),
+        ("@pytest.mark.system\ndef test_a(): ...", {"test", "system", "soak"}),
+        ("CASES = [pytest.param(1, marks=pytest.mark.system)]", {"test", "system", "soak"}),
+        ("class TestA:\n    pytestmark = pytest.mark.system", {"test", "system", "soak"}),
+        ("pytestmark = [pytest.mark.timeout(9), pytest.mark.system]", {"system", "soak"}),
+        ("pytestmark = pytest.mark.soak", {"soak"}),
+    ],
+)
+def test_file_is_imported_only_if_a_test_of_it_may_run(tmp_path: Path, text: str, expected: set[str]) -> None:
+    path = tmp_path / "test_a.py"
+    path.write_text(text)
+    commands = {"test": Selection(), "system": Selection(system=True), "soak": Selection(soak=True)}
+
+    assert {name for name, selection in commands.items() if selection.needs_file(path)} == expected
+
+
 @pytest.mark.slow
 def test_named_system_test_is_collected_without_the_option() -> None:
     name = "tests/deploy/test_rollback.py::test_interrupted_rollback_continues"

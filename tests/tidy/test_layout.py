@@ -6,9 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.numbered import proof_of
+from tests.selection import MARK
 from tests.tidy.tree import python_files, refuse, text_of
 
 GROUPED = (Path("tests/ledger"), Path("tests/faults"))
+MAY_NAME_TEST_FILE = re.compile(r"(?<!def )\btest_")  # spares parsing the other files
 NUMBERED = re.compile(r"test_(?:[a-z]+_)?[bv]\d+_")
 
 
@@ -24,9 +26,17 @@ def test_nothing_imports_a_test_file() -> None:
     refuse(
         f"{path}: imports {name}; move what is shared to a module whose name does not start with test_"
         for path in python_files()
-        if path.is_relative_to("tests")
+        if path.is_relative_to("tests") and MAY_NAME_TEST_FILE.search(text_of(path))
         for name in imported_names(path)
         if ".test_" in name
+    )
+
+
+def test_only_test_files_give_the_system_mark() -> None:
+    refuse(
+        f"{path}: move the mark into the test file; --system imports only the files that name it"
+        for path in python_files()
+        if not path.name.startswith("test_") and "system" in MARK.findall(text_of(path))
     )
 
 

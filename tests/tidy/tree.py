@@ -29,6 +29,7 @@ def python_files() -> list[Path]:
     return [path for path in files() if path.suffix == ".py" or path == Path("dev")]
 
 
+@functools.cache
 def text_of(path: Path) -> str:
     """A file's text; empty if it is binary or was deleted after listing."""
     try:
