@@ -6,24 +6,33 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+import pymysql
 import pytest
+from sqlalchemy import make_url
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.migrate import migrate
+from fleet.ledger.db.database_servers import driver_options
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.records import leases
 from fleet.ledger.records.leases import LeaderLease
 from tests.servers import MariaDBServer, fresh_database
+from tests.support.quick_schema import migrate_quickly
 
 KEPT = frozenset({"cluster_capacity"})
 AMOUNTS = [column.name for column in metadata.tables["cluster_capacity"].columns if column.name != "id"]
+EMPTY = f"""BEGIN NOT ATOMIC
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    {" ".join(f"DELETE FROM {name};" for name in metadata.tables if name not in KEPT)}
+    UPDATE cluster_capacity SET {", ".join(f"{name} = 0" for name in AMOUNTS)};
+    COMMIT;
+END"""
 
 
 @pytest.fixture(scope="session")
 def sqlite_template(tmp_path_factory: pytest.TempPathFactory) -> Path:
     path = tmp_path_factory.mktemp("template") / "ledger.db"
     database = Database(f"sqlite:///{path}")
-    migrate(database)
+    migrate_quickly(database)
     database.close()
     return path
 
@@ -32,7 +41,7 @@ def sqlite_template(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def mariadb_ledger(mariadb: MariaDBServer) -> Iterator[str]:
     with fresh_database(mariadb) as url:
         database = Database(url)
-        migrate(database)
+        migrate_quickly(database)
         database.close()
         yield url
 
@@ -52,15 +61,11 @@ def mariadb_ledger_url(mariadb_ledger: str) -> str:
 
 
 def empty(url: str) -> None:
-    """Delete everything except the cluster row."""
-    database = Database(url)
-    with database.engine.connect() as conn:
-        for name in metadata.tables:
-            if name not in KEPT:
-                conn.exec_driver_sql(f"DELETE FROM {name}")
-        conn.exec_driver_sql("UPDATE cluster_capacity SET " + ", ".join(f"{name} = 0" for name in AMOUNTS))
-        conn.commit()
-    database.close()
+    """Delete everything in a ledger on MariaDB except the cluster row, in one round trip."""
+    address = make_url(url)
+    login = address.translate_connect_args(username="user")
+    with pymysql.connect(**login, **driver_options(address)) as connection, connection.cursor() as cursor:
+        cursor.execute(EMPTY)
 
 
 @pytest.fixture(params=["sqlite", "mariadb"])

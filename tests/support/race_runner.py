@@ -88,7 +88,8 @@ class Processes:
 
     def __init__(self, url: str, size: int) -> None:
         self.size = size
-        context = multiprocessing.get_context("spawn")
+        context = multiprocessing.get_context("forkserver")
+        context.set_forkserver_preload([__name__])  # one import of the ledger for all racers
         self._start, self._meet = context.Barrier(size), context.Barrier(size)
         self._pipes: list[Any] = []
         self._processes = []

@@ -12,7 +12,7 @@ from fleet.cli.request_file import read_json_option
     ("text", "reason"),
     [
         ('[{"tags": {"a": "b"}, "tags": {"c": "d"}}]', "is not one YAML document: the key 'tags' appears"),
-        pytest.param("[" * 100_000, "is nested too deeply", id="nested"),
+        pytest.param("[\n" * 100_000, "is nested too deeply", id="nested"),
         ('{"a": .nan}', "holds a value that cannot be read: nan"),
         ("{", "is not one YAML document: .*line 1, column 2"),
     ],

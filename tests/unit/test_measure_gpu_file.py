@@ -119,7 +119,7 @@ def test_all_errors_are_reported_with_file_and_path(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["[", "- 1", "7", "gpus: {}", "gpus: [{uuid: a}]\ngpus: []", "gpus: [{uuid: a, uuid: b}]", "[" * 5000]
+    "text", ["[", "- 1", "7", "gpus: {}", "gpus: [{uuid: a}]\ngpus: []", "gpus: [{uuid: a, uuid: b}]", "- " * 5000]
 )
 @pytest.mark.usefixtures("paused_collector")
 def test_invalid_inventory_is_refused(tmp_path: Path, text: str) -> None:

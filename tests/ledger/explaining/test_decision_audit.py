@@ -53,14 +53,13 @@ def replace_ledger(snapshot: Snapshot, ledger: Any) -> Any:
     return type(old)(old.nodes, ledger, old.sample, old.now_us, old.instances, old.gpus)
 
 
-@pytest.fixture
-def refused(db: Database) -> tuple[Context, DecisionRow]:
-    """A refusal by ten thousand nodes, stored as the service stores it."""
+@pytest.fixture(scope="module")
+def refusal() -> tuple[bytes, DecisionRow]:
+    """A refusal by ten thousand nodes, after the base of its snapshot."""
     snapshot = of_every_kind()
     base, version = encode_base(snapshot), snapshot.version
     decision = decide(parse_placement_request(ASKED), snapshot, 7)
     assert decision.refused
-    stored.insert_base(db, "b" * 36, None, base)
     row = DecisionRow(
         id="d" * 36,
         instance_uuid=None,
@@ -78,6 +77,14 @@ def refused(db: Database) -> tuple[Context, DecisionRow]:
         summary=decision.summary,
         version="0",
     )
+    return base, row
+
+
+@pytest.fixture
+def refused(db: Database, refusal: tuple[bytes, DecisionRow]) -> tuple[Context, DecisionRow]:
+    """The refusal, stored as the service stores it."""
+    base, row = refusal
+    stored.insert_base(db, row.base_id, None, base)
     db.unit(lambda conn: stored.insert(conn, row))
     return cast(Context, SimpleNamespace(database=db)), row
 
