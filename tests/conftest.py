@@ -24,12 +24,17 @@ from tests.ordering import FileOrder
 from tests.provision import MARIADB, REDIS, required
 from tests.selection import Selection, marks_of_folder
 from tests.servers import MariaDBServer, RedisServer, fresh_database
-from tests.support.sizes import SOAK
+from tests.support.sizes import SOAK, sized
 
 # Derandomised, so that failures reproduce everywhere. Deadlines and speed checks are off because they only measure the
 # machine.
 settings.register_profile(
-    "fleet", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow], print_blob=False
+    "fleet",
+    max_examples=sized(40, soak=100),
+    deadline=None,
+    derandomize=True,
+    suppress_health_check=[HealthCheck.too_slow],
+    print_blob=False,
 )
 settings.load_profile("fleet")
 

@@ -22,9 +22,10 @@ from tests.e2e.claim_requests import claims_of, give_back, path
 from tests.e2e.served import ANSWER_SECONDS_MAX, As, Served, assert_problem
 from tests.servers import wait_until
 from tests.support.row_locks import open_transaction, waiting
+from tests.support.sizes import sized
 
 EIGHT = 8
-ROUNDS = 4
+ROUNDS = sized(2, soak=4)
 BLOCK_SECONDS_MAX = 5
 """How long the first requests may be blocked. A little later they would time out."""
 

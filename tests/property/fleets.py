@@ -14,7 +14,7 @@ from fleet.model.rules import RULES_MAX
 from tests.documents import a_document, a_node
 from tests.support.sizes import sized
 
-LAWS = settings(max_examples=sized(40, soak=80))
+LAWS = settings(max_examples=sized(20, soak=80))
 
 NAMES = [f"n{i}" for i in range(6)]
 INSTANCES = ("i1", "i2", "i3", "i4")

@@ -92,7 +92,7 @@ def test_batches_admit_and_warn_like_single_creates(db):
         placement_setup.node(db, ctx, name, labels, cpus=10**6)
     numbers = count()
 
-    @settings(max_examples=sized(40, soak=2000), deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    @settings(max_examples=sized(20, soak=2000), deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(st.lists(st.lists(CREATES, min_size=1, max_size=6), min_size=2, max_size=3), st.booleans())
     def check(batches, is_enforced):
         namespace = f"tenant-{next(numbers)}"

@@ -75,8 +75,9 @@ def stranded(world):
     return world.residents.keys() - restarted
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("with_pools", [False, True])
-@pytest.mark.parametrize("seed", range(sized(4, soak=100)))
+@pytest.mark.parametrize("seed", range(sized(2, soak=100)))
 def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
     draw = random.Random(seed)
     for _ in range(8):
@@ -104,8 +105,9 @@ def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
             assert bool(found.newly) == bool(newly - found.anyway)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("with_pools", [False, True])
-@pytest.mark.parametrize("seed", range(sized(4, soak=100)))
+@pytest.mark.parametrize("seed", range(sized(2, soak=100)))
 def test_pipeline_admits_each_planned_restart_and_the_report_loses_none(seed, with_pools):
     draw = random.Random(seed)
     for _ in range(6):

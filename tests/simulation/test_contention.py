@@ -10,6 +10,7 @@ from fleet.simulation.ledger import MemoryLedger
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US, InstanceShape, NodeSpec, Scenario
 from tests.simulation.worlds import SMALL, a_load, a_world, at_once, machines, simulate
+from tests.support.sizes import sized
 
 STALE = 5 * SECOND_US
 STRATEGIES = sorted(all_strategies())
@@ -36,7 +37,7 @@ def test_burst_of_200_on_four_nodes_places_exactly_64(strategy: str) -> None:
     assert figures["contended_percent"] > 0
 
 
-@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize("strategy", sized(["load-aware"], soak=STRATEGIES))
 def test_unguarded_ledger_oversells_in_same_burst(strategy: str) -> None:
     result = without_guard(a_rush(), strategy)
 
@@ -45,7 +46,7 @@ def test_unguarded_ledger_oversells_in_same_burst(strategy: str) -> None:
 
 
 def test_churn_on_five_second_old_views_oversells_nothing() -> None:
-    found = a_load(3, rate=100, seconds=8, life_s=3)
+    found = a_load(3, rate=100, seconds=sized(6, soak=8), life_s=3)
     world = a_world(found, machines(5), concurrency=64, workers=8, staleness_us=STALE, seed=3)
 
     guarded, naive = simulate(world, "load-aware"), without_guard(world, "load-aware")
@@ -66,7 +67,7 @@ def test_sequential_requests_hit_no_locked_row() -> None:
 
 
 def test_only_stale_view_causes_refused_attempts() -> None:
-    found = a_load(1, rate=20, seconds=30, life_s=8)
+    found = a_load(1, rate=20, seconds=sized(12, soak=30), life_s=8)
     fresh, stale = (
         simulate(
             a_world(found, machines(4), workers=1, concurrency=2, staleness_us=staleness_us),

@@ -17,8 +17,9 @@ from fleet.services.base.context import Context
 from fleet.services.operations.create import Created, create_instance
 from tests.support import fleet_setup
 from tests.support.fleet_setup import instance_counts
+from tests.support.sizes import sized
 
-ROUNDS = 15
+ROUNDS = sized(6, soak=15)
 
 
 def _race(db: Database, ctx: Context, name: str) -> tuple[bool, bool]:

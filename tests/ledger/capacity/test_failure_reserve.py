@@ -27,6 +27,7 @@ from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
 from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, resize, running
 from tests.support.row_locks import Other, open_transaction
+from tests.support.sizes import sized
 from tests.support.views import scraped
 
 
@@ -153,6 +154,7 @@ def test_claims_are_promised_and_kept_outside_the_reserve(db):
     assert refused(create(ctx, namespace="ci")).stage == "failure_reserve"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("first_storage", [None, "nfs"])
 def test_guard_and_stage_compute_the_same_headroom(db, first_storage):
     """The guard sums in SQL and the stage in numpy. Compare them after each random change to a node."""
@@ -161,7 +163,7 @@ def test_guard_and_stage_compute_the_same_headroom(db, first_storage):
         sizes = {"cpus": draw.randint(4, 20), "disk_gb": draw.randint(20, 99), "storage": storage}
         node_id = placement_setup.node(db, ctx, f"n{number}", **sizes)
         fleet_setup.admitted(db, fleet_setup.ask(node_id, cpus=4, disk_gb=3))
-        for _ in range(25):
+        for _ in range(sized(12, soak=25)):
             values = {
                 "state": draw.choice(["'active'"] * 8 + ["'missing'", "'error'"]),
                 "scheduling": draw.choice(["'enabled'"] * 8 + ["'cordoned'", "'draining'"]),

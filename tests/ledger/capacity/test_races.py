@@ -17,6 +17,7 @@ from tests.support import fleet_setup, naive_admission, race_runner
 from tests.support.charge_requests import NodeAsk
 from tests.support.fleet_setup import ask
 from tests.support.race_runner import Answers, Attempt, Crew, Processes, Threads
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +56,7 @@ def race_for_the_last_slot(db: Database, crew: Crew, attempt: Attempt, node_id: 
 def test_exactly_one_racer_gets_last_slot(maria: Database, crew: Crew) -> None:
     node_id = fleet_setup.node(maria, cpus=3)
     fleet_setup.admitted(maria, ask(node_id, cpus=2))
-    for _ in range(25):
+    for _ in range(sized(8, soak=25)):
         assert race_for_the_last_slot(maria, crew, race_runner.guarded, node_id) == []
         late = fleet_setup.admit(maria, ask(node_id))
         assert isinstance(late, Refused)
@@ -122,7 +123,7 @@ def race_of_crossing_moves(db: Database, crew: Crew, attempt: Attempt, rounds: i
 
 
 def test_crossing_moves_do_not_deadlock_and_charges_follow(maria: Database, crew: Crew) -> None:
-    assert race_of_crossing_moves(maria, crew, race_runner.guarded, 30) == []
+    assert race_of_crossing_moves(maria, crew, race_runner.guarded, sized(8, soak=30)) == []
 
 
 def test_race_of_crossing_moves_catches_naive_lock_order(maria: Database, crew: Crew) -> None:
@@ -187,7 +188,7 @@ def race_of_growths(db: Database, url: str, attempt: Attempt, rounds: int) -> li
 
 
 def test_one_of_20_racing_instances_grows_into_last_memory(maria: Database, mariadb_ledger_url: str) -> None:
-    assert race_of_growths(maria, mariadb_ledger_url, race_runner.grown, 20) == []
+    assert race_of_growths(maria, mariadb_ledger_url, race_runner.grown, sized(4, soak=20)) == []
 
 
 def test_race_for_last_memory_catches_naive_growth(maria: Database, mariadb_ledger_url: str) -> None:

@@ -17,6 +17,7 @@ from fleet.model.resources import Amounts
 from tests.support import claim_setup, fleet_setup, race_runner
 from tests.support.fleet_setup import PLAIN, ask
 from tests.support.race_runner import Threads
+from tests.support.sizes import sized
 
 
 def test_second_release_reports_no_charge(db: Database) -> None:
@@ -64,7 +65,7 @@ def test_refusal_at_any_stage_leaves_no_trace(db: Database) -> None:
     over_claim = ask(node_id, cpus=5, namespace="claimed", claim_hard=True)
     over_cluster = ask(node_id, cpus=5)
     before = (fleet_setup.row(db, node_id), fleet_setup.cluster(db), fleet_setup.claim_row(db, claim))
-    for _ in range(50):
+    for _ in range(sized(3, soak=50)):
         stages = [fleet_setup.admit(db, wanted) for wanted in (over_node, over_claim, over_cluster)]
         assert [str(item.failing_stage) for item in stages if isinstance(item, Refused)] == ["node", "claim", "cluster"]
     assert (fleet_setup.row(db, node_id), fleet_setup.cluster(db), fleet_setup.claim_row(db, claim)) == before

@@ -20,6 +20,7 @@ from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.sample import SampleIn
 from tests.support import fleet_setup
 from tests.support.fleet_setup import PLAIN, admit, admitted, ask, assert_exact
+from tests.support.sizes import sized
 from tests.support.views import resources
 
 
@@ -163,7 +164,7 @@ def test_racing_nodes_never_oversell_their_storage(maria: Database) -> None:
     three(maria)
     racers = [fleet_setup.node(maria, cpus=100, disk_gb=100, storage="nfs") for _ in range(6)]
     with ThreadPoolExecutor(len(racers)) as pool:
-        for _ in range(15):
+        for _ in range(sized(5, soak=15)):
             asks = [ask(node, disk_gb=40) for node in racers]
             outcomes = list(pool.map(lambda wanted: admit(maria, wanted), asks))
             assert sum(isinstance(outcome, Admitted) for outcome in outcomes) == 2
@@ -176,7 +177,7 @@ def test_concurrent_moves_samples_and_deletes_keep_ledger_exact(maria: Database)
 
     def work(seed: int) -> int:
         draw, moves = random.Random(seed), 0
-        for _ in range(15):
+        for _ in range(sized(8, soak=15)):
             source, destination = draw.sample(ids, 2)
             wanted = ask(source, disk_gb=40)
             if isinstance(admit(maria, wanted), Admitted):

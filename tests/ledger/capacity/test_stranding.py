@@ -176,6 +176,7 @@ def test_dry_run_names_the_node_of_the_create_or_its_refusal(db):
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("dry_run", [False, True])
 def test_update_that_strands_an_instance_warns(db, dry_run):
     ctx = nodes(db, "ab")

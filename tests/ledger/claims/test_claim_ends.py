@@ -31,8 +31,9 @@ from tests.support.error_injection import Injector
 from tests.support.fleet_setup import NAMESPACE, ask
 from tests.support.race_runner import Job, Pause, Threads
 from tests.support.row_locks import Other, open_transaction
+from tests.support.sizes import sized
 
-ROUNDS = 10
+ROUNDS = sized(4, soak=10)
 DELETED = "namespace claim deleted, capacity returned"
 FOLDED = "namespace claim expired, usage folded"
 

@@ -17,8 +17,9 @@ from tests.support import claim_setup, fleet_setup, race_runner
 from tests.support.claim_setup import code, grant, granted
 from tests.support.fleet_setup import NAMESPACE, ask
 from tests.support.race_runner import Job, Pause, Threads, until_known
+from tests.support.sizes import sized
 
-ROUNDS = 20
+ROUNDS = sized(6, soak=20)
 
 
 def test_namespace_has_one_claim(db: Database) -> None:

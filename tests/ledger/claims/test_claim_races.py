@@ -22,9 +22,10 @@ from tests.support.claim_setup import code
 from tests.support.fleet_setup import ask
 from tests.support.quick_schema import migrate_quickly
 from tests.support.race_runner import Crew, Pause, Processes, Threads
+from tests.support.sizes import sized
 
 EIGHT = 8
-ROUNDS = 20
+ROUNDS = sized(5, soak=20)
 LAST = 5
 
 Job = Callable[..., Any]

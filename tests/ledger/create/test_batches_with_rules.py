@@ -65,6 +65,7 @@ def assert_all_replay(ctx, results):
     fleet_setup.assert_exact(ctx.database)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
@@ -226,6 +227,7 @@ def test_gpu_that_is_taken_after_the_decision_costs_only_one_create(db, kind):
     assert_all_replay(ctx, results)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("module", "limit", "value", "body"),
     [

@@ -120,6 +120,7 @@ def test_committed_memory_ranks_and_refuses_idle_looking_nodes(db: Database) -> 
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("threads", "cpus"), [(1, 1), (2, 1), (2, 4), (4, 1), (4, 4)])
 def test_idle_node_of_any_size_admits_on_first_walk_without_waiver(db: Database, threads: int, cpus: int) -> None:
     ctx = context(db, cpu_overcommit_ratio="3.0", scheduler_demand_per_vcpu="2.5")

@@ -83,6 +83,7 @@ def assert_grown(db: Database, wanted: NodeAsk) -> None:
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", ASKS)
 def test_admission_survives_conflict_at_every_step(
@@ -131,6 +132,7 @@ def test_admission_is_read_back_by_key_after_disconnect_at_any_step(
         assert isinstance(outcome, AlreadyPlaced if committed else Admitted)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("number", RETRIED)
 @pytest.mark.parametrize("make", GROWN)
 def test_growth_in_place_survives_conflict_at_every_step(

@@ -25,6 +25,7 @@ from tests.support import fleet_setup, race_runner
 from tests.support.fleet_setup import ask
 from tests.support.mixed_queries import work_mixed
 from tests.support.race_runner import Threads
+from tests.support.sizes import sized
 
 SETTINGS = "SELECT @@tx_isolation AS isolation, @@time_zone AS zone, @@innodb_lock_wait_timeout AS wait"
 OPEN = Sql("""
@@ -106,7 +107,7 @@ def test_threads_and_forked_children_never_mix_up_results(maria: Database, maria
     answers: list[list[str]] = []
 
     def mixed(index: int) -> None:
-        answers.append(work_mixed(maria, node_ids[index % len(node_ids)], 8))
+        answers.append(work_mixed(maria, node_ids[index % len(node_ids)], sized(3, soak=8)))
 
     threads = [threading.Thread(target=mixed, args=(index,)) for index in range(16)]
     for thread in threads:

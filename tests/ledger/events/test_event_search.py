@@ -125,6 +125,7 @@ def paged(db: Database, wanted: EventFilter, limit: int, *, newest_first: bool) 
         cursor = page.next_cursor
 
 
+@pytest.mark.matrix(for_each="db_url")
 @pytest.mark.parametrize("limit", [1, 2, 5, 100])
 @pytest.mark.parametrize("scanned", [1, 3, 7, 1000])
 @pytest.mark.parametrize(

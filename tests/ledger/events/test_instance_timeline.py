@@ -108,6 +108,7 @@ def test_weights_leave_event_of_their_own(db: Database) -> None:
     assert event["note"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("limit", [1, 2, 7, 16, 17, 18, 100])
 def test_pages_hold_whole_timeline_once_in_both_orders(db: Database, limit: int) -> None:
     ctx = context(db)

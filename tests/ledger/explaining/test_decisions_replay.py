@@ -24,7 +24,8 @@ from tests.support import fleet_setup, placement_setup
 from tests.support.rule_setup import apart, move_of
 from tests.support.sizes import sized
 
-DECISIONS = sized(300, soak=1000)
+DECISIONS = sized(100, soak=1000)
+RELABEL_EVERY = DECISIONS // 4
 NODES, ROLES = 12, 6
 
 
@@ -65,8 +66,8 @@ def test_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
             live.append(outcome.uuid)
         if len(live) > 40:
             delete_instance(ctx, live.pop(draws.randrange(len(live))), None)
-        if at % 250 == 249:
-            node_registry.update(maria, f"n{at // 250:02}", {"labels": {"rack": "r9"}})
+        if at % RELABEL_EVERY == RELABEL_EVERY - 1:
+            node_registry.update(maria, f"n{at // RELABEL_EVERY:02}", {"labels": {"rack": "r9"}})
     rows = [stored.get(maria, row["id"]) for row in fleet_setup.rows(maria, "SELECT id FROM decisions")]
 
     assert len(rows) == DECISIONS

@@ -63,7 +63,8 @@ def random_guest(draw):
     return body
 
 
-@pytest.mark.parametrize("seed", range(sized(6, soak=300)))
+@pytest.mark.matrix
+@pytest.mark.parametrize("seed", range(sized(4, soak=300)))
 def test_count_and_dry_run_agree_with_creates_on_random_fleets(db, seed):
     draw = random.Random(seed)
     ratio = draw.choice(["0.9", "1", "1.337", "3"])
@@ -173,6 +174,7 @@ def test_census_has_the_true_size_and_another_page_size_needs_a_proof(db):
         assert survival_proof.is_needed(PlacementQuery.of(resize, frame), frame) == is_needed
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(sized(12, soak=250)))
 def test_dry_run_agrees_with_a_resize_that_changes_the_options(db, seed, monkeypatch):
     monkeypatch.setattr("fleet.services.operations.resize.require_no_process", lambda *_: None)  # it asks a worker

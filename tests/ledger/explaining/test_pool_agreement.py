@@ -78,6 +78,7 @@ def outgrown_by_peers(db, node_ids):
             yield name
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(sized(4, soak=200)))
 def test_count_dry_run_and_remedies_agree_with_creates(db, seed):
     draw = random.Random(seed)
@@ -107,6 +108,7 @@ def test_count_dry_run_and_remedies_agree_with_creates(db, seed):
     fleet_setup.assert_exact(db, over_limit=outgrown_by_peers(db, node_ids))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(sized(4, soak=200)))
 def test_stage_and_guard_agree_on_each_destination(db, seed):
     draw = random.Random(seed)

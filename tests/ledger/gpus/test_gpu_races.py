@@ -18,8 +18,10 @@ from tests.support import fleet_setup, gpu_setup, race_runner
 from tests.support.charge_requests import NodeAsk
 from tests.support.gpu_setup import ask, card, slice_of
 from tests.support.race_runner import Pause, Processes, Threads
+from tests.support.sizes import sized
 
-ASKING, ROUNDS = 5, 12
+ASKING = 5
+ROUNDS = sized(4, soak=12)
 PARENT = card("GPU-parent", mig_mode=True)
 
 CHARGE = Sql("""

@@ -45,6 +45,7 @@ def test_resize_in_place_keeps_gpus(db: Database, ctx: Context) -> None:
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.matrix(for_each="db_url")
 @pytest.mark.parametrize("how", ["resize", "migrate"])
 @pytest.mark.parametrize("ends", ["settle", "abort"])
 def test_moving_instance_holds_gpus_on_both_nodes_until_move_ends(

@@ -19,8 +19,9 @@ from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_s
 from tests.support.placement_setup import refused
 from tests.support.reschedule_setup import choose_destination, chosen, holds, running
 from tests.support.rule_setup import apart
+from tests.support.sizes import sized
 
-ROUNDS = 10
+ROUNDS = sized(4, soak=10)
 
 
 @pytest.fixture

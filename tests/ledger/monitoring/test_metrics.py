@@ -151,6 +151,7 @@ def test_node_in_error_is_unhealthy(db: Database) -> None:
     assert scrape(db)["node_resource_health", (("node", "n1"),)] == 0
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("metric", [spec.name for spec in COUNTERS])
 def test_each_counter_counts_its_events_and_nothing_twice(db: Database, metric: str) -> None:
     gauges = Gauges(db)

@@ -140,6 +140,7 @@ def test_periodic_sample_takes_five_round_trips(maria: Database, tmp_path: Path,
     assert len([step for step in injector.steps if step != "next_result"]) == 5
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("outage_ends_at", [70, 100, 115, 119])
 def test_outage_that_ends_before_the_sample_is_stale_leaves_no_gap(rig: RealRig, outage_ends_at: int) -> None:
     rig.after(0)

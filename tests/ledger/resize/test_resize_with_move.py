@@ -150,6 +150,7 @@ def test_destination_guard_checks_full_new_size(db: Database) -> None:
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.matrix(for_each="db_url")
 @pytest.mark.parametrize("ends", ["before", "between"])
 @pytest.mark.parametrize("folded", [False, True])
 @pytest.mark.parametrize("how", ["settle", "abort", "release"])

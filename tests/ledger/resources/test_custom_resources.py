@@ -100,6 +100,7 @@ def test_undeclared_name_is_invalid(ctx):
     assert "no node declares a resource called license; did you mean licence?" in refusal.detail
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("ask", [create_instance, explain, capacity, make_room.preview, make_room.create])
 def test_misspelled_name_is_invalid_with_the_amount_0_too(ctx, ask):
     node(ctx, "n1", licence=1)
@@ -248,6 +249,7 @@ def test_fork_needs_its_own(db, ctx):
     assert [payload["custom_resources"] for payload in payloads(db, fork.FORCED)] == [{"licence": 1}]
 
 
+@pytest.mark.matrix(for_each="db_url")
 @pytest.mark.parametrize("external", [False, True])
 @pytest.mark.parametrize(("amount", "cpus"), [(3, 2), (1, 2), (0, 2), (1, 4), (3, 1), (1, 1)])
 def test_resize_in_place(db, ctx, amount, cpus, external):

@@ -157,7 +157,8 @@ def test_quota_limits_cores_and_pages(db, quota, most):
     assert [(figure.dimension, figure.shortfall) for figure in admit(db, ask(node_id, body)).figures] == [(quota, 1)]
 
 
-@pytest.mark.parametrize("seed", range(sized(3, soak=100)))
+@pytest.mark.matrix
+@pytest.mark.parametrize("seed", range(sized(2, soak=100)))
 def test_limits_and_claim_follow_random_resizes_and_moves(db, seed):
     rng = random.Random(seed)
     cluster_config.store(db, "RAM_OVERCOMMIT_RATIO", "1.337")

@@ -92,7 +92,8 @@ class Model:
         assert len(cells - {None}) <= 1
 
 
-@pytest.mark.parametrize("seed", range(sized(8, soak=200)))
+@pytest.mark.matrix
+@pytest.mark.parametrize("seed", range(sized(4, soak=200)))
 def test_admits_exactly_what_fits(db: Database, seed: int) -> None:
     rng = random.Random(seed)
     ctx = placement_setup.context(db)

@@ -25,6 +25,7 @@ from tests.support import fleet_setup, placement_setup, reschedule_setup, rule_s
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.placement_setup import create, created, overtaken, refused
 from tests.support.reschedule_setup import assert_replays, choose_destination, chosen, event_of, running
+from tests.support.sizes import sized
 from tests.support.views import scraped
 
 NOISY = {"name": "noisy", "tags": {"role": "noisy"}}
@@ -192,7 +193,7 @@ def test_two_racing_moves_cannot_break_an_any_of_together(maria, mariadb_ledger_
         rule_setup.naively(monkeypatch)
         rule_setup.admit_in_turn(monkeypatch)
     with rule_setup.racing(mariadb_ledger_url, 2) as racers:
-        for round_ in range(8 if is_checked else 1):
+        for round_ in range(sized(3, soak=8) if is_checked else 1):
             tags = [{f"x{round_}": ""}, {f"y{round_}": ""}]
             movers = [on(ctx, "d", {"tags": own}) for own in tags]
             on(ctx, "b", {"placement_rules": [{"any_of": [{**APART, "tags": own, "within": "rack"} for own in tags]}]})

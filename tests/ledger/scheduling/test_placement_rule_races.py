@@ -12,10 +12,11 @@ import pytest
 from fleet.ledger.db.database import Database
 from tests.support import fleet_setup, placement_setup, rule_setup
 from tests.support.rule_setup import Racers, apart, codes, places
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = 15
+ROUNDS = sized(4, soak=15)
 NAMES = ("a", "b", "c", "d")
 
 

@@ -25,6 +25,7 @@ from tests.support.placement_setup import create, created, overtaken, refused, w
 from tests.support.reschedule_setup import choose_destination
 from tests.support.row_locks import Other, open_transaction
 from tests.support.rule_setup import apart, move_of
+from tests.support.sizes import sized
 
 WITH_WEB = {"affinity": {"require_with_tag": ["role=web"]}}
 HOLD = "UPDATE scheduler_node_capacity SET generation = generation WHERE node_id = {node_id}"
@@ -237,7 +238,7 @@ def test_redirect_finds_no_node_where_its_rule_would_break(db: Database) -> None
 def test_one_of_two_group_moves_to_same_node_wins(maria: Database, mariadb_ledger_url: str, within: str | None) -> None:
     ctx, _ = fleet_of_two(maria)
     third = placement_setup.node(maria, ctx, "c", {"rack": "r3"})
-    for round_ in range(10):
+    for round_ in range(sized(3, soak=10)):
         body = apart(f"db-{round_}", within=within)
         made = [created(ctx, {**body, "placement": {"node": name}}) for name in ("a", "b")]
         for one in made:

@@ -79,6 +79,7 @@ def test_a_shared_ranking_passes_over_pressed_nodes(db):
     assert not [row.node for row in rows if row.node.startswith("hot")]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("sizes", [(1, 16, 2, 16), (16, 1, 16, 2)])
 def test_unequal_creates_share_the_order_but_pass_their_own_stages(db, sizes):
     ctx, _ = fleet(db, count=8)
@@ -93,6 +94,7 @@ def test_unequal_creates_share_the_order_but_pass_their_own_stages(db, sizes):
     assert all(row.node.startswith("large") for row in rows if row.request["cpus"] == 16)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "body",
     [{"placement_rules": [APART]}, {"placement": {"labels": {"rack": "r1"}}}, {"strategy": "load-aware"}],
@@ -144,6 +146,7 @@ def test_creates_with_a_custom_resource_share_a_ranking_and_the_next_sees_what_t
     assert len({row.node for row in rows}) == 7
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("strategy", ["binpack", "spread", "best-fit"])
 def test_strategy_that_does_not_draw_decides_each_create(db, strategy):
     ctx, _ = fleet(db, placement_strategy=strategy)

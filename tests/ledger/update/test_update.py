@@ -70,6 +70,7 @@ def test_rename_warns_of_a_name_that_the_namespace_has_already(ctx, dry_run):
     assert namesake in warning
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("change", [{"affinity": None}, {"affinity": {}}, {"metadata": {"affinity": None}}])
 def test_affinity_is_removed_from_either_place(ctx, change):
     made = created(ctx, metadata={"owner": "ann", "affinity": {"prefer_with_tag": ["db"]}})
@@ -80,6 +81,7 @@ def test_affinity_is_removed_from_either_place(ctx, change):
     assert "affinity" not in result.instance.request
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("change", "error"),
     [
@@ -100,6 +102,7 @@ def test_invalid_update_changes_nothing_even_if_forced(db, ctx, change, error):
     assert instances.get(db, before.uuid) == before
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("change", "constraint"),
     [

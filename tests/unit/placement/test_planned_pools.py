@@ -129,7 +129,7 @@ def test_room_in_a_shared_pool_is_made_from_any_of_its_nodes():
     assert not len(possible_targets(guest(bulk=26), world.frame()))
 
 
-@pytest.mark.parametrize("seed", range(sized(12, soak=300)))
+@pytest.mark.parametrize("seed", range(sized(6, soak=300)))
 def test_pipeline_admits_each_planned_move(seed):
     draw = random.Random(seed)
     world = World()

@@ -11,6 +11,7 @@ from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.waves import Waves
 from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
 from tests.support.rule_setup import apart
+from tests.support.sizes import sized
 from tests.support.surviving import destinations_of
 
 
@@ -84,7 +85,7 @@ def test_guests_are_packed_if_spreading_takes_the_last_gap_for_a_large_one() -> 
     assert planner(world).next(["n0"], 1).destinations == {small: "n2"}
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sized(3, soak=8)))
 def test_no_wave_strands_a_guest(seed: int) -> None:
     draw = random.Random(seed)
     world = World(config=ClusterConfig(survive="node"))
@@ -124,7 +125,7 @@ def test_guest_stays_in_the_rack_of_one_that_requires_it() -> None:
     assert planner(world).next(["n0", "n1"], 1).destinations == {required: "n1"}
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(sized(3, soak=8)))
 def test_every_move_of_every_wave_is_allowed(seed: int) -> None:
     draw = random.Random(seed)
     world = World()
