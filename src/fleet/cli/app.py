@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final
 import typer
 from typer import Option
 from typer.core import TyperCommand
+from typer.models import CommandInfo
 
 import fleet
 from fleet.cli import alias
@@ -75,7 +76,8 @@ class LazyCommands(Commands):
         super().__init__(**settings)
         self.commands = {name: TyperCommand(name, help=summary) for name, (_, summary) in COMMANDS.items()}
 
-    def load(self, name: str) -> None:
+    def load(self, name: str, next_word: str | None = None) -> None:
+        """If `next_word` names a subcommand, leave out the others: typer takes long to build their options."""
         location, summary = COMMANDS[name]
         target = pkgutil.resolve_name(f"fleet.{location}")
         parent = CommandGroup()
@@ -84,6 +86,8 @@ class LazyCommands(Commands):
             group.registered_commands = list(target.registered_commands)
             for subcommand in SUBCOMMANDS.get(name, ()):
                 group.command()(pkgutil.resolve_name(f"fleet.{subcommand}"))
+            named = [command for command in group.registered_commands if _name_of(command) == next_word]
+            group.registered_commands = named or group.registered_commands
             parent.add_typer(group, name=name, help=summary)
         else:
             parent.command(name)(target)
@@ -92,7 +96,7 @@ class LazyCommands(Commands):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         name = ALIASES.get(args[0], args[0])
         if name in COMMANDS:
-            self.load(name)
+            self.load(name, args[1] if len(args) > 1 else None)
         return super().resolve_command(ctx, [name, *args[1:]])
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -112,6 +116,11 @@ class LazyCommands(Commands):
             else:
                 rest.append(word)
         return super().parse_args(ctx, rest if rest[:1] == ["help"] else front + rest)
+
+
+def _name_of(command: CommandInfo) -> str:
+    assert command.callback is not None
+    return command.name or typer.main.get_command_name(command.callback.__name__)
 
 
 app = CommandGroup(LazyCommands)
