@@ -198,7 +198,8 @@ def test_responses_match_old_release(ledger: Ledger) -> None:
     assert not found, "\n".join(found)
 
 
-def test_old_keys_log_in(ledger: Ledger) -> None:
+def test_old_keys_log_in_and_old_decisions_replay(ledger: Ledger) -> None:
+    """One test, because loading and migrating the ledger takes longer than either check."""
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         answers = {
             name: login(client, "tenant", secret).status_code
@@ -212,8 +213,6 @@ def test_old_keys_log_in(ledger: Ledger) -> None:
     assert answers == dict.fromkeys(answers, 200)
     assert {operation["node"] for operation in node.json()["items"]} == {"sim-a"}
 
-
-def test_old_decisions_replay(ledger: Ledger) -> None:
     # The baselines before 0.3.0 have all their decisions on a default page.
     listed = ledger.answers.get("/decisions?limit=1000") or ledger.answers["/decisions"]
 

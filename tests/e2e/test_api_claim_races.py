@@ -40,10 +40,10 @@ def node(served: Served) -> None:
 
 
 @pytest.fixture
-def callers(served: Served) -> Iterator[list[As]]:
+def callers(served: Served, admin: As) -> Iterator[list[As]]:
     """Eight admin clients with separate connections."""
     with ExitStack() as stack:
-        yield [stack.enter_context(served.admin()) for _ in range(EIGHT)]
+        yield [stack.enter_context(As.with_token(served.client(), admin.token)) for _ in range(EIGHT)]
 
 
 @pytest.fixture
