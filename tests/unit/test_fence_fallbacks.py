@@ -33,3 +33,16 @@ def test_node_may_reach_one_device_in_two_levels():
 def test_unsafe_fallbacks_are_refused(fallbacks, problem):
     with pytest.raises(ConfigError, match=problem):
         parse(fallbacks)
+
+
+@pytest.mark.parametrize(
+    ("options", "name"),
+    [({"plug": "3, 4,"}, "plug"), ({"port": "3,4"}, "port"), ({"plug": "3;4", "plug-separator": ";"}, "plug")],
+)
+def test_each_plug_of_a_list_is_a_device_of_its_level(options, name):
+    pdu = {"agent": "fence_apc", "options": {"ip": "pdu", **options}}
+
+    levels = parse_devices({"nodes": {"n1": pdu | {"fallbacks": [[pdu]]}}}, "")["n1"].levels
+
+    assert [[device.options[name] for device in level] for level in levels] == [["3", "4"], ["3", "4"]]
+    assert [level[1].position for level in levels] == ["plug 2 of 2", "fallback 1, device 1, plug 2 of 2"]

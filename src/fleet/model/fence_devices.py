@@ -53,15 +53,18 @@ class FenceDevice:
     options: Mapping[str, str] = field(repr=False)
     manual: bool = False
     fallbacks: tuple["Level", ...] = ()
-    position: str = ""  # of a fallback, for messages
+    position: str = ""  # of a fallback or of a plug in a list, for messages
 
     @property
     def levels(self) -> tuple["Level", ...]:
-        return ((self,), *self.fallbacks)
+        """Each plug is a device of its own. Given a list, some agents switch and read only its first plug."""
+        listed = ((self,), *self.fallbacks)
+        return tuple(tuple(outlet for device in level for outlet in _one_per_plug(device)) for level in listed)
 
     @property
     def all_devices(self) -> list["FenceDevice"]:
-        return [device for level in self.levels for device in level]
+        """As the file lists them."""
+        return [self, *(device for level in self.fallbacks for device in level)]
 
 
 Level = tuple[FenceDevice, ...]
@@ -99,6 +102,24 @@ def _device(entry: Mapping[str, Any], position: str = "") -> FenceDevice:
         if not _is_left_out(entry["agent"], _canonical(name), value)
     }
     return FenceDevice(entry["agent"], options, position=position)
+
+
+def _one_per_plug(device: FenceDevice) -> list[FenceDevice]:
+    plugs = _listed_plugs(device.options)
+    if len(plugs) < 2:
+        return [device]
+    option = next(name for name in device.options if _canonical(name) == "plug")
+    prefix = f"{device.position}, " if device.position else ""
+    return [
+        FenceDevice(device.agent, {**device.options, option: plug}, position=f"{prefix}plug {number} of {len(plugs)}")
+        for number, plug in enumerate(plugs, start=1)
+    ]
+
+
+def _listed_plugs(given: Mapping[str, str]) -> list[str]:
+    options = {_canonical(name): value for name, value in given.items()}
+    plugs = (plug.strip() for plug in options.get("plug", "").split(options.get("plug_separator") or ","))
+    return list(dict.fromkeys(plug for plug in plugs if plug))
 
 
 def _by_position(fallbacks: list[list[Any]]) -> Iterator[dict[str, Any]]:
@@ -208,5 +229,4 @@ def _overlap(first: Mapping[str, str], second: Mapping[str, str]) -> bool:
 
 
 def _plugs(options: Mapping[str, str]) -> set[str]:
-    plugs = (plug.strip() for plug in options["plug"].split(options.get("plug_separator") or ","))
-    return {plug.lstrip("0") if plug.isdecimal() else plug for plug in plugs}
+    return {plug.lstrip("0") if plug.isdecimal() else plug for plug in _listed_plugs(options) or [""]}

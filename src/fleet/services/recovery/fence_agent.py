@@ -37,6 +37,7 @@ _HINTS: Final = {
     b"Timed out waiting to power OFF": "the power was still on after its `power_timeout`",
     b"correct privileges": "its user lacks a privilege",
     b"not found or not accessible": "a program that it needs, such as ipmitool, is missing",
+    b"Cannot run command": "a program that it needs, such as snmpget of the package snmp, is missing",
 }
 
 

@@ -64,7 +64,7 @@ sf_node_devices_file: "{{ '/etc/sf/devices.json' if sf_node_devices else '' }}"
 sf_fence: {}
 sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_fencing else '' }}"
 # What the agents need on the control hosts.
-sf_fence_packages: [fence-agents, ipmitool]
+sf_fence_packages: [fence-agents, ipmitool, snmp]
 
 sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else sf_own_api_url if sf_fence_file else '' }}"
 sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | bool or sf_api_tls | bool else '' }}"
