@@ -80,9 +80,10 @@ class SysfsTree:
         driver: str = "",
         group: int | None = None,
         iommu: bool = True,
+        behind: str = "",
     ) -> None:
-        """Without `group`, it gets an IOMMU group of its own."""
-        folder = f"{BUS}/{address}"
+        """Without `group`, it gets an IOMMU group of its own. `behind` is the address of its root port."""
+        folder = str(Path(BUS, behind, address))
         vendor, device = kind.split(":")
         self.link(f"sys/bus/pci/devices/{address}", folder)
         self.write(f"{folder}/vendor", f"0x{vendor}")

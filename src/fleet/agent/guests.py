@@ -81,6 +81,10 @@ class GuestWatcher:
                     needs_poll = self._report(guest, self._domains[guest.uuid])
                 if needs_poll:
                     is_settled = False
+        for domain in self._domains.values():
+            if domain.lacks_device_ports:
+                with logged_errors(_log, "guest.ports_unknown", instance_id=domain.uuid, node=self.node):
+                    self.driver.record_device_ports(domain.uuid)
         update.write_outdated(self.control, self.driver, self.report.guests, self._domains.values())
         return is_settled
 

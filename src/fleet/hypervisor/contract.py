@@ -361,6 +361,10 @@ class Hypervisor(Protocol):
         already; otherwise REFUSED if it has a process. An adopted domain is left as it is.
         """
 
+    def record_device_ports(self, uuid: str) -> None:
+        """Note the PCI port of each device that has none in `Domain.device_ports`. Later starts require that port."""
+        return
+
     def confine_guests(self) -> None:
         """Keep fleet's guests off the dedicated set and off each other's cores, running or not. Adopted ones stay."""
         return

@@ -9,6 +9,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor import hardware_xml
 from fleet.hypervisor.contract import DomainSpec, refused
+from fleet.hypervisor.device_ports import ports_in
 from fleet.hypervisor.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.disk_xml import SEED_TARGET, DiskFile, disk_element, disk_files_in, list_disks, listed_disks
 from fleet.hypervisor.hardware_xml import ALL_CPUS, Gpus, SharedCpus
@@ -255,6 +256,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         seed_version=int(marks.get("seed_version", 1)),
         pci_addresses=pci_addresses,
         hardware=hardware,
+        device_ports=ports_in(domain, hardware.addresses),
         allowed_cpus=hardware_xml.union_of(cpu_lists),
     )
     return ParsedDomain(

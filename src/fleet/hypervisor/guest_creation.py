@@ -114,3 +114,5 @@ class GuestCreation(GuestDisks):
         except self._link.libvirt.libvirtError:
             domain.destroy()
             raise
+        if spec.hardware.groups:
+            self._hardware.record_ports(domain)

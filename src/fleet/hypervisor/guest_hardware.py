@@ -5,21 +5,25 @@ The stored definition says what a guest has. Saved memory has a definition of it
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor import hardware_rules
+from fleet import sysfs
+from fleet.hypervisor import device_ports, hardware_rules
 from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, file_errors
 from fleet.hypervisor.domain_xml import read_definition, set_next_size
-from fleet.hypervisor.hardware_check import core_problems, device_problems, page_problems
+from fleet.hypervisor.hardware_check import core_problems, device_problems, page_problems, port_problems
 from fleet.hypervisor.hardware_xml import NO_GPUS, Gpus, put_hardware, with_hardware
 from fleet.hypervisor.passthrough import gpus_of
 from fleet.hypervisor.power import START_SECONDS
 from fleet.model.domain import Domain
 from fleet.model.gpu_report import pci_address
 from fleet.model.sizes import Size
+from fleet.sysfs.pci import read_function
+
+UNREADABLE: Final = "the host's hardware cannot be read"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +40,11 @@ class GuestHardware:
         if hardware.cores:
             active = self.link.definitions(connection, self.link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
             others = [definition.domain for definition in active if definition.domain.uuid != guest.uuid]
-        with file_errors("the host's hardware cannot be read", transient=True):
-            missing = list(device_problems(hardware, gpus.functions))
+        defined = self.link.definitions(connection) if hardware.groups else []
+        holders = [definition.domain for definition in defined if definition.domain.uuid != guest.uuid]
+        ports = guest.device_ports if isinstance(guest, Domain) else {}
+        with file_errors(UNREADABLE, transient=True):
+            missing = [*device_problems(hardware, gpus.functions), *port_problems(hardware, ports, holders)]
             changed = [*core_problems(hardware, others), *page_problems(hardware, guest.memory_mb)]
         if missing or changed:
             fault = Fault.DEVICE_MISSING if missing else Fault.HARDWARE_CHANGED
@@ -59,6 +66,24 @@ class GuestHardware:
         if saved_xml := self._saved_xml(domain):
             domain.managedSaveDefineXML(with_hardware(saved_xml, guest.hardware, stored.gpus, shared), 0)
         connection.defineXML(with_hardware(xml, guest.hardware, stored.gpus, shared))
+        if guest.lacks_device_ports:
+            self.record_ports(domain)
+
+    def record_ports(self, domain: Any) -> None:
+        """A port that is recorded stays until the guest gives its device up."""
+        lib = self.link.libvirt
+        guest = read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE)).domain
+        ports = dict(guest.device_ports)
+        for device in guest.hardware.devices:
+            with file_errors(UNREADABLE, transient=True):
+                function = read_function(sysfs.ROOT, device.address)
+            if function is not None and function.kind == device.kind:
+                ports.setdefault(device.address, function.port)
+        live_ports = read_definition(domain.XMLDesc(0)).domain.device_ports
+        # Each write wakes the guest watcher, which would repeat it for as long as a device is missing.
+        if ports != guest.device_ports or ports != live_ports:
+            device_ports.write(lib, domain, ports)
+            self.link.changed(guest.uuid)
 
     def _saved_xml(self, domain: Any) -> str | None:
         if not domain.hasManagedSaveImage():

@@ -1,6 +1,6 @@
 """Compares a guest's hardware with the host, which may have changed since the hardware was chosen."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from fleet import sysfs
 from fleet.hypervisor.passthrough import IOMMU_REMEDY, host_devices_beside
@@ -8,7 +8,7 @@ from fleet.model.cpu_list import cpu_list_text
 from fleet.model.domain import Domain
 from fleet.model.hardware import Assignment, PciDevice
 from fleet.sysfs.host_use import read_host_uses
-from fleet.sysfs.pci import read_function
+from fleet.sysfs.pci import read_bus, read_function, renumbered
 from fleet.sysfs.topology import cpus_of, read_cells, read_pages
 
 
@@ -62,3 +62,19 @@ def device_problems(hardware: Assignment, gpu_functions: Sequence[PciDevice]) ->
             yield f"{subject} is in no IOMMU group ({IOMMU_REMEDY})"
         elif in_use := host_devices_beside(device.address, passed):
             yield f"{subject} shares its IOMMU group with devices of the host: {', '.join(in_use)}"
+
+
+def port_problems(hardware: Assignment, ports: Mapping[str, str], others: Iterable[Domain]) -> Iterator[str]:
+    """`ports` are those that the guest has recorded, by address. `others` are the other guests, running or not."""
+    if not hardware.groups:
+        return
+    bus = read_bus(sysfs.ROOT)
+    new_addresses = renumbered(ports, bus)
+    taken = {address for other in others for address in renumbered(other.device_ports, bus).values()}
+    for address in hardware.addresses:
+        if address in new_addresses:
+            yield f"the PCI bus was renumbered, and its device {address} is now {new_addresses[address]}"
+        elif address in ports and address in bus and bus[address].port != ports[address]:
+            yield f"{address} is now the device in port {bus[address].port}, not its own in {ports[address]}"
+        elif address in taken:
+            yield f"the PCI bus was renumbered, and {address} is now the device of another guest"

@@ -12,6 +12,7 @@ from dataclasses import asdict
 from typing import Final, NamedTuple
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor import device_ports
 from fleet.hypervisor.xml_parts import add, find_or_add, marks_of, remove
 from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
 from fleet.model.hardware import NO_HARDWARE, Assignment, PciDevice
@@ -46,6 +47,19 @@ ALL_CPUS: Final = SharedCpus()
 
 def put_hardware(domain: ET.Element, hardware: Assignment, gpus: Gpus, shared: SharedCpus) -> None:
     """Give one of fleet's definitions this hardware, in place of what it has."""
+    device_ports.keep_only(domain, hardware.addresses)
+    _put_elements(domain, hardware, gpus, shared)
+    marks = marks_of(domain)
+    marks["gpu_uuids"] = " ".join(gpus.uuids)
+    marks.pop("hardware", None)
+    marks.pop("gpu_kinds", None)
+    if hardware:
+        marks["hardware"] = json.dumps(asdict(hardware))
+    if gpus.functions:
+        marks["gpu_kinds"] = json.dumps(dict(gpus.functions))
+
+
+def _put_elements(domain: ET.Element, hardware: Assignment, gpus: Gpus, shared: SharedCpus) -> None:
     marks = marks_of(domain)
     old = hardware_in(marks)
     had_gpus = bool(marks.get("gpu_uuids"))
@@ -60,14 +74,6 @@ def put_hardware(domain: ET.Element, hardware: Assignment, gpus: Gpus, shared: S
     if old or had_gpus or hardware or gpus.functions:
         _put_locking(domain, is_locked=bool(hardware or gpus.functions))
 
-    marks["gpu_uuids"] = " ".join(gpus.uuids)
-    marks.pop("hardware", None)
-    marks.pop("gpu_kinds", None)
-    if hardware:
-        marks["hardware"] = json.dumps(asdict(hardware))
-    if gpus.functions:
-        marks["gpu_kinds"] = json.dumps(dict(gpus.functions))
-
 
 def with_hardware(xml: str, hardware: Assignment, gpus: Gpus, shared: SharedCpus) -> str:
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
@@ -81,9 +87,7 @@ def carrier_xml(xml: str, shared: SharedCpus) -> str:
     That needs none of its hardware, which may be gone. The marks stay, because the guest still holds it.
     """
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
-    marks = dict(marks_of(domain))
-    put_hardware(domain, NO_HARDWARE, NO_GPUS, shared)
-    marks_of(domain).update(marks)
+    _put_elements(domain, NO_HARDWARE, NO_GPUS, shared)
     return ET.tostring(domain, encoding="unicode")
 
 

@@ -187,6 +187,9 @@ class LibvirtHypervisor(GuestCreation):
     def assign(self, spec: DomainSpec) -> None:
         self._hardware.assign(spec)
 
+    def record_device_ports(self, uuid: str) -> None:
+        self._link.on_domain(uuid, self._hardware.record_ports, lane=Lane.GUEST)
+
     def confine_guests(self) -> None:
         self._confinement.apply()
 

@@ -100,6 +100,7 @@ class Domain:
     has_uefi: bool = field(default=False, compare=False)
     seed_version: int = field(default=1, compare=False)  # see `model/interfaces.py`
     hardware: Assignment = NO_HARDWARE  # what fleet has given it
+    device_ports: Mapping[str, str] = field(default_factory=dict, compare=False)  # of `hardware`, by address
     allowed_cpus: str = field(default="", compare=False)  # the CPU list on which any of its threads may run; empty: all
 
     @property
@@ -118,6 +119,10 @@ class Domain:
     @property
     def is_sleepy(self) -> bool:
         return bool(self.request.get("sleep_after_idle_seconds"))
+
+    @property
+    def lacks_device_ports(self) -> bool:
+        return any(device.address not in self.device_ports for device in self.hardware.devices)
 
     @property
     def has_devices(self) -> bool:

@@ -137,16 +137,24 @@ class Assignment:
         return tuple(device for group in self.groups for device in group.devices)
 
     @property
+    def addresses(self) -> list[str]:
+        return [device.address for device in self.devices]
+
+    @property
     def device_names(self) -> list[str]:
         return sorted({group.name for group in self.groups})
 
-    def bind(self, needs: Iterable[Need]) -> tuple[Need, ...]:
-        """Restrict the needs of a found domain to the hardware that it has."""
+    def bind(self, needs: Iterable[Need], attached: Sequence[str] = ()) -> tuple[Need, ...]:
+        """Restrict the needs of a found domain to the hardware that it has.
+
+        `attached` has its PCI addresses in the order in which it got them. The charge keeps that order.
+        """
+        position = {address: number for number, address in enumerate(attached)}
         parts = defaultdict(list)
         parts[CORES] = [core_part(core) for core in self.cores]
         if self.cell is not None:
             parts[_cell_memory_name(self.page_size_mb)].append(str(self.cell))
-        for group in self.groups:
+        for group in sorted(self.groups, key=lambda group: position.get(group.devices[0].address, 0)):
             parts[group.name].append(group.part)
         if self.groups:  # they lock its memory, whether or not the node offers them
             needs = [need._replace(only_with=()) for need in needs]

@@ -1,5 +1,7 @@
 """The functions on the PCI bus."""
 
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -8,6 +10,7 @@ from fleet.sysfs.files import entries_of, target_of, text_of
 
 DEVICES: Final = "sys/bus/pci/devices"
 HARMLESS_DRIVERS: Final = frozenset({"", "vfio-pci", "pci-stub", "pcieport"})  # VFIO accepts them in a guest's group
+_ADDRESS: Final = re.compile(r"[0-9a-f]{4,}:[0-9a-f]{2}:[0-9a-f]{2}\.[0-7]")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -15,6 +18,7 @@ class PciFunction:
     address: str
     kind: str  # vendor and device id, such as `8086:154c`
     class_code: str  # such as `0x020000`
+    port: str = ""  # the path from its root port, such as `0000:00:01.0/00.0`
     cell: int | None = None
     driver: str = ""
     iommu_group: str = ""  # its number, which can change with each boot
@@ -62,6 +66,7 @@ def read_function(root: Path, address: str) -> PciFunction | None:
         address=address,
         kind=f"{vendor}:{device}",
         class_code=text_of(folder / "class"),
+        port=_port_of(folder),
         cell=cell if cell >= 0 else None,
         driver=target_of(folder / "driver"),
         iommu_group=target_of(folder / "iommu_group"),
@@ -69,3 +74,15 @@ def read_function(root: Path, address: str) -> PciFunction | None:
         virtual_functions=tuple(filter(None, virtual_functions)),
         virtual_functions_max=int(text_of(folder / "sriov_totalvfs") or 0),
     )
+
+
+def _port_of(folder: Path) -> str:
+    """The numbers of the buses behind the root port are left out, because they can change with each boot."""
+    root_port, *behind = [part for part in folder.resolve().parts if _ADDRESS.fullmatch(part)] or [folder.name]
+    return "/".join([root_port, *(address.rpartition(":")[2] for address in behind)])
+
+
+def renumbered(ports: Mapping[str, str], bus: Mapping[str, PciFunction]) -> dict[str, str]:
+    """Take the ports of some devices by their former addresses. Return the new address of each that has another."""
+    moved = {port: address for address, port in ports.items() if address not in bus or bus[address].port != port}
+    return {moved[function.port]: function.address for function in bus.values() if function.port in moved}

@@ -9,7 +9,7 @@ from fleet.model.device_file import DeviceEntry
 from fleet.model.domain import Domain
 from fleet.model.hardware import GROUP_DEVICES_MAX, GROUPS_MAX, DeviceGroup, PciDevice
 from fleet.model.input_errors import path_part
-from fleet.sysfs.pci import HARMLESS_DRIVERS, PciFunction
+from fleet.sysfs.pci import HARMLESS_DRIVERS, PciFunction, renumbered
 
 Groups = dict[DeviceGroup, int | None]  # each with its cell
 
@@ -20,6 +20,12 @@ def judge_devices(setup: Setup, host: HostFacts, domains: Sequence[Domain]) -> t
     members_by_group = defaultdict(list)
     for function in host.bus.values():
         members_by_group[function.iommu_group].append(function)
+    moved = {
+        address: f"the bus was renumbered, and {address} is the device that the guest {domain.name} has as {former}"
+        for domain in domains
+        if domain.device_ports
+        for former, address in renumbered(domain.device_ports, host.bus).items()
+    }
     groups: Groups = {}
     for members in members_by_group.values():
         named = [function for function in members if function.address in names]
@@ -30,6 +36,8 @@ def judge_devices(setup: Setup, host: HostFacts, domains: Sequence[Domain]) -> t
         group = DeviceGroup(names[first.address], tuple(devices))
         if fault := _group_fault(group, members, names, host, gpus):
             problems.append(_problem(group.name, f"{first.address} shares its IOMMU group with {fault}"))
+        elif reasons := [moved[member.address] for member in members if member.address in moved]:
+            problems.append(_problem(group.name, f"{reasons[0]}; give it to that guest anew", is_invalid=False))
         elif holder := _other_holder(group, members, domains):
             reason = (
                 f"the guest {holder.name} has {first.address} or a part of its IOMMU group; take it from that guest"
