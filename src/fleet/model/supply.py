@@ -189,11 +189,14 @@ def _cells(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Hol
 
 def _take(supplies: Sequence[Supply], need: Need, cell: int | None, held: Sequence[Holding]) -> list[Holding] | None:
     usable = [supply for supply in supplies if need.accepts(supply) and (not need.local or supply.cell in {cell, None})]
+    # Holdings are stored in the order of their choice, so a decrease gives up the parts that came last.
+    own_parts = [holding.part for holding in held if holding.name == need.name] or need.parts
+    age = {part: position for position, part in enumerate(own_parts)}
 
-    def rank(supply: Supply) -> tuple[bool, bool, bool]:
+    def rank(supply: Supply) -> tuple[bool, int, bool, bool]:
         """Supplies without a cell come late, because the guests of every cell can use them."""
         is_too_large = supply.whole and supply.total > need.amount
-        return not held_of(supply, held), supply.cell is None, is_too_large
+        return not held_of(supply, held), age.get(supply.part, len(age)), supply.cell is None, is_too_large
 
     usable.sort(key=rank)
     taken = []

@@ -12,7 +12,7 @@ from fleet.api.paging import Paging
 from fleet.api.problems import RemedyAnswer, errors
 from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
-from fleet.api.routers.instances import require_right_to_addresses, visible_instance
+from fleet.api.routers.instances import require_right_to_addresses, sees_nodes, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
@@ -169,6 +169,7 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
                 node=body.node,
                 destinations=body.destinations,
                 replaces_devices=caller.is_admin,
+                names_nodes=sees_nodes(ctx, caller),
             )
             answer = result.as_dict(NODES_SHOWN_MAX)
             nodes = [body.node, *(body.destinations or ())]

@@ -83,8 +83,10 @@ def explain_again(
     node: str | None = None,
     destinations: Sequence[str] | None = None,
     replaces_devices: bool = False,
+    names_nodes: bool = True,
 ) -> Explanation:
     """Explain a move, or a resize to the amounts in `target`. Raises as `reschedule.subject` does."""
+    refit = None
     if reason is Reason.RESIZE:
         view = reschedule.subject(ctx, instance_uuid).instance
         size = view.size._replace(**(target or {}))
@@ -107,6 +109,8 @@ def explain_again(
             is_allowed = destinations is None or pin in destinations
             request = request.model_copy(update={"destinations": [pin] if is_allowed else []})
     explanation = explain_request(ctx, _among_receivers(ctx, subject.node, request), None, added)
+    if refit is not None:
+        return replace(explanation, warnings=(*refit.warnings(names_addresses=names_nodes), *explanation.warnings))
     if reason is Reason.MIGRATE:
         try:
             require_movable(subject.instance, node)

@@ -15,10 +15,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import OperationKind
+from fleet.model.names import qualified
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.features import require_feature
 
@@ -44,11 +45,20 @@ def require_replaceable(db: Database, instance: InstanceView, *, replaces_device
     if names and not replaces_devices:
         remedy = "only the admin's `fleet instance migrate` moves it, while it is stopped"
         raise Conflict(f"the instance has {what}, whose data would stay behind; {remedy}")
+    require_unprotected_devices(instance, names)
     if not instance.is_off:
         raise Conflict(f"the instance has {what}, so it cannot move while it is {instance.shown_state}; stop it first")
     if any(operation.kind is OperationKind.START for operation in operations.unfinished(db, instance.uuid)):
         raise Conflict(f"the instance has {what} and is about to start, so it cannot move; stop it first")
     require_feature(db, instance.node, Feature.HARDWARE)
+
+
+def require_unprotected_devices(instance: InstanceView, names: Sequence[str]) -> None:
+    """Call this before an instance gives up devices of these names. Unlike a GPU, any of them may hold data."""
+    if names and instance.protected:
+        problem = f"instance {instance.name} is protected, and would give up devices ({', '.join(names)})"
+        command = f"fleet instance update {qualified(instance.namespace, instance.name)} --unprotect"
+        raise InstanceProtected(f"{problem}; `{command}` allows that")
 
 
 def nodes_adding_devices(db: Database, instance: InstanceView, resources: Collection[str]) -> Collection[int]:

@@ -5,21 +5,26 @@ request then exchanges them in one transaction. That is final, because others ma
 operation fails or its node dies, the next start rewrites the definition (`hardware.py`).
 """
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.features import Feature
+from fleet.model.hardware import Assignment, DeviceGroup
 from fleet.model.lifecycle import Origin
 from fleet.model.request import parse_placement_request
 from fleet.model.sizes import Size, larger
+from fleet.model.stock import Stock
+from fleet.model.supply import Need
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.operations.hardware_moves import device_names
+from fleet.services.operations.hardware_moves import device_names, require_unprotected_devices
 from fleet.services.operations.node_queries import ask_domains
 
 
@@ -27,6 +32,22 @@ from fleet.services.operations.node_queries import ask_domains
 class Refit:
     options: Mapping[str, Any]  # `InstanceView.hardware_options` afterwards
     reserved: Size  # what the request charges
+    given_up: tuple[DeviceGroup, ...] = ()
+
+    def warnings(self, *, names_addresses: bool) -> tuple[str, ...]:
+        """A cluster that hides its nodes from tenants also hides their PCI addresses."""
+        if not self.given_up:
+            return ()
+        if names_addresses:
+            listed = ", ".join(self.devices_given_up)
+        else:
+            counts = Counter(group.name for group in self.given_up for _ in group.devices)
+            listed = ", ".join(f"{count} of its {name} devices, the newest first" for name, count in counts.items())
+        return (f"the instance gives up {listed}; fleet erases no device, so its next holder can read its data",)
+
+    @property
+    def devices_given_up(self) -> list[str]:
+        return [f"{group.name} {device.address}" for group in self.given_up for device in group.devices]
 
 
 def refit_of(
@@ -57,7 +78,23 @@ def refit_of(
         problem = f"the instance is {instance.shown_state}, and only a stopped one can change {what}; stop it first"
         raise Conflict(problem, state=str(instance.shown_state))
     require_feature(db, instance.node, Feature.HARDWARE)
-    return Refit(options, reserved)
+    given_up = _devices_given_up(db, instance, resources, dedicated=options["dedicated"])
+    require_unprotected_devices(instance, sorted({group.name for group in given_up}))
+    return Refit(options, reserved, given_up)
+
+
+def _devices_given_up(
+    db: Database, instance: InstanceView, resources: Mapping[str, int], *, dedicated: bool
+) -> tuple[DeviceGroup, ...]:
+    """Choose as the admission will. A guest with devices is never resized onto another node."""
+    charge = charges.on_node(db, instance.uuid, instance.node_id)
+    if charge is None:
+        return ()
+    before = Assignment.of(charge.holdings)
+    needs = [Need(name, resources[name], local=dedicated) for name in before.device_names if resources.get(name)]
+    stock = Stock(supplies.of_nodes(db, [charge.node_id]).get(charge.node_id, ()))
+    after = Assignment.of(stock.fit(needs, charge.holdings) or stock.overdraw(needs, charge.holdings))
+    return tuple(group for group in before.groups if group not in after.groups)
 
 
 def _changes_devices(db: Database, instance: InstanceView, resources: Mapping[str, int]) -> bool:

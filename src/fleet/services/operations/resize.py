@@ -88,6 +88,7 @@ def resize_instance(
     dedicated: bool | None = None,
     huge_pages_mb: int | None = None,
     deadline_seconds: int | None = None,
+    names_nodes: bool = True,
     by: str = "",
 ) -> Resizing | Refusal:
     """Change the amounts in `wanted`, the custom `resources` that are named, and the options that are not None.
@@ -128,6 +129,8 @@ def resize_instance(
                 uuid=uuid, state=instance.state, operation_id=None, node=instance.node, sizes=instance.sizes
             )
         result = request.submit()
+        if refit is not None and isinstance(result, Resizing):
+            return replace(result, warnings=(*refit.warnings(names_addresses=names_nodes), *result.warnings))
         if result is not None:
             return result
     raise Conflict(CONTENDED)
@@ -348,6 +351,8 @@ class _Request:
         )
         pending = GuestSizes(instance.sizes.current, self.target).as_json()
         as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, next_size=pending)
+        if self.refit and self.refit.given_up:  # an update may have protected the instance meanwhile
+            as_read = replace(as_read, revision=instance.revision)
         return replace(plan, changes=(as_read, *plan.changes), operation=operation)
 
     def _event(self, operation_id: str | None, node_id: int) -> Event:
@@ -358,6 +363,8 @@ class _Request:
             payload["custom_resources"] = self.resources
         if self.hardware_options != self.instance.hardware_options:
             payload.update(self.hardware_options)
+        if self.refit and self.refit.given_up:
+            payload["devices_given_up"] = self.refit.devices_given_up
         return Event("instance", self.instance.uuid, "instance resize requested", payload, by=self.by)
 
 

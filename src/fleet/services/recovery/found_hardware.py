@@ -25,7 +25,7 @@ def bound_needs(request: PlacementRequest, domain: Domain) -> tuple[Need, ...]:
     """Restrict the request's needs to the hardware that a node reports for the domain."""
     if problem := assignment_problem(domain.hardware):
         raise Conflict(f"domain {domain.uuid} has impossible hardware: {problem}; correct its definition")
-    return domain.hardware.bind(request.resource_needs)
+    return domain.hardware.bind(request.resource_needs, domain.pci_addresses)
 
 
 def with_hardware(request: Mapping[str, Any], hardware: Assignment) -> dict[str, Any]:
