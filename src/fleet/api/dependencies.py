@@ -17,13 +17,13 @@ from pydantic import Field, PlainValidator
 from starlette.requests import HTTPConnection
 
 from fleet.api import read_only
-from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.model.errors import AmbiguousName, Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.model.spelling import nearest
 from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
+from fleet.services.access.names import matches
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
 
@@ -165,11 +165,11 @@ def uuid_or_name(value: Any) -> UUID | str:
 InstanceReference = Annotated[
     UUID | str,
     PlainValidator(uuid_or_name, json_schema_input_type=str),
-    Field(description="the instance's uuid, or its name if no other instance has it"),
+    Field(description="the instance's uuid, or its name; the caller's own namespace is searched first"),
 ]
 
 
-def resolve_instance(db: Database, caller: Caller, reference: UUID | str, namespace: str | None = None) -> str:
+def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namespace: str | None = None) -> str:
     """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted.
 
     `namespace` narrows the admin's search.
@@ -177,7 +177,10 @@ def resolve_instance(db: Database, caller: Caller, reference: UUID | str, namesp
     if isinstance(reference, UUID):
         return str(reference)
     scope = namespace if caller.is_admin else caller.namespace
-    same = instances.listing(db, scope, SAME_NAME_SHOWN_MAX, name=reference)
+    db = ctx.database
+    same = matches(
+        ctx, "instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference)
+    )
     if not same:
         names = instances.names(db, scope, NAMES_COMPARED_MAX)
         raise NoSuch("instance", nearest=nearest(reference, names))
@@ -188,13 +191,13 @@ def resolve_instance(db: Database, caller: Caller, reference: UUID | str, namesp
 
 
 async def _instance_in_path(ctx: ContextDep, caller: CallerDep, uuid: Annotated[InstanceReference, Path()]) -> str:
-    return str(uuid) if isinstance(uuid, UUID) else await run_sync(resolve_instance, ctx.database, caller, uuid)
+    return str(uuid) if isinstance(uuid, UUID) else await run_sync(resolve_instance, ctx, caller, uuid)
 
 
 async def _instance_in_query(
     ctx: ContextDep, caller: CallerOrNodeDep, instance: Annotated[InstanceReference | None, Query()] = None
 ) -> str | None:
-    return None if instance is None else await run_sync(resolve_instance, ctx.database, caller, instance)
+    return None if instance is None else await run_sync(resolve_instance, ctx, caller, instance)
 
 
 AdminDep = Annotated[Caller, Depends(_admin)]

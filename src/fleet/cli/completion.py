@@ -18,11 +18,11 @@ def nodes(ctx: typer.Context, incomplete: str) -> list[str]:
 
 
 def instances(ctx: typer.Context, incomplete: str) -> list[str]:
-    return _names(ctx, "/instances")
+    return _names(ctx, "/instances", with_namespace="/" in incomplete)
 
 
 def snapshots(ctx: typer.Context, incomplete: str) -> list[str]:
-    return _names(ctx, "/snapshots")
+    return _names(ctx, "/snapshots", with_namespace="/" in incomplete)
 
 
 def pools(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -48,7 +48,7 @@ def instance_option(description: str) -> Any:
     return typer.Option(metavar="NAME|UUID", help=description, autocompletion=instances)
 
 
-def _names(ctx: typer.Context, path: str) -> list[str]:
+def _names(ctx: typer.Context, path: str, *, with_namespace: bool = False) -> list[str]:
     """Return no names on failure: a message would garble the line that the user is typing."""
     from fleet.client.session import Session
 
@@ -66,5 +66,6 @@ def _names(ctx: typer.Context, path: str) -> list[str]:
             retries=False,
         ) as session,
     ):
-        return sorted({item["name"] for item in session.iterate(path, limit=ITEMS_MAX)})
+        form = "{namespace}/{name}" if with_namespace else "{name}"
+        return sorted({form.format_map(item) for item in session.iterate(path, limit=ITEMS_MAX)})
     return []

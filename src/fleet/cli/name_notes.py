@@ -42,15 +42,15 @@ def namespace_suggestion(cli: CliContext, namespace: str) -> str:
     return ""
 
 
-def namesake_warnings(cli: CliContext, name: str | None, uuid: str | None = None) -> list[str]:
-    """Warn if another instance than `uuid` has the name. For the admin, those of all namespaces count.
+def namesake_warnings(cli: CliContext, namespace: str, name: str | None, uuid: str | None = None) -> list[str]:
+    """Warn if another instance of the namespace than `uuid` has the name.
 
     The API does not check this: it takes uuids, and a further read would slow every create down.
     """
     found: list[Any] = []
     if name is not None:
         with suppress(ClientError):
-            found = cli.api.get_all("/instances", limit=2, name=name)
+            found = cli.api.get_all("/instances", limit=2, name=name, namespace=namespace)
     other = next((instance for instance in found if instance["uuid"] != uuid), None)
     if other is None:
         return []

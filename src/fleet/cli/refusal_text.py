@@ -79,7 +79,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
             flag = flags.get(field) or flags.get(field.partition("[")[0], field)  # an item has the flag of its list
             message = message.replace(f"{field}: {original}", f"{flag}: {problem}")
     elif code == "ambiguous_name":
-        hints = ["{uuid} is {state} on {node}".format_map(instance) for instance in document["instances"]]
+        line = "{uuid} is {state} on {node}, in namespace {namespace}"
+        hints = [line.format_map(instance) for instance in document["instances"]]
     elif code == "conflict" and "instances" in document:
         hints = [f"List them: fleet instance list --{kind} {name}" for kind, name in names.items()]
     elif code == "conflict" and "namespace" in names and path.endswith("/keys") and body:

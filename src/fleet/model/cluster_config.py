@@ -89,6 +89,7 @@ class ClusterConfig(ReservationKeys):
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
+    strict_names: bool = key("false", FLAG, "the admin's bare name never means an instance or snapshot of a tenant")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
     usage_retention_days: int | str = key(
         "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"

@@ -91,4 +91,4 @@ def _find_instance(ctx: Context, caller: Caller, reference: str) -> InstanceView
         parsed = uuid_or_name(reference)
     except ValueError:
         raise NoSuch("instance") from None
-    return visible_instance(ctx, caller, resolve_instance(ctx.database, caller, parsed))
+    return visible_instance(ctx, caller, resolve_instance(ctx, caller, parsed))

@@ -1,6 +1,7 @@
 """`/snapshots`, and the routes that take a snapshot of an instance and restore one."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from typing import Annotated, Final
@@ -28,7 +29,6 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import FILE_CONTENT, streamed
-from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import NAME_PATTERN
@@ -39,6 +39,7 @@ from fleet.model.image import Firmware
 from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
+from fleet.services.access.names import matches
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
@@ -151,14 +152,31 @@ def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str | None:
 
 
 def _find(ctx: Context, caller: Caller, reference: str, namespace: str | None) -> DiskSnapshot:
-    return catalogue.find(ctx.database, reference, _scope(ctx, caller, namespace))
+    db = ctx.database
+    scope = _scope(ctx, caller, namespace)
+    if scope is None and disk_snapshots.get(db, reference) is None:
+        named = matches(
+            ctx,
+            "snapshot",
+            None,
+            lambda owner: disk_snapshots.listing(db, owner, catalogue.SAME_NAME_SHOWN_MAX, name=reference),
+        )
+        if len(named) == 1:
+            return named[0]
+    return catalogue.find(db, reference, scope)
 
 
-def _instances_meant(db: Database, caller: Caller, reference: UUID | str, scope: str | None) -> list[str]:
+def _instances_meant(ctx: Context, caller: Caller, reference: UUID | str, scope: str | None) -> list[str]:
     """A name also means the deleted instances that had it: a new one often takes the name of the one it replaces."""
-    deleted = [] if isinstance(reference, UUID) else disk_snapshots.deleted_instances(db, scope, reference)
+    if isinstance(reference, UUID):
+        return [str(reference)]
+    if scope is None:
+        with suppress(NoSuch):
+            return _instances_meant(ctx, caller, reference, caller.namespace)
+    is_strict = scope is None and ctx.configuration().strict_names
+    deleted = [] if is_strict else disk_snapshots.deleted_instances(ctx.database, scope, reference)
     try:
-        return [resolve_instance(db, caller, reference, scope), *deleted]
+        return [resolve_instance(ctx, caller, reference, scope), *deleted]
     except NoSuch:
         if not deleted:
             raise
@@ -212,7 +230,7 @@ def list_snapshots(
     """List snapshots, newest first. A name in `instance` also selects the deleted instances that had it."""
     db = ctx.database
     scope = _scope(ctx, caller, query.namespace)
-    instances = None if query.instance is None else _instances_meant(db, caller, query.instance, scope)
+    instances = None if query.instance is None else _instances_meant(ctx, caller, query.instance, scope)
     found = disk_snapshots.listing(db, scope, query.limit + 1, instances=instances, before=query.position())
     return query.page(found, answer_of, lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
 

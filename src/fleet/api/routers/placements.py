@@ -155,7 +155,7 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
 
     def work() -> Response:
         if isinstance(body, ExplainAgainBody):
-            uuid = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, body.instance)).uuid
+            uuid = visible_instance(ctx, caller, resolve_instance(ctx, caller, body.instance)).uuid
             reason = Reason(body.reason)
             target = body.model_dump(include=SIZES, exclude_none=True)
             result = explain_again(

@@ -60,7 +60,7 @@ ANYWHERE: Final = Within()
 def find(ctx: Context, caller: Caller, reference: UUID | str, within: Within) -> InstanceView:
     if within.namespace is not None:
         namespaces.get(ctx.database, caller, within.namespace, deleted=caller.is_admin)
-    view = visible_instance(ctx, caller, resolve_instance(ctx.database, caller, reference, within.namespace))
+    view = visible_instance(ctx, caller, resolve_instance(ctx, caller, reference, within.namespace))
     if within.namespace not in {None, view.namespace}:
         raise NoSuch("instance")
     return view

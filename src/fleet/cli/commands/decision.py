@@ -10,6 +10,9 @@ from typer import Argument, Exit, Option
 from fleet.cli.completion import instance_option, strategies
 from fleet.cli.event_text import print_events
 from fleet.cli.flags import CommandGroup
+from fleet.cli.names import (
+    resolve_instance,
+)
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines
@@ -39,6 +42,8 @@ def list_decisions(
     limit: Annotated[int, Option(min=1, help="The maximum number of rows")] = 50,
 ) -> None:
     """List decisions, newest first."""
+    if instance is not None:
+        instance = resolve_instance(cli, instance)
     decisions = cli.api.get_all("/decisions", limit=limit, instance=instance, outcome=outcome)
     cli.output.listing(decisions, COLUMNS, title="decisions")
 

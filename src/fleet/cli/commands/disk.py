@@ -1,6 +1,5 @@
 """`fleet instance disk`."""
 
-import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -8,13 +7,16 @@ from typer import Argument, Option
 
 from fleet.cli import completion
 from fleet.cli.flags import CommandGroup
+from fleet.cli.names import resolve_instance
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note, warn
+from fleet.cli.output import warn
+from fleet.cli.question import agrees, has_terminal
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, NEW_DISK, Change
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.input_errors import shown
+from fleet.model.names import qualified
 from fleet.model.spelling import suggestion
 
 if TYPE_CHECKING:  # completion loads this module
@@ -23,14 +25,14 @@ if TYPE_CHECKING:  # completion loads this module
 app = CommandGroup()
 COLUMNS: Final = ("name", "size_gb", "pool", "snapshot", "state", "device")
 SNAPSHOT: Final = Option("--snapshot/--no-snapshot", help="Whether the instance's snapshots hold this disk")
-InstanceName = Annotated[str, Argument(help="The instance's name or uuid", autocompletion=completion.instances)]
+InstanceName = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)]
 DiskName = Annotated[str, Argument(help="The disk's name")]
 
 
 @app.command("list")
 def list_disks(cli: CliContext, instance: InstanceName) -> None:
     """List the disks of an instance, the root disk first."""
-    found = cli.api.instances.get(instance)
+    found = cli.api.instances.get(resolve_instance(cli, instance))
     rows: list[dict[str, Any]] = [{**disk.raw, "device": _device(disk.name)} for disk in found.data_disks]
     if found.disk_gb:
         rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": DEFAULT_POOL, "snapshot": True, "device": None})
@@ -59,7 +61,9 @@ def add(
     waiting: WaitOptions,
 ) -> None:
     """Add a blank disk to a running or stopped instance. The guest finds it at /dev/disk/by-id/virtio-DISK."""
-    change = cli.api.instances.add_disk(instance, disk, size_gb=size, pool=pool, snapshot=snapshot)
+    change = cli.api.instances.add_disk(
+        resolve_instance(cli, instance), disk, size_gb=size, pool=pool, snapshot=snapshot
+    )
     answer = _follow(cli, instance, change, waiting)
     if waiting.wait:
         answer["needs_restart"] = change.needs_restart()
@@ -80,7 +84,7 @@ def resize(
     cli: CliContext, instance: InstanceName, disk: DiskName, size: Annotated[Any, NEW_DISK], waiting: WaitOptions
 ) -> None:
     """Grow a data disk. Afterwards, grow its file system in the guest."""
-    found = cli.api.instances.get(instance)
+    found = cli.api.instances.get(resolve_instance(cli, instance))
     present_gb = _data_disk(found, disk).size_gb
     size_gb = present_gb + size.by if isinstance(size, Change) else size
     change = cli.api.instances.update_disk(found, disk, size_gb=size_gb)
@@ -95,7 +99,7 @@ def resize(
 @app.command()
 def update(cli: CliContext, instance: InstanceName, disk: DiskName, snapshot: Annotated[bool, SNAPSHOT]) -> None:
     """Choose whether future snapshots hold a data disk."""
-    found = cli.api.instances.get(instance)
+    found = cli.api.instances.get(resolve_instance(cli, instance))
     change = cli.api.instances.update_disk(found, _data_disk(found, disk).name, snapshot=snapshot)
     result = "part of future snapshots." if snapshot else "left out of future snapshots."
     _report(cli, instance, change.raw, WaitOptions(), result)
@@ -110,7 +114,7 @@ def remove(
     yes: Annotated[bool, Option("--yes", help="Do not ask; required without a terminal")] = False,
 ) -> None:
     """Delete a data disk with all its data. Unmount it in the guest first."""
-    found = cli.api.instances.get(instance)  # its name may pass to another instance during the question
+    found = cli.api.instances.get(resolve_instance(cli, instance))
     doomed = _data_disk(found, disk)
     if not yes:
         _confirm_loss(found, doomed)
@@ -121,21 +125,21 @@ def remove(
 
 def _confirm_loss(instance: "Instance", disk: "DataDisk") -> None:
     loss = f"this destroys all data on disk {disk.name} of {instance.name} ({disk.size_gb} GiB in pool {disk.pool})"
-    if not (sys.stdin and sys.stdin.isatty() and sys.stderr.isatty()):
+    if not has_terminal():
         raise Misused(f"{loss}, and there is no terminal to ask", "add --yes if you mean it")
     warn(loss)
-    note("Remove it? [y/N]")
-    if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+    if not agrees("Remove it?"):
         raise Misused("nothing was changed")
 
 
 def _data_disk(instance: "Instance", name: str) -> "DataDisk":
+    reference = qualified(instance.namespace, instance.name)
     if name == ROOT:
-        raise Misused("the root disk is no data disk", f"to grow it: fleet instance resize {instance.name} --disk SIZE")
+        raise Misused("the root disk is no data disk", f"to grow it: fleet instance resize {reference} --disk SIZE")
     disks = {disk.name: disk for disk in instance.data_disks}
     if name not in disks:
         detail = f"instance {instance.name} has no disk {shown(name)}{suggestion(name, disks)}"
-        hint = f"List them: fleet instance disk list {instance.name}"
+        hint = f"List them: fleet instance disk list {reference}"
         raise CliRefusal({"code": "not_found", "detail": detail}, hints=[hint])
     return disks[name]
 

@@ -1,7 +1,6 @@
 """`fleet instance`."""
 
 import contextlib
-import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final
@@ -18,9 +17,16 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
+from fleet.cli.names import (
+    instance_path,
+    resolve_instance,
+    resolve_source,
+    split,
+)
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
+from fleet.cli.question import agrees, has_terminal
 from fleet.cli.refusal_text import REFUSALS, reworded
 from fleet.cli.resize_text import describe_resize, target_size
 from fleet.cli.resource_option import resized_resources, resource_option
@@ -29,13 +35,15 @@ from fleet.cli.sizes import NEW_CPUS, NEW_DISK, NEW_MEMORY, PAGE_SIZE, absolute
 from fleet.cli.state_text import describe_state
 from fleet.cli.update_options import UpdateOptions
 from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
-from fleet.client import ApiError, ClientError
+from fleet.client import ApiError, ClientError, UnexpectedResponse, WaitError
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
+from fleet.model.names import qualified
 
 app = CommandGroup()
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")
 COLUMNS: Final = ("uuid", "name", "namespace", "state", "node", "cpus", "memory_mb", "disk_gb", "created_at")
+POWER_CUT: Final = "Cut its power? Unsaved data is lost."
 EXAMPLES: Final = """Examples:
 
 \b
@@ -46,8 +54,10 @@ EXAMPLES: Final = """Examples:
   fleet instance create --file web.yaml --node host-a
   fleet instance create big --cpus 64 --memory 256G --dry-run
 """
-Instance = Annotated[str, Argument(help="A name or a uuid", autocompletion=completion.instances)]
-Instances = Annotated[list[str], Argument(help="Names or uuids", autocompletion=completion.instances)]
+Instance = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)]
+Instances = Annotated[
+    list[str], Argument(help="Each is [NAMESPACE/]NAME, or a uuid", autocompletion=completion.instances)
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,7 +114,7 @@ def create(
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
     if dry_run:
         explanation = cli.api.request("POST", "/placements/explain", body)
-        _add_namesakes(cli, explanation, body.get("name"))
+        _add_namesakes(cli, explanation, body)
         print_explanation(cli.output, explanation)
         return
     try:
@@ -114,7 +124,7 @@ def create(
             with contextlib.suppress(ClientError, KeyError):
                 refusal.problem["make_room"] = cli.api.request("POST", "/placements/explain", body)["make_room"]
         raise
-    _add_namesakes(cli, created, body.get("name"))
+    _add_namesakes(cli, created, body)
     _warn(cli, created)
     if created.get("task_id"):
         follow_room(cli, created["task_id"], wait=waiting.wait, must_succeed=not body.get("wait_for_capacity_seconds"))
@@ -151,6 +161,8 @@ def list_instances(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List instances, newest first. Deleted instances appear only with --state deleted."""
+    if name is not None:
+        namespace, name = split(name, namespace)
     if node is None and not all_nodes and (node := node_scope.load(cli)):
         note(f"only node {node}, as selected with `fleet node use`; --all shows every node")
     instances = cli.api.get_all(
@@ -167,7 +179,7 @@ def list_instances(
 @app.command()
 def show(cli: CliContext, instance: Instance) -> None:
     """Show an instance with its pin, labels, rules, IP and MAC addresses and forwarded ports."""
-    found = cli.api.get(instance_path(instance))
+    found = cli.api.get(instance_path(cli, instance))
     print_instance(cli, found)
     print_login(cli, found)
 
@@ -182,9 +194,10 @@ def update(
 ) -> None:
     """Change an instance's name, tags, constraints, protection or restart policy. The guest is not touched."""
     body = options.body()
+    path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)
     if options.tags_without_value:
-        options.require_no_lost_value(cli.api.get(instance_path(instance))["tags"])
-    answer = cli.api.request("PATCH", instance_path(instance), body | {"force": force, "dry_run": dry_run})
+        options.require_no_lost_value(cli.api.get(path)["tags"])
+    answer = cli.api.request("PATCH", path, body | {"force": force, "dry_run": dry_run})
     _warn(cli, answer)
     print_instance(cli, answer)
     if dry_run:
@@ -205,9 +218,9 @@ def events(
     if expected is not None and not why:
         raise Misused("--expected requires --why")
     if not why:
-        show_events(cli, instance_path(instance), options)
+        show_events(cli, instance_path(cli, instance), options)
         return
-    explanation = cli.api.get(f"{instance_path(instance)}/why", expected=expected)
+    explanation = cli.api.get(f"{instance_path(cli, instance)}/why", expected=expected)
     if cli.output.is_human:
         cli.output.text("\n".join(explanation["sentences"]))
     else:
@@ -222,7 +235,14 @@ def delete(
     delete_disks: Annotated[bool, Option("--delete-disks", help="Also delete the disks of adopted guests")] = False,
 ) -> None:
     """Delete instances and their disks. The capacity is released when the node has finished."""
-    _change(cli, instances, waiting, "?delete_disks=true" if delete_disks else "", method="DELETE")
+    _change(
+        cli,
+        instances,
+        waiting,
+        "?delete_disks=true" if delete_disks else "",
+        method="DELETE",
+        question="Delete it with its disks?",
+    )
 
 
 @app.command()
@@ -236,7 +256,7 @@ def adopt(
     """Take over a guest that fleet did not create, without interrupting it (admin only)."""
     body = {"domain": domain, "name": name, "namespace": namespace}
     adopted = cli.api.request("POST", f"/nodes/{segment(node)}/adopt", body)
-    _add_namesakes(cli, adopted, adopted["name"])
+    _add_namesakes(cli, adopted, {"name": adopted["name"], "namespace": namespace})
     _warn(cli, adopted)
     cli.output.record(adopted)
 
@@ -255,7 +275,7 @@ def stop(
     force: Annotated[bool, Option("--force", help="Power off immediately")] = False,
 ) -> None:
     """Shut instances down, and power them off after 60 seconds. They keep their capacity and their disks."""
-    _change(cli, instances, waiting, "/stop", {"force": True} if force else None)
+    _change(cli, instances, waiting, "/stop", {"force": True} if force else None, question=POWER_CUT if force else None)
 
 
 @app.command()
@@ -266,7 +286,7 @@ def reboot(
     hard: Annotated[bool, Option("--hard", help="Power off immediately, then start; unsaved data is lost")] = False,
 ) -> None:
     """Restart running instances. A guest that does not react within 60 seconds is reset."""
-    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None)
+    _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None, question=POWER_CUT if hard else None)
 
 
 @app.command()
@@ -274,11 +294,13 @@ def restore(
     cli: CliContext,
     instance: Instance,
     waiting: WaitOptions,
-    snapshot: Annotated[str, Option(help="A name or a uuid", autocompletion=completion.snapshots)],
+    snapshot: Annotated[str, Option(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)],
     yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
 ) -> None:
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
-    if not yes and sys.stdin.isatty() and sys.stderr.isatty():
+    instance = resolve_instance(cli, instance, question=None if yes else "Overwrite its disks?")
+    snapshot = resolve_source(cli, snapshot)
+    if not yes and has_terminal():
         snapshot = _confirmed_snapshot(cli, instance, snapshot)
     _change(cli, [instance], waiting.for_a_disk(), "/restore", {"snapshot": snapshot})
 
@@ -290,9 +312,11 @@ def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str) -> str:
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
-        note(f"{target.name} will lose all data on the disks that the snapshot holds. Replace them? [y/N]")
-        if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
-            raise Misused("nothing was changed", f"its own snapshots: fleet snapshot list --instance {instance}")
+        if not agrees(f"{target.name} will lose all data on the disks that the snapshot holds. Replace them?"):
+            raise Misused(
+                "nothing was changed",
+                f"its own snapshots: fleet snapshot list --instance {qualified(target.namespace, target.name)}",
+            )
     return found.uuid
 
 
@@ -312,7 +336,7 @@ def show_console(
     if escape is not None and not attach:
         raise Misused("--escape requires --attach")
     escape_key = DEFAULT_ESCAPE if escape is None else parse_escape_key(escape)
-    found = cli.api.get(instance_path(instance))
+    found = cli.api.get(instance_path(cli, instance))
     if attach:
         from fleet.cli.attach import attach_terminal  # the other commands start faster without `websockets`
 
@@ -331,7 +355,7 @@ def migrate(
 ) -> None:
     """Move an instance and its disks to another node. A running guest keeps running."""
     if dry_run:
-        preview = cli.api.request("POST", f"{instance_path(instance)}/migrate", {"node": to, "dry_run": True})
+        preview = cli.api.request("POST", f"{instance_path(cli, instance)}/migrate", {"node": to, "dry_run": True})
         _warn(cli, preview)
         cli.output.record(preview)
         return
@@ -350,16 +374,17 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     Other changes apply at its next start or reboot. Stop a guest to change its cores, huge pages or devices.
     """
     size = {"cpus": options.cpus, "memory_mb": options.memory, "disk_gb": options.disk}
-    resources = resized_resources(options.resource, lambda: cli.api.get(instance_path(instance)))
     hardware = without_none(dedicated=options.dedicated, huge_pages_mb=options.huge_pages)
-    if all(amount is None for amount in size.values()) and not resources and not hardware:
+    if all(amount is None for amount in size.values()) and not options.resource and not hardware:
         raise Misused(
             "missing: --cpus, --memory or --disk", "for example --cpus 4 --memory 8G, or --resource licence=2"
         )
-    size = absolute(size, lambda: target_size(cli.api.get(instance_path(instance))))
+    path = instance_path(cli, instance, question="It may lose devices. Resize it?" if options.resource else None)
+    resources = resized_resources(options.resource, lambda: cli.api.get(path))
+    size = absolute(size, lambda: target_size(cli.api.get(path)))
     body = {**size, **resources, **hardware, "deadline_seconds": options.deadline}
     try:
-        answer = cli.api.request("POST", f"{instance_path(instance)}/resize", body)
+        answer = cli.api.request("POST", f"{path}/resize", body)
     except ApiError as refusal:
         cli.api.fetch_remedies(refusal)
         raise
@@ -390,12 +415,12 @@ def fork(
 ) -> None:
     """Start a new instance on the same node from a copy of an instance's disks. The source is not interrupted."""
     try:
-        created = cli.api.request("POST", f"{instance_path(instance)}/fork", {"name": name, "force": force})
+        created = cli.api.request("POST", f"{instance_path(cli, instance)}/fork", {"name": name, "force": force})
     except ApiError as refusal:
         cli.api.fetch_remedies(refusal)
         raise
     copy = cli.api.get(f"/instances/{created['uuid']}")
-    _add_namesakes(cli, created, copy["name"])
+    _add_namesakes(cli, created, copy)
     _warn(cli, created)
     if waiting.wait:
         copy = wait_for(cli, instance, created, waiting)
@@ -403,8 +428,9 @@ def fork(
     print_login(cli, copy, is_booting=True)
 
 
-def _add_namesakes(cli: CliContext, answer: dict[str, Any], name: str | None) -> None:
-    if warnings := namesake_warnings(cli, name, answer.get("uuid")):
+def _add_namesakes(cli: CliContext, answer: dict[str, Any], instance: Mapping[str, Any]) -> None:
+    namespace = instance.get("namespace") or cli.namespace
+    if warnings := namesake_warnings(cli, namespace, instance.get("name"), answer.get("uuid")):
         answer["warnings"] = [*answer.get("warnings", ()), *warnings]
 
 
@@ -416,21 +442,26 @@ def _warn(cli: CliContext, answer: dict[str, Any]) -> None:
         answer.pop("warnings", None)
 
 
-def instance_path(instance: str) -> str:
-    from fleet.model.request import is_name
-
-    if not is_name(instance):
-        raise Misused(f"{instance!r} is neither a uuid nor a name", "`fleet instance list` shows them")
-    return f"/instances/{instance}"
-
-
 def _change(
-    cli: CliContext, names: list[str], waiting: WaitOptions, action: str, body: Any = None, method: str = "POST"
+    cli: CliContext,
+    names: list[str],
+    waiting: WaitOptions,
+    action: str,
+    body: Any = None,
+    *,
+    method: str = "POST",
+    question: str | None = None,
 ) -> None:
     """Apply one action to each instance. A refusal does not stop the others."""
-    paths = {name: instance_path(name) for name in names}
+    names = list(dict.fromkeys(names))
+    paths = {}
     accepted = {}
-    errors = {}
+    errors: dict[str, CliRefusal | ApiError | UnexpectedResponse | WaitError] = {}
+    for name in names:  # all questions come before the first change
+        try:
+            paths[name] = instance_path(cli, name, question=question)
+        except (CliRefusal, ApiError, UnexpectedResponse) as error:
+            errors[name] = error
     instance = None
     is_booting = False
     for name, path in paths.items():
@@ -449,14 +480,14 @@ def _change(
                 response["node"] = instance["node"]
         except REFUSALS as error:
             errors[name] = error
-    if len(paths) == 1:
+    if len(names) == 1:
         if errors:
             raise errors[names[0]]
         cli.output.record(accepted[names[0]])
         if instance:  # The forwarded port changes with each start.
             print_login(cli, instance, is_booting=is_booting)
         return
-    refused = {name: reworded(error) for name, error in errors.items()}
+    refused = {name: error if isinstance(error, CliRefusal) else reworded(error) for name, error in errors.items()}
     done = [{"instance": name, **response} for name, response in accepted.items() if name not in refused]
     failed = [{"instance": name, **refusal.document} for name, refusal in refused.items()]
     if cli.output.is_json:

@@ -17,6 +17,11 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.hardware_text import print_hardware
+from fleet.cli.names import (
+    announce_foreign,
+    resolve_instance,
+    resolve_source,
+)
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
@@ -385,10 +390,24 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     if options.restore:  # compat(0.1.0): its API refuses the field
         body["restore"] = True
     if options.snapshot:
-        body["snapshots"] = _chosen_snapshots(options.snapshot)
+        question = None if options.dry_run else "Give it the disks of that snapshot?"
+        body["snapshots"] = {
+            _instance_on(cli, name, instance, question): resolve_source(cli, snapshot)
+            for instance, snapshot in _chosen_snapshots(options.snapshot).items()
+        }
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
+
+
+def _instance_on(cli: CliContext, node: str, reference: str, question: str | None) -> str:
+    """The API looks a bare name up among the instances of the node."""
+    if "/" in reference:
+        return resolve_instance(cli, reference)
+    named = cli.api.get_all("/instances", limit=2, node=node, name=reference)
+    if len(named) == 1:
+        announce_foreign(cli, "instance", named[0], question)
+    return reference
 
 
 def _chosen_snapshots(pairs: list[str]) -> dict[str, str]:

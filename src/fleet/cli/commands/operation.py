@@ -7,6 +7,9 @@ from typer import Argument, Option
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
+from fleet.cli.names import (
+    resolve_instance,
+)
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.model.lifecycle import OperationState
 
@@ -25,6 +28,8 @@ def list_operations(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List operations, newest first."""
+    if instance is not None:
+        instance = resolve_instance(cli, instance)
     operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
     cli.output.listing(operations, COLUMNS, title="operations")
     if not operations:

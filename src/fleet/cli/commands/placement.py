@@ -14,6 +14,11 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.loss_report import show_survival
+from fleet.cli.names import (
+    find_snapshot,
+    resolve_instance,
+    split,
+)
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
@@ -35,7 +40,7 @@ from fleet.cli.sizes import (
 )
 from fleet.client import NotFound
 from fleet.client.credentials import SYSTEM
-from fleet.client.routes import segment, without_none
+from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
@@ -120,10 +125,15 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
     def sized_body(self, cli: CliContext) -> dict[str, Any]:
         """Return `body`, with the size of its snapshot's instance or the disk of its image by default."""
         body = self.body(lambda image: _min_disk_gb(cli, image))
+        if "/" in str(body.get("name")):
+            body["namespace"], body["name"] = split(str(body["name"]), body.get("namespace"))
         if not body.get("snapshot"):
             return body
         namespace = body.get("namespace") or cli.namespace
-        snapshot = cli.api.get(f"/snapshots/{segment(str(body['snapshot']))}", namespace=namespace)
+        owner, body["snapshot"] = split(str(body["snapshot"]))
+        if owner not in {None, namespace}:
+            raise Misused("an instance cannot use a snapshot of another namespace", f"give --namespace {owner}")
+        snapshot = find_snapshot(cli, body["snapshot"], namespace)
         return {name: snapshot[name] for name in IMAGE_DEFAULTS} | body
 
     def body(self, min_disk_of: Callable[[object], int] = lambda _image: 0) -> dict[str, Any]:
@@ -206,10 +216,12 @@ def explain(
         if reason not in REASONS:
             raise Misused(f"--instance needs --reason {', '.join(REASONS)}{suggestion(reason or '', REASONS)}")
         given = without_none(**asdict(options))
-        path = f"/instances/{segment(instance)}"
-        resources = resized_resources(given.pop("resource", None), lambda: cli.api.get(path))
+        resource_options = given.pop("resource", None)
         if fixed := [f"--{name.replace('_', '-')}" for name in given if name not in CHANGEABLE]:
             raise Misused(f"{', '.join(fixed)}: cannot be changed for an existing instance")
+        instance = resolve_instance(cli, instance)
+        path = f"/instances/{instance}"
+        resources = resized_resources(resource_options, lambda: cli.api.get(path))
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
         body = absolute(body, lambda: target_size(cli.api.get(path)))
         body |= without_none(instance=instance, reason=reason, destinations=destination) | resources

@@ -7,8 +7,13 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli import completion, sizes
-from fleet.cli.commands.instance import Instance, instance_path
+from fleet.cli.commands.instance import Instance
 from fleet.cli.flags import CommandGroup
+from fleet.cli.names import (
+    find_snapshot,
+    instance_path,
+    split,
+)
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note
 from fleet.cli.progress import StatusLine
@@ -17,13 +22,12 @@ from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.client import UnexpectedResponse
 from fleet.client.errors import reason
 from fleet.client.images import arch_of_file
-from fleet.client.routes import segment
 from fleet.client.snapshots import ROOT, ImportOptions, disk_of
 from fleet.model.image import Firmware
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "instance_name", "state", "disk_gb", "size_mb", "rotating", "taken_at")
-Snapshot = Annotated[str, Argument(help="A name or a uuid", autocompletion=completion.snapshots)]
+Snapshot = Annotated[str, Argument(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)]
 Namespace = Annotated[str | None, Option(help="Only in this namespace")]
 
 
@@ -35,12 +39,12 @@ def create(
     name: Annotated[str | None, Option(help="Default: the instance's name and the time")] = None,
 ) -> None:
     """Copy an instance's disks to the control plane. The guest keeps running."""
-    accepted = cli.api.request("POST", f"{instance_path(instance)}/snapshots", {"name": name})
+    accepted = cli.api.request("POST", f"{instance_path(cli, instance)}/snapshots", {"name": name})
     if not waiting.wait:
         cli.output.record(accepted)
         return
     wait_for(cli, instance, accepted | {"uuid": accepted["instance_uuid"]}, waiting.for_a_disk())
-    _show(cli, _get(cli, accepted["uuid"]))
+    _show(cli, find_snapshot(cli, accepted["uuid"], None))
 
 
 @app.command("list")
@@ -51,6 +55,8 @@ def list_snapshots(
     limit: Annotated[int | None, Option(min=1, help="The maximum number of rows")] = None,
 ) -> None:
     """List snapshots, newest first. Later scheduled snapshots replace those that are `rotating`."""
+    if instance is not None:
+        namespace, instance = split(instance, namespace)
     snapshots = cli.api.get_all("/snapshots", limit=limit, instance=instance, namespace=namespace)
     if not cli.output.is_json:
         snapshots = [snapshot | {"size_mb": _size_mb(snapshot)} for snapshot in snapshots]
@@ -60,13 +66,13 @@ def list_snapshots(
 @app.command()
 def show(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
     """Show a snapshot with its disks and their digests."""
-    _show(cli, _get(cli, snapshot, namespace))
+    _show(cli, find_snapshot(cli, snapshot, namespace))
 
 
 @app.command()
 def delete(cli: CliContext, snapshot: Snapshot, namespace: Namespace = None) -> None:
     """Delete a snapshot, or cancel its import. Disks that were made from it do not need it."""
-    found = _get(cli, snapshot, namespace)
+    found = find_snapshot(cli, snapshot, namespace, question="Delete it?")
     cli.api.request("DELETE", f"/snapshots/{found['uuid']}")
     if cli.output.is_human:
         cli.output.text(f"snapshot {found['name']} is deleted")
@@ -93,7 +99,7 @@ def export(
         raise Misused(f"{target} is not a regular file", "give the name of the file to write, such as disk.qcow2")
     if target.exists() and not force:
         raise Misused(f"{target} exists", "--force replaces it")
-    found = cli.api.snapshots.get(snapshot, namespace=namespace)
+    found = cli.api.snapshots.get(find_snapshot(cli, snapshot, namespace)["uuid"])
     chosen = disk_of(found, disk_name)
     if not disk and len(found.disks) > 1:
         others = ", ".join(other.name for other in found.disks[1:])
@@ -137,6 +143,7 @@ def import_snapshot(
     from fleet.cli.disk_import import run  # it loads pydantic, without which commands start faster
     from fleet.hypervisor.image_file import BadImage
 
+    namespace, name = split(name, namespace)
     files = run.parse_files(root_file, data_disk or [])
     options = ImportOptions(
         namespace=namespace,
@@ -172,7 +179,3 @@ def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
         content = f"{disk['size_bytes']} bytes, sha256 {disk['sha256'] or '-'}" if "sha256" in disk else "left out"
         fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB in pool {disk['pool']}, {content}"
     cli.output.record(fields)
-
-
-def _get(cli: CliContext, snapshot: str, namespace: str | None = None) -> Any:
-    return cli.api.get(f"/snapshots/{segment(snapshot)}", namespace=namespace)

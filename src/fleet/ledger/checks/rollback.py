@@ -26,6 +26,15 @@ class Blocker(NamedTuple):
 
 FEATURES: Final = (
     _Feature(
+        since="r0023",
+        name="strict names",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'STRICT_NAMES' AND value = 'true' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config STRICT_NAMES`",
+    ),
+    _Feature(
         since="r0019",
         name="custom resources",
         users=Sql("""

@@ -72,7 +72,7 @@ def preview(
     forecast = Forecast(ctx)
     task = replace(task, moves=tuple(steps.new_moves(task, drains.residents(ctx.database, node.node_id))))
     if snapshots:
-        chosen = evacuation_snapshots.resolve(ctx.database, task, snapshots)
+        chosen = evacuation_snapshots.resolve(ctx, task, snapshots)
         task = replace(task, details={**task.details, "snapshots": chosen})
     loss = _plan_restarts(ctx, task, node, task.moves)
     params = {**task.params, restart_plan.PARAMETER: loss.remaining}

@@ -3,23 +3,25 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, Task
+from fleet.services.access.names import matches
+from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations.restore import require_fit
 
 CHOICES_MAX: Final = 1000
 
 
-def resolve(db: Database, task: Task, wanted: Mapping[str, str]) -> dict[str, str]:
+def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, str]:
     """Turn names into uuids, and check that each instance can boot from its snapshot."""
+    db = ctx.database
     chosen: dict[str, str] = {}
     for instance_reference, snapshot_reference in wanted.items():
-        uuids = [move.instance_uuid for move in task.moves if instance_reference in {move.instance_uuid, move.name}]
+        uuids = _instances_meant(ctx, task, instance_reference)
         if len(uuids) > 1:
             problem = f"several instances of node {task.node} have the name {instance_reference}"
             raise Conflict(f"{problem}; give a uuid: {', '.join(uuids)}", state="ambiguous")
@@ -34,6 +36,14 @@ def resolve(db: Database, task: Task, wanted: Mapping[str, str]) -> dict[str, st
         if chosen.setdefault(instance.uuid, snapshot.uuid) != snapshot.uuid:
             raise invalid("snapshots", f"gives instance {instance.name} two snapshots")
     return chosen
+
+
+def _instances_meant(ctx: Context, task: Task, reference: str) -> list[str]:
+    if any(move.instance_uuid == reference for move in task.moves):
+        return [reference]
+    named = [move for move in task.moves if move.name == reference]
+    meant = matches(ctx, "instance", None, lambda owner: [move for move in named if owner in {None, move.namespace}])
+    return [move.instance_uuid for move in meant]
 
 
 def require_used(task: Task, foreseen: Sequence[Move]) -> None:

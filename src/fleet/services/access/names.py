@@ -1,0 +1,32 @@
+"""Which namespace a bare name of an instance or a snapshot leads to."""
+
+from collections.abc import Callable, Sequence
+from typing import Protocol, TypeVar
+
+from fleet.model.errors import NotFound
+from fleet.model.names import SYSTEM, qualified
+from fleet.services.base.context import Context
+
+
+class Named(Protocol):
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def namespace(self) -> str: ...
+
+
+N = TypeVar("N", bound=Named)
+
+
+def matches(ctx: Context, kind: str, scope: str | None, search: Callable[[str | None], Sequence[N]]) -> Sequence[N]:
+    """`search` lists what has the name in a namespace, or in all for None. A `scope` of None is the admin's."""
+    own = search(scope or SYSTEM)
+    if own or scope is not None:
+        return own
+    foreign = search(None)
+    if foreign and ctx.configuration().strict_names:
+        full_names = sorted({qualified(found.namespace, found.name) for found in foreign})
+        problem = f"namespace {SYSTEM} has no {kind} {foreign[0].name}, and STRICT_NAMES keeps a bare name to it"
+        raise NotFound(problem, missing=kind, nearest=full_names)
+    return foreign
