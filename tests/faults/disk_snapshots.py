@@ -9,6 +9,7 @@ from fleet.model.lifecycle import OperationKind
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations import snapshot_schedule
+from fleet.services.operations.disk_requests import DiskRequest, change_disk
 from fleet.services.operations.power import change_power
 from fleet.services.operations.snapshot import take_snapshot
 from tests.faults.sites import Outage
@@ -31,6 +32,13 @@ def start_scheduled(site: Outage) -> None:
 
 def stop(site: Outage, uuid: str) -> None:
     site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP).operation_id or "")
+
+
+def change(site: Outage, uuid: str, *requests: DiskRequest) -> None:
+    for request in requests:
+        operation_id = change_disk(site.context, uuid, None, request).operation_id
+        if operation_id is not None:  # a new option needs no operation
+            assert site.carry_out(operation_id) == "done"
 
 
 def listed(site: Outage) -> list[DiskSnapshot]:

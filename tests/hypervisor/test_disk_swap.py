@@ -122,6 +122,17 @@ def site(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     remove_domains(made.connection)
 
 
+def test_killed_restore_of_one_data_disk_never_touches_the_root_disk(site: Site) -> None:
+    site.source = DiskSource({"again": site.source.disks["again"]})
+    restored = OLD | {"data.again.qcow2": "again"}
+    for step in site.each_kill():
+        site.driver.thaw_guests()
+        assert site.contents() in (OLD, restored), step
+        assert (site.defined(), site.leftovers()) == (set(site.contents()), []), step
+    assert site.contents() == restored
+    assert "snapshots" not in site.driver.guest(UUID).features
+
+
 @pytest.mark.parametrize("is_started", [True, False])
 def test_killed_restore_leaves_all_old_disks_or_all_new_ones(site: Site, *, is_started: bool) -> None:
     outcomes = []

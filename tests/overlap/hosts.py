@@ -255,6 +255,7 @@ class Host(HostDisks):
             features=(
                 Feature.SNAPSHOTS,
                 Feature.HARD_REBOOT,
+                Feature.PARTIAL_RESTORE,
                 Feature.RESTART,
                 Feature.CUSTOM_RESOURCES,
                 Feature.HARDWARE,
@@ -372,9 +373,10 @@ class Host(HostDisks):
             guest = self._existing(uuid)
             if guest.is_active:
                 raise refused("the guest is running")
-            self.before_restore(self, uuid, files[ROOT].history)
+            self.before_restore(self, uuid, files[ROOT].history if ROOT in files else self.history(uuid))
             self.stop(uuid, force=True)  # discards its saved memory
-            guest.spec = replace(guest.spec, own_disk=True)
+            if ROOT in files:
+                guest.spec = replace(guest.spec, own_disk=True)
             for disk in disks:
                 guest.define(disk)
         elif uuid in self.guests:
@@ -383,7 +385,8 @@ class Host(HostDisks):
             self._mark_creating(spec)
         for disk in disks:
             self.put_file(uuid, disk, files[disk.name])
-        self.folders[uuid].own_disk = True
+        if ROOT in files:
+            self.folders[uuid].own_disk = True
 
     def save(self, uuid, progress, cancelled):
         if uuid in self.guests and self.guests[uuid].state is DomainState.RUNNING and not cancelled():

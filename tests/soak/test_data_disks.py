@@ -1,5 +1,7 @@
 """Real guests take their disks through every operation. In the trial, `default` is shared and `bulk` is local."""
 
+import shutil
+
 import pytest
 
 from fleet.trial.embedded_hosts import power_switch
@@ -25,6 +27,33 @@ def test_no_block_is_lost_and_copies_show_one_moment(trial):
     assert not list(trial.state.rglob(f"{db.uuid}/*"))
     kept = sorted(path.name for path in trial.state.rglob(f"{db.uuid}.*/*.qcow2"))
     assert kept == ["data.local.qcow2", "data.shared.qcow2", "disk.own.qcow2"]
+    trial.fleet("ctl verify-ledger")
+
+
+def test_single_disks_are_restored_while_the_others_stay(trial):
+    db = trial.create("db", "--node host-a --data-disk shared,size=1G --data-disk local,size=1G,pool=bulk")
+    devices = "/dev/vda /dev/disk/by-id/virtio-shared /dev/disk/by-id/virtio-local"
+
+    def write(word):
+        db.run(f"for disk in {devices}; do echo {word} | dd of=$disk bs=1M seek=1000 conv=fsync; done")
+
+    def words_after_restore_of(disk):
+        trial.fleet(f"instance restore db --snapshot early --disk {disk} --wait")
+        trial.fleet("instance start db --wait")
+        db.connect()
+        return db.run(f"for disk in {devices}; do dd if=$disk bs=1M skip=1000 count=1 | head -n1; done").split()
+
+    write("early")
+    trial.fleet("snapshot create db --name early --wait")
+    write("late")
+    trial.fleet("instance stop db --force --wait")
+    (on_dead_drive,) = trial.state.rglob(f"{db.uuid}/data.local.qcow2")
+    shutil.rmtree(on_dead_drive.parent)
+    assert words_after_restore_of("local") == ["late", "late", "early"]
+
+    trial.fleet("instance migrate db --to host-b --wait")
+    trial.fleet("instance stop db --force --wait")
+    assert words_after_restore_of("root") == ["early", "late", "early"]
     trial.fleet("ctl verify-ledger")
 
 

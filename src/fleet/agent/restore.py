@@ -5,9 +5,10 @@ from functools import partial
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
-from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never
+from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never, refused
 from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
-from fleet.model.operation import REPLACING_STEP, WorkResult
+from fleet.model.disks import ROOT
+from fleet.model.operation import ONLY_DISKS, REPLACING_STEP, WorkResult
 from fleet.services.operations import restore
 from fleet.telemetry import get_logger, logged_errors
 
@@ -22,6 +23,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         spec = job.definition.require()
         assert job.definition.snapshot is not None
+        if ONLY_DISKS in attempt.leased.params and not job.is_partial:
+            raise refused("a control host cannot restore single disks; upgrade all control hosts")
         source = _source(attempt, job.definition.snapshot, partial(_mark_replacing, attempt))
         attempt.fault("worker_before_hypervisor_replace_disk")
         attempt.worker.free_slot()
@@ -60,7 +63,9 @@ def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: Di
 
 def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Callable[[], None]) -> DiskSource:
     """`before_end` runs before the driver gets the end of the last disk. Until then, it has changed nothing."""
-    missing_bytes = sum(content.size_bytes for content in snapshot.disk_contents.values())
+    chosen = snapshot.chosen(attempt.leased.params.get(ONLY_DISKS))
+    contents = {disk.name: snapshot.disk_contents[disk.name] for disk in chosen}
+    missing_bytes = sum(content.size_bytes for content in contents.values())
 
     def pieces_of(disk_name: str) -> Iterator[bytes]:
         nonlocal missing_bytes
@@ -73,10 +78,11 @@ def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Calla
 
     disks = {
         name: IncomingFile(content.size_bytes, content.sha256, partial(pieces_of, name))
-        for name, content in snapshot.disk_contents.items()
+        for name, content in contents.items()
     }
     variables = None
-    if content := snapshot.contents.get(VARIABLES):
+    if ROOT in disks and VARIABLES in snapshot.contents:
+        content = snapshot.contents[VARIABLES]
         download = partial(attempt.store.download, attempt.leased, VARIABLES)
         variables = IncomingFile(content.size_bytes, content.sha256, download)
     return DiskSource(disks, variables)

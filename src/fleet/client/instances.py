@@ -1,7 +1,7 @@
 """`client.instances` and `client.operations`."""
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Required, TypedDict, Unpack
 
 from fleet.client import waiting
@@ -257,9 +257,9 @@ class Instances:
         answer = self._place(f"{instance_path(instance)}/fork", without_none(name=name))
         return Accepted(self._session, answer, name or f"{_name_of(instance)}-fork", DISK_WAIT_SECONDS)
 
-    def restore(self, instance: InstanceReference, snapshot: str) -> Accepted:
-        """Replace the disks of a stopped instance with those that a snapshot has."""
-        return self._act(instance, "restore", {"snapshot": snapshot}, DISK_WAIT_SECONDS)
+    def restore(self, instance: InstanceReference, snapshot: str, *, disks: Sequence[str] | None = None) -> Accepted:
+        """Replace the disks of a stopped instance with those that a snapshot has, or only `disks`, such as `root`."""
+        return self._act(instance, "restore", without_none(snapshot=snapshot, disks=disks), DISK_WAIT_SECONDS)
 
     def delete(self, instance: InstanceReference, *, delete_disks: bool = False) -> Accepted:
         """An adopted guest keeps its disks unless `delete_disks` is set."""

@@ -16,6 +16,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
@@ -136,6 +137,7 @@ class DomainSpec:
     revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
     protected: bool = False
     user_data_sha256: str = ""
+    disk_ids: DiskIds | None = None  # see `DomainRecord`
 
     @property
     def disks(self) -> tuple[Disk, ...]:
@@ -157,6 +159,7 @@ class DomainSpec:
             revision=self.revision,
             protected=self.protected,
             user_data_sha256=self.user_data_sha256,
+            disk_ids=self.disk_ids,
         )
 
     @property
@@ -334,6 +337,7 @@ class Hypervisor(Protocol):
 
         Nothing changes before the files have their size and SHA-256 and each disk is a qcow2 that names no other file
         and fits its size; otherwise REFUSED with `by_request`. A disk that the domain lacks is added to it.
+        With `replaces`, `source` may lack the root disk. The guest then boots as before, with its own UEFI variables.
         After UNFINISHED, or a kill at that point, the next call that uses the disks completes the installation first.
         """
 

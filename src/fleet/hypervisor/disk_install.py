@@ -52,7 +52,7 @@ from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
 from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
-from fleet.model.disks import ROOT, Disk
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.progress import ProgressReport
 from fleet.telemetry import get_logger, logged_errors
 
@@ -76,7 +76,7 @@ class DiskInstall:
 
     def run(self, image: CachedFiles | None, progress: Progress, cancelled: Cancelled) -> None:
         """`image` is that of the stopped domain. None: there is no domain yet."""
-        if ROOT not in self.source.disks:  # the image's disk would be removed without a replacement
+        if image is None and ROOT not in self.source.disks:
             raise refused("the snapshot has no root disk")
         if unknown := sorted(self.source.disks.keys() - {disk.name for disk in self.spec.disks}):
             raise refused(f"the snapshot has disks that are not listed for {self.spec.name}: {', '.join(unknown)}")
@@ -85,7 +85,8 @@ class DiskInstall:
         superseded = self._settle_earlier()
         try:
             received = self._receive(progress, cancelled)
-            swap = self._swaps.new({disk.pool for disk in self._disks})  # a pool may have gone offline meanwhile
+            # A pool may have gone offline meanwhile. The default pool always takes part: it leads to the others.
+            swap = self._swaps.new({DEFAULT_POOL, *(disk.pool for disk in self._disks)})
             put_in_place = partial(self._put_in_place, swap=swap, received=received, image=image)
             with file_errors("the snapshot cannot be put in place"):
                 # The lane keeps a start of the guest out until the call has ended.
@@ -126,8 +127,10 @@ class DiskInstall:
             drafts = {self._path_of(disk): self._drafts.new_file(".qcow2", disk.pool) for disk in self._disks}
         if self.source.variables is not None:
             receive_file(self.source.variables, self._drafts.folder() / VARIABLES, no_progress, cancelled)
-        host = self.link.call(self.link.host, CALL_SECONDS)
-        uefi = prepare_uefi(self._drafts.folder(), self.spec, host, self.firmware_descriptors)
+        uefi = None
+        if ROOT in self.source.disks:
+            host = self.link.call(self.link.host, CALL_SECONDS)
+            uefi = prepare_uefi(self._drafts.folder(), self.spec, host, self.firmware_descriptors)
         if uefi is not None:
             drafts[self._folder / VARIABLES] = uefi.variables
             uefi = replace(uefi, variables=self._folder / VARIABLES)
@@ -152,7 +155,9 @@ class DiskInstall:
             definition = domain_xml(self.spec, self.link.host(connection), self._files(received, image), networks=())
         elif self.link.find(connection, self.spec.uuid) is not None:  # an earlier attempt was slow, not dead
             return
-        obsolete = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
+        obsolete: Sequence[str] = ()
+        if ROOT in self.source.disks:
+            obsolete = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
         intent = Intent(
             disks=self._disks,
             definition=definition,

@@ -190,13 +190,16 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
 
 def record_marks(record: DomainRecord) -> dict[str, str]:
     """compat(0.1.0): it refuses unknown fields in `request`, so each newer value has an attribute of its own."""
-    return {
+    marks = {
         "name": record.name,
         "request": json.dumps(record.request),
         "revision": "" if record.revision is None else str(record.revision),
         "protected": "yes" if record.protected else "no",
         "user_data_sha256": record.user_data_sha256,
     }
+    if record.disk_ids is not None:
+        marks["disk_ids"] = json.dumps(record.disk_ids)
+    return marks
 
 
 def marks_in(xml: str) -> dict[str, str]:
@@ -250,6 +253,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         revision=int(revision) if revision else None,
         protected=marks.get("protected") == "yes",
         user_data_sha256=marks.get("user_data_sha256", ""),
+        disk_ids=json.loads(marks.get("disk_ids", "null")),
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
         own_disk="own_disk" in marks,
         has_uefi=bool(_nvram(domain)),

@@ -1,6 +1,6 @@
 """Beginning the swap of a guest's disks, and completing one, whoever began it. `disk_install.py` has the steps."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -17,7 +17,7 @@ from fleet.hypervisor.disk_xml import disk_files_in, element_of, put_disk
 from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.snapshot_drafts import node_key
 from fleet.hypervisor.xml_parts import marks_of
-from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.telemetry import get_logger
 
 _log = get_logger(__name__)
@@ -107,17 +107,19 @@ def _has_used(domain: Any | None, old_files: Mapping[Path, int | None]) -> bool:
     return any(has_memory or modified_ns(path) != recorded_ns for path, recorded_ns in old_files.items())
 
 
-def _restored_definition(stored_xml: str, wanted_xml: str, disks: Iterable[Disk]) -> str:
-    """The snapshot decides its disks and how the guest boots. The machine type and all other devices stay."""
+def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]) -> str:
+    """A restored root disk also decides how the guest boots. The machine type and all other devices stay."""
     kept = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
     wanted = ET.fromstring(wanted_xml)  # noqa: S314 - fleet wrote it
 
-    [system] = kept.findall("os")
-    [wanted_system] = wanted.findall("os")
-    system.attrib = wanted_system.attrib
-    system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
-
     files = {file.name: file for file in disk_files_in(wanted)}
+    if any(disk.name == ROOT for disk in disks):
+        [system] = kept.findall("os")
+        [wanted_system] = wanted.findall("os")
+        system.attrib = wanted_system.attrib
+        system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
+        marks_of(kept).update({name: marks_of(wanted)[name] for name in ("image_sha256", "own_disk")})
+
     for disk in disks:
         file = files[disk.name]
         put_disk(kept, disk, file.path, direct_io=file.direct_io)
@@ -131,5 +133,4 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Iterable[Disk]
         [driver] = element.findall("driver")
         driver.set("type", file.format)
 
-    marks_of(kept).update({name: marks_of(wanted)[name] for name in ("image_sha256", "own_disk")})
     return ET.tostring(kept, encoding="unicode")

@@ -139,7 +139,7 @@ class LibvirtHypervisor(GuestCreation):
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
-                features.append(Feature.SNAPSHOTS)
+                features += [Feature.SNAPSHOTS, Feature.PARTIAL_RESTORE]
             return Abilities(
                 version=host.version,
                 networks=tuple(networks),

@@ -90,6 +90,7 @@ class SimulatedHypervisor(Hypervisor):
             revision=spec.revision,
             protected=spec.protected,
             user_data_sha256=spec.user_data_sha256,
+            disk_ids=spec.disk_ids,
         )
         with self._call("create") as state:
             spec.require_match(state.domains.setdefault(spec.uuid, domain))
@@ -162,7 +163,8 @@ class SimulatedHypervisor(Hypervisor):
                 if state.get(spec.uuid).state.holds_capacity:
                     raise refused(f"{spec.name} is running; stop it first")
                 state.domains[spec.uuid] = replace(state.get(spec.uuid), stopped_by=None)
-                state.own_disks.add(spec.uuid)
+                if ROOT in source.disks:
+                    state.own_disks.add(spec.uuid)
                 for disk in disks:
                     state.define_disk(spec.uuid, disk)
                 self._count_occupied(state, spec.uuid)
@@ -354,6 +356,7 @@ class SimulatedHypervisor(Hypervisor):
                 revision=record.revision,
                 protected=record.protected,
                 user_data_sha256=record.user_data_sha256,
+                disk_ids=record.disk_ids,
             )
 
     def delete(self, uuid: str, *, keep_disks: bool = False, pools: Collection[str] = (DEFAULT_POOL,)) -> None:

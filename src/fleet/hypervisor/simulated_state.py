@@ -34,7 +34,9 @@ _UNUSED: Final = (
 _HARDWARE: Final = ("hardware", "allowed_cpus")  # compat(0.2.0): it would reject these in the records too
 _DISKS: Final = ("data_disks", "detached_disks")  # likewise
 _DETAILS: Final = tuple(
-    known.name for known in fields(Domain) if known.name not in {*_FIELDS, *_RECORD, *_UNUSED, *_HARDWARE, *_DISKS}
+    known.name
+    for known in fields(Domain)
+    if known.name not in {*_FIELDS, *_RECORD, *_UNUSED, *_HARDWARE, *_DISKS, "disk_ids"}
 )
 
 
@@ -111,6 +113,9 @@ def write_state(path: Path, state: SimulatedState) -> None:
         for uuid, domain in state.domains.items()
         if domain.data_disks
     }
+    content["identities"] = {  # compat(0.3.0): it would reject this field in the sections that it knows
+        uuid: {"disk_ids": domain.disk_ids} for uuid, domain in state.domains.items() if domain.data_disks
+    }
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     draft = Path(f"{path}.next")
@@ -125,7 +130,7 @@ def read_state(path: Path) -> SimulatedState:
             content = json.loads(path.read_bytes())
             if content["format"] == FORMAT:
                 entries = content["domains"]
-                for section in ("details", "records", "hardware", "disks"):
+                for section in ("details", "records", "hardware", "disks", "identities"):
                     additions = dict(content.get(section, {}))
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}

@@ -8,6 +8,7 @@ snapshot, so they stay true when one is deleted.
 | an image: a create or a rebuild         | nothing                                                    |
 | a snapshot: a create or a restore       | the descent of that snapshot's disk, until it was taken    |
 | a fork                                  | the descent of its source, until the copy                  |
+| a restore of only some disks            | what the restored and the other disks both descend from    |
 """
 
 from dataclasses import dataclass, replace
@@ -43,6 +44,31 @@ def until(descent: Descent, moment_us: int) -> Descent:
     """Return what a copy that is made at this moment inherits."""
     newest, *older = descent
     return (replace(newest, until_us=moment_us), *older)
+
+
+def mixed(of_root: Descent, of_others: Descent) -> Descent:
+    """Return what disks of two origins inherit together.
+
+    Only a snapshot in both descents is free of rejected data. The root disk's other snapshots are the last resort.
+    """
+    overlaps = (_overlap(span, other) for span in of_root for other in of_others)
+    common = [span for span in overlaps if span is not None]
+    last_resort = [replace(span, is_certain=False) for span in of_root if span not in common]
+    return tuple(dict.fromkeys([*common, *last_resort]))
+
+
+def before(descent: Descent, moment_us: int) -> Descent:
+    """Return the part of a descent that is older than this moment."""
+    parts = (_overlap(span, replace(span, until_us=moment_us - 1)) for span in descent)
+    return tuple(span for span in parts if span is not None)
+
+
+def _overlap(first: Span, second: Span) -> Span | None:
+    after_us = max(first.after_us, second.after_us)
+    until_us = min((span.until_us for span in (first, second) if span.until_us is not None), default=None)
+    if first.instance_uuid != second.instance_uuid or (until_us is not None and until_us <= after_us):
+        return None
+    return replace(first, after_us=after_us, until_us=until_us, is_certain=first.is_certain and second.is_certain)
 
 
 def certain_after(descent: Descent, moment_us: int) -> Descent:

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, fields
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT, Disk
@@ -19,22 +19,36 @@ class Fate(StrEnum):
     STRANDED = "stranded"  # unreachable, and nothing replaces it, so the instance stays lost
 
 
+FROM_SNAPSHOT: Final = (Fate.SET_ASIDE, Fate.RESTORED, Fate.ADDED)
+
 Fates = Mapping[Disk, Fate]
 """The disks as they are afterwards, the root disk first."""
 
 
-def decide(disks: Sequence[Disk], reachable: Collection[str], snapshot: DiskSnapshot | None, *, rebuild: bool) -> Fates:
-    """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks."""
+def decide(
+    disks: Sequence[Disk],
+    reachable: Collection[str],
+    snapshot: DiskSnapshot | None,
+    *,
+    rebuild: bool,
+    namesakes: Collection[str] = (),
+) -> Fates:
+    """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks.
+
+    `namesakes` are the disks that only share a name with a disk of the snapshot. If reachable, they are kept.
+    """
     if all(disk.pool in reachable for disk in disks):
         return dict.fromkeys(disks, Fate.KEPT)
     root, *data_disks = disks
-    afterwards = (root, *snapshot.merged_with(data_disks)) if snapshot else disks
+    spared = {disk.name for disk in data_disks if disk.name in namesakes and disk.pool in reachable}
+    installed = snapshot.disk_contents.keys() - spared if snapshot else set()
+    afterwards = (root, *snapshot.merged_with(data_disks, installed)) if snapshot else disks
     present = {disk.name for disk in disks}
     fates = {}
     for disk in afterwards:
         if disk.name not in present:
             fates[disk] = Fate.ADDED
-        elif snapshot and disk.name in snapshot.disk_contents:
+        elif disk.name in installed:
             fates[disk] = Fate.SET_ASIDE if disk.pool in reachable else Fate.RESTORED
         elif disk.pool in reachable:
             fates[disk] = Fate.KEPT

@@ -3,13 +3,14 @@
 Users call it a snapshot. In the code that word alone means the scheduler's cached view of the nodes.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Final, Self
 
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.descent import Descent
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import ROOT, Disk, with_root
 from fleet.model.errors import Conflict
 from fleet.model.image import Firmware
@@ -63,6 +64,7 @@ class DiskSnapshot:
     descent: Descent = ()  # of the disk at that time; empty: unknown
     data_disks: tuple[Disk, ...] = ()  # of the instance at that time, including those that are left out
     data_contents: Mapping[str, Content] = field(default_factory=dict)  # by the name of the disk
+    disk_ids: DiskIds | None = None  # compat(0.3.0): its snapshots have none, and their disks match by name
 
     @property
     def is_imported(self) -> bool:
@@ -111,22 +113,33 @@ class DiskSnapshot:
         data_disks = tuple(replace(disk, size_gb=gb_by_disk.get(disk.name, disk.size_gb)) for disk in self.data_disks)
         return replace(self, disk_gb=gb_by_disk[ROOT], data_disks=data_disks)
 
-    def lacks(self, disks: Iterable[Disk]) -> tuple[Disk, ...]:
-        """Return those of an instance's disks that a restore leaves as they are."""
-        return tuple(disk for disk in disks if disk.name not in self.disk_contents)
+    def chosen(self, names: Collection[str] | None) -> tuple[Disk, ...]:
+        """Return the held disks that have these names. None chooses all, also in `fits` and `merged_with`."""
+        return tuple(disk for disk in self.disks if names is None or disk.name in names)
 
-    def fits(self, data_disks: Iterable[Disk]) -> bool:
+    def namesakes(self, instance_uuid: str, data_disks: Iterable[Disk], ids: DiskIds) -> list[str]:
+        """Return the names under which an instance has one disk, and the snapshot holds another."""
+        if self.disk_ids is None:
+            return []
+        names = [disk.name for disk in data_disks if disk.name in self.disk_contents]
+        if instance_uuid != self.instance_uuid:  # such a restore is meant to replace the disks of the create
+            names = [name for name in names if name in ids]
+        return [name for name in names if ids.get(name) != self.disk_ids.get(name)]
+
+    def fits(self, data_disks: Iterable[Disk], names: Collection[str] | None = None) -> bool:
         """Whether an instance with these data disks needs no further or larger one for a restore."""
         sizes_gb = {disk.name: disk.size_gb for disk in data_disks}
-        return all(held.size_gb <= sizes_gb.get(held.name, 0) for held in self.disks[1:])
+        return all(held.size_gb <= sizes_gb.get(held.name, 0) for held in self.chosen(names) if held.name != ROOT)
 
-    def merged_with(self, data_disks: Iterable[Disk]) -> tuple[Disk, ...]:
+    def merged_with(self, data_disks: Iterable[Disk], names: Collection[str] | None = None) -> tuple[Disk, ...]:
         """Return the data disks that an instance has after a restore. Raise Conflict if they are too many.
 
         A present disk keeps its pool, its options and a larger size. One that was removed comes back as it was.
         """
         merged = {disk.name: disk for disk in data_disks}
-        for held in self.disks[1:]:
+        for held in self.chosen(names):
+            if held.name == ROOT:
+                continue
             present = merged.get(held.name, held)
             merged[held.name] = replace(present, size_gb=max(present.size_gb, held.size_gb))
         if len(merged) > DATA_DISKS_MAX:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Self
 
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import Disk, disks_from_json, gb_by_pool, with_root
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
@@ -64,6 +65,7 @@ class DomainRecord:
     revision: int | None
     protected: bool = False
     user_data_sha256: str = ""
+    disk_ids: DiskIds | None = None  # compat(0.3.0): its API sends none
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +97,7 @@ class Domain:
     revision: int | None = field(default=None, compare=False)  # of its `DomainRecord`; None: it has none
     protected: bool = field(default=False, compare=False)
     user_data_sha256: str = field(default="", compare=False)
+    disk_ids: DiskIds | None = field(default=None, compare=False)  # None: not recorded
     macs: tuple[str, ...] = field(default=(), compare=False)
     own_disk: bool = field(default=False, compare=False)  # it comes from a snapshot, and has no base
     has_uefi: bool = field(default=False, compare=False)

@@ -11,6 +11,7 @@ class Feature(StrEnum):
     GATEWAY_ROUTES = "gateway_routes"  # gives a guest host routes to a gateway outside its subnets
     DNS_SEARCH = "dns_search"  # gives a guest the search domains of its request
     SNAPSHOTS = "snapshots"  # takes and restores them, and runs guests whose disk has no base
+    PARTIAL_RESTORE = "partial_restore"  # installs only some disks of a snapshot
     ATTACH = "attach"
     HARD_REBOOT = "hard_reboot"
     RESTART = "restart"  # tells a crash or a panic from a shutdown

@@ -26,6 +26,7 @@ RESTART = "restart"  # a parameter of the start after a crash: its number among 
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
 KEEPS_ROOT: Final = "keeps_root"  # a parameter of an evacuation that rebuilds only data disks
+ONLY_DISKS: Final = "only_disks"  # a parameter of a restore or an evacuation that installs a part of its snapshot
 RECEIVING_STEP: Final = "receive"  # of an evacuation: from now on, its destination may have files of the guest
 CREATING_STEP: Final = "hypervisor_create"  # from now on, the domain may exist
 # How the `error` of an operation begins while it waits for its disk.

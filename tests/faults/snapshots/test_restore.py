@@ -18,7 +18,6 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.update import update_instance
 from fleet.services.tasks import evacuate
-from fleet.services.tasks.evacuation_verdicts import CHOOSE
 from tests.faults import sites
 from tests.faults.disk_snapshots import stop, store_of, taken
 from tests.faults.operation_steps import begin
@@ -142,7 +141,7 @@ def test_operator_chooses_another_snapshot_after_a_damaged_one(site: Outage) -> 
     damaged = taken(site, uuid)
     taken(site, other)
     (store_of(site).folder / damaged.uuid / "disk.qcow2").write_bytes(bytes(damaged.size_bytes))
-    assert CHOOSE in site.run(site.evacuate(snapshots={uuid: damaged.uuid}), rounds=20).reason
+    assert "--snapshot i0=older" in site.run(site.evacuate(snapshots={uuid: damaged.uuid}), rounds=20).reason
 
     task = site.run(site.evacuate(snapshots={site.instance(uuid).name: "older"}), rounds=20)
 

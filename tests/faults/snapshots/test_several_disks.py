@@ -13,14 +13,14 @@ from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations import snapshot
 from fleet.services.operations.cancel import cancel
-from fleet.services.operations.disk_requests import AddDisk, DiskRequest, RemoveDisk, UpdateDisk, change_disk
+from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk
 from fleet.services.operations.held_operation import Lease
 from fleet.services.operations.migrate import migrate_instance
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.snapshot_transfers import open_download
 from tests.faults import sites
-from tests.faults.disk_snapshots import listed, set_limit, stop, store_of, taken
+from tests.faults.disk_snapshots import change, listed, set_limit, stop, store_of, taken
 from tests.faults.sites import Outage
 from tests.support.api_client import client_for
 from tests.support.fleet_setup import execute
@@ -40,11 +40,6 @@ def uuid(site: Outage) -> str:
     stop(site, uuid)
     taken(site, uuid, "first")
     return uuid
-
-
-def change(site: Outage, uuid: str, *requests: DiskRequest) -> None:
-    for request in requests:
-        assert site.carry_out(change_disk(site.context, uuid, None, request).operation_id) == "done"
 
 
 def assert_has(site: Outage, uuid: str, *disks: Disk) -> None:
@@ -115,7 +110,7 @@ def test_restore_adds_a_removed_disk_keeps_a_larger_one_and_names_those_it_leave
 @pytest.mark.parametrize("ending", ["cancel", "damage"])
 def test_restore_that_changes_nothing_releases_its_disks(site: Outage, uuid: str, ending: str) -> None:
     change(site, uuid, RemoveDisk("logs"), RemoveDisk("data"), AddDisk(Disk("data", 1, "bulk")))
-    operation = restore_instance(site.context, uuid, None, "first").operation_id
+    operation = restore_instance(site.context, uuid, None, "first", disks=["data", "logs"]).operation_id
     assert site.instance(uuid).data_disks == (CACHE, Disk("data", 2, "bulk"), LOGS)
 
     if ending == "cancel":

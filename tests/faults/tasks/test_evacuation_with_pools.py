@@ -13,14 +13,16 @@ from fleet.services.inventory import nodes
 from fleet.services.operations import clean, displaced_disks
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.restore import restore_instance
 from fleet.services.recovery import domain_audit, fencing, lost_node
 from fleet.services.tasks import evacuate, fence_findings, steps
 from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED
 from tests.faults import sites
-from tests.faults.disk_snapshots import taken
+from tests.faults.disk_snapshots import listed, stop, taken
 from tests.faults.domains import ADMIN, ledger_state
 from tests.faults.pool_files import PoolFiles
 from tests.faults.sites import Outage
+from tests.support.api_client import client_for
 
 site = sites.site_on_emptied_ledger
 DATA = Disk("data", 2, "fast")
@@ -101,6 +103,25 @@ def test_guest_waits_if_no_single_node_reaches_its_disks(site: Outage) -> None:
     move = foreseen(site, rebuild=True)
     assert move.state == "waiting"
     assert "all its shared pools (default, fast)" in move.why
+
+
+def test_restore_keeps_a_reachable_disk_that_was_added_anew(site: Outage, files: PoolFiles) -> None:
+    files.list_disks(SCRATCH)
+    files.list_disks(DATA, LOGS, SCRATCH)
+    task = site.run(site.evacuate(restore=True))
+
+    (move,) = client_for(site.context).get(f"/tasks/{task.id}").json()["moves"]
+    assert [disk["fate"] for disk in move["disks"]] == ["set_aside", "kept", "restored", "kept", "added"]
+    assert "All data on its disk logs: the snapshot holds another disk" in move["data_lost"]
+    assert {name for name, content in by_disk(files).items() if content == "own"} == {"data", "scratch"}
+    assert site.instance(files.uuid).disk_ids.keys() == {"data"}
+
+
+def test_blank_disk_is_another_disk(site: Outage, files: PoolFiles) -> None:
+    site.run(site.evacuate(rebuild=True))
+    stop(site, files.uuid)
+    with pytest.raises(Conflict, match="would overwrite the disk logs"):
+        restore_instance(site.context, files.uuid, None, listed(site)[0].name)
 
 
 def test_restore_takes_all_disks_of_the_snapshot_and_deletes_none(site: Outage, files: PoolFiles) -> None:

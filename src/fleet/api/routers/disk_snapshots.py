@@ -31,7 +31,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import FILE_CONTENT, streamed
 from fleet.ledger.records import disk_snapshots
 from fleet.model.body_problems import StrictModel
-from fleet.model.data_disks import NAME_PATTERN
+from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disk_snapshot import DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import ROOT
 from fleet.model.errors import NoSuch
@@ -77,6 +77,12 @@ class SnapshotBody(StrictModel):
 
 class RestoreBody(StrictModel):
     snapshot: Name = Field(description="The uuid or name of a snapshot in the instance's namespace")
+    disks: list[Annotated[str, Field(pattern=f"^{NAME_PATTERN}$")]] | None = Field(
+        None,
+        min_length=1,
+        max_length=DATA_DISKS_MAX + 1,
+        description="Only these; the root disk is `root`. A disk that was added anew is overwritten only if named",
+    )
 
 
 class SnapshotSearch(Paging):
@@ -214,7 +220,7 @@ def restore(
 ) -> AcceptedAnswer | Response:
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
     accepted = restore_instance(
-        ctx, uuid, caller.scope, body.snapshot, names_nodes=sees_nodes(ctx, caller), by=caller.by
+        ctx, uuid, caller.scope, body.snapshot, disks=body.disks, names_nodes=sees_nodes(ctx, caller), by=caller.by
     )
     if isinstance(accepted, Refusal):
         return refusal_response(ctx, accepted)

@@ -296,23 +296,30 @@ def restore(
     waiting: WaitOptions,
     snapshot: Annotated[str, Option(help="[NAMESPACE/]NAME, or a uuid", autocompletion=completion.snapshots)],
     yes: Annotated[bool, Option("--yes", help="Do not ask before restoring the snapshot of another instance")] = False,
+    disk: Annotated[
+        list[str] | None, Option(metavar="NAME", help="Restore only this disk; repeatable. The root disk is `root`")
+    ] = None,
 ) -> None:
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
     instance = resolve_instance(cli, instance, question=None if yes else "Overwrite its disks?")
     snapshot = resolve_source(cli, snapshot)
     if not yes and has_terminal():
-        snapshot = _confirmed_snapshot(cli, instance, snapshot)
-    _change(cli, [instance], waiting.for_a_disk(), "/restore", {"snapshot": snapshot})
+        snapshot = _confirmed_snapshot(cli, instance, snapshot, disk)
+    body: dict[str, Any] = {"snapshot": snapshot}
+    if disk:  # compat(0.3.0): its API refuses the field
+        body["disks"] = disk
+    _change(cli, [instance], waiting.for_a_disk(), "/restore", body)
 
 
-def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str) -> str:
+def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str, disks: list[str] | None) -> str:
     """Ask if the snapshot is of another instance. Return its uuid, because its name may pass to another meanwhile."""
     target = cli.api.instances.get(instance)
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
-        if not agrees(f"{target.name} will lose all data on the disks that the snapshot holds. Replace them?"):
+        which = ", ".join(disks) if disks else "that the snapshot holds"
+        if not agrees(f"{target.name} will lose all data on the disks {which}. Replace them?"):
             raise Misused(
                 "nothing was changed",
                 f"its own snapshots: fleet snapshot list --instance {qualified(target.namespace, target.name)}",

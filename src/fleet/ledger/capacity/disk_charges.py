@@ -7,24 +7,38 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.db.statements import Source
 from fleet.ledger.plan import Plan, ResizeCharge
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.model import storage_pools
+from fleet.model import disk_identity, storage_pools
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict
 from fleet.model.resources import Amounts
 from fleet.model.supply import needs_keeping
 
 
-def plan_for(db: Source, instance: InstanceView, data_disks: Sequence[Disk], unconfirmed: Collection[str]) -> Plan:
+def plan_for(
+    db: Source,
+    instance: InstanceView,
+    data_disks: Sequence[Disk],
+    unconfirmed: Collection[str],
+    ids: DiskIds | None = None,
+) -> Plan:
     """Return a plan without guards, which is outdated if the instance has changed since it was read.
 
     The charge of a moving instance cannot change, so the ledger then refuses the plan. `AlreadyPlaced` does not prove
     that it was written: another change may have given the charge the same size.
+
+    Without `ids`, each disk that joins the list gets a new identity.
     """
+    if ids is None:
+        listed = {disk.name for disk in instance.data_disks}
+        ids = instance.ids_with_new(disk.name for disk in data_disks if disk.name not in listed)
+    ids = disk_identity.of_listed(ids, data_disks)
     change = InstanceChange(
         uuid=instance.uuid,
         as_of_us=instance.updated_at_us,
         data_disks=None if tuple(data_disks) == instance.data_disks else data_disks,
         unconfirmed_disks=unconfirmed,
+        disk_ids=None if ids == instance.disk_ids else ids,
     )
     before = gb_by_pool(instance.data_disks)
     after = gb_by_pool(data_disks)

@@ -106,6 +106,16 @@ FEATURES: Final = (
         """),
         remedy="take a snapshot, delete the instance, and create it from the snapshot without search=",
     ),
+    _Feature(
+        since="r0023",
+        name="an unfinished restore of single disks",
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ('pending', 'running') AND JSON_EXTRACT(o.params, '$.only_disks') IS NOT NULL
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="wait for its operation, or cancel it",
+    ),
 )
 
 

@@ -20,6 +20,7 @@ MAY_HAVE_REPLACED: Final = f"""(
 GET = Sql(f"""
     SELECT i.descent, i.descent_at, o.state, o.params, o.created_at, o.finished_at FROM instances i
     LEFT JOIN operations o ON o.instance_uuid = i.uuid AND o.created_at > i.descent_at AND {MAY_HAVE_REPLACED}
+        [AND o.uuid <> :but]
     WHERE i.uuid = :uuid ORDER BY o.created_at DESC LIMIT 1
 """)
 FORGET = Sql("UPDATE instances SET descent = NULL, descent_at = {now} WHERE state <> 'deleted'")
@@ -41,12 +42,12 @@ class Replacement:
     snapshot_uuid: str | None  # None: the disk comes from the image
 
 
-def get(source: Source, instance_uuid: str) -> tuple[StoredDescent, Replacement | None]:
-    """Also return the latest replacement that it lacks, because that one is in doubt.
+def get(source: Source, instance_uuid: str, but: str | None = None) -> tuple[StoredDescent, Replacement | None]:
+    """Also return the latest replacement that it lacks, because that one is in doubt. The operation `but` is ignored.
 
     compat(0.2.0): it stores no descent, so a replacement that it has completed is lacking too.
     """
-    row = GET.first(source, uuid=instance_uuid)
+    row = GET.first(source, uuid=instance_uuid, but=but)
     if row is None:
         return StoredDescent((), 0), None
     stored = StoredDescent(from_column(row["descent"]), row["descent_at"])

@@ -22,11 +22,12 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.records import descents, events, namespaces, snapshot_schedules
 from fleet.model.descent import Span
-from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.disks import disks_from_json
 from fleet.model.errors import Conflict
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
+ROTATION = "rotation"  # as the reason for a delete
 
 _IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
 _IS_BEING_TAKEN = f"""(
@@ -71,6 +72,10 @@ ROTATING = Sql(f"""
     {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND s.rotating = 1
     {_NEWEST_FIRST} LIMIT {ROWS_MAX} OFFSET :kept
 """)
+SCHEDULED_WITH_DATA = Sql(f"""
+    {_SELECT} AND instance_uuid = :instance AND state = 'ready' AND scheduled = 1 AND data_disks IS NOT NULL
+    {_NEWEST_FIRST} LIMIT {KEEP_MAX + ROWS_MAX}
+""")
 USED_BYTES = Sql(f"""
     SELECT COALESCE(SUM(size_bytes + variables_size_bytes), 0) FROM disk_snapshots s
     WHERE namespace = :namespace AND uuid <> :but AND {_EXISTS}
@@ -79,7 +84,7 @@ NAMESPACE_BYTES = Sql("""
     SELECT namespace, SUM(size_bytes + variables_size_bytes) AS size_bytes FROM disk_snapshots
     WHERE state = 'ready' GROUP BY namespace
 """)
-LOCK = Sql("SELECT state FROM disk_snapshots WHERE uuid = :uuid {for_update}")
+LOCK = Sql("SELECT state, rotating FROM disk_snapshots WHERE uuid = :uuid {for_update}")
 HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
 READERS = Sql("""
@@ -115,6 +120,7 @@ OPEN_IMPORTS = Sql(f"""
 RENEW_IMPORT = Sql(f"UPDATE disk_snapshots SET taken_at = {{now}} {_UNFINISHED} AND {_IS_RECEIVING}")
 ABANDON = Sql(f"UPDATE disk_snapshots SET state = 'deleted' {_UNFINISHED}")
 LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 [AND instance_uuid = :instance]")
+KEEP = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE uuid = :uuid AND rotating = 1 AND state = 'ready'")
 DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
 DELETED = Sql(f"SELECT uuid FROM disk_snapshots WHERE state = 'deleted' LIMIT {ROWS_MAX}")
 FAILED = Sql(f"SELECT uuid FROM disk_snapshots s WHERE state = 'creating' AND NOT {_IS_BEING_TAKEN} LIMIT {ROWS_MAX}")
@@ -212,6 +218,22 @@ def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> l
     return [] if keep is None else _load(ROTATING, source, instance=instance_uuid, kept=keep - coming)
 
 
+def scheduled_with_data_disks(db: Database, instance_uuid: str) -> list[DiskSnapshot]:
+    """Newest first, whether they still rotate or not."""
+    return _load(SCHEDULED_WITH_DATA, db, instance=instance_uuid)
+
+
+def keep_for(db: Database, snapshot: DiskSnapshot, disk_names: Sequence[str]) -> None:
+    """Take a snapshot out of the rotation, as the last copy of these disks."""
+
+    def work(conn: Connection) -> None:
+        if KEEP.run(conn, uuid=snapshot.uuid).rowcount:
+            payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "disks": disk_names}
+            events.record(conn, "instance", snapshot.instance_uuid, "snapshot left the rotation", payload)
+
+    db.unit(work)
+
+
 def begin_copy(db: Database, snapshot: DiskSnapshot) -> None:
     """Note the moment of the copy and the size and descent at it. Release what an earlier attempt has reserved."""
     db.unit(lambda conn: BEGIN.run(conn, _row(snapshot)))
@@ -289,8 +311,11 @@ def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -
     """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it."""
 
     def work(conn: Connection) -> None:
-        if LOCK.scalar(conn, uuid=snapshot.uuid) != DiskSnapshotState.READY:
+        row = LOCK.first(conn, uuid=snapshot.uuid)
+        if row is None or row["state"] != DiskSnapshotState.READY:
             return
+        if reason == ROTATION and not row["rotating"]:
+            raise Conflict(f"snapshot {snapshot.name} has just left the rotation")
         reader = READERS.scalar(conn, uuid=snapshot.uuid, namespace=snapshot.namespace)
         if reader is not None:
             problem = f"instance {reader} is getting its disk from snapshot {snapshot.name}; wait until that has ended"
@@ -338,12 +363,13 @@ def _from_row(row: Record) -> DiskSnapshot:
         size_bytes=row["size_bytes"] - sum(content.size_bytes for content in contents.values()),
         data_disks=disks_from_json(stored.get("disks")),
         data_contents=contents,
+        disk_ids=stored.get("ids"),
     )
 
 
 def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     row = asdict(snapshot)
-    stored = {"disks": row["data_disks"], "contents": row.pop("data_contents")}
+    stored = {"disks": row["data_disks"], "contents": row.pop("data_contents"), "ids": row.pop("disk_ids")}
     return row | {
         "descent": descents.to_column(snapshot.descent),
         "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),

@@ -1,7 +1,7 @@
 """Stored instances. They are inserted and changed only as part of a plan."""
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Unpack
 
@@ -15,8 +15,10 @@ from fleet.ledger.records import addresses, descents, instance_search, snapshot_
 from fleet.ledger.records.descents import StoredDescent
 from fleet.ledger.records.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instance_states import IS_PAUSED, IS_SLEEPING, STATE
+from fleet.model import disk_identity
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
@@ -39,7 +41,7 @@ _COLUMNS = f"""
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
-_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks")
+_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
 GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
 LIST = WideSelect(
@@ -64,10 +66,10 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
-                           shakenfist_request, descent, created_at, updated_at)
+                           shakenfist_request, descent, disk_ids, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
-            :descent, {now}, {now})
+            :descent, :disk_ids, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -94,6 +96,7 @@ CHANGE = Sql(f"""
         node_id = :node_id,]
         [request = {{merge_patch}}(request, :disks_patch), revision = {NEXT_REVISION},]
         [unconfirmed_disks = :unconfirmed_disks,]
+        [disk_ids = :disk_ids, revision = {NEXT_REVISION},]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
         [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
@@ -138,6 +141,7 @@ class InstanceView:
     protected: bool = False
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
     unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
+    disk_ids: DiskIds = field(default_factory=dict)
 
     @property
     def user_data_sha256(self) -> str | None:
@@ -224,6 +228,10 @@ class InstanceView:
         """Its pin, if a forced update has named another node than its own. fleet then moves it only to that node."""
         return None if self.node in {None, self.pin} else self.pin
 
+    def ids_with_new(self, disk_names: Iterable[str]) -> DiskIds:
+        """Return its `disk_ids` after these disks were made anew."""
+        return disk_identity.renewed(self.disk_ids, disk_names, self.uuid, self.updated_at_us)
+
     def without_pin(self) -> "InstanceView":
         """Return the instance as a move that may override its pin sees it."""
         placement = {name: value for name, value in (self.request.get("placement") or {}).items() if name != "node"}
@@ -248,6 +256,7 @@ class NewInstance:
     guest: Mapping[str, Any] | None = None  # what is known of a domain that exists already
     shakenfist_request: Mapping[str, Any] | None = None  # see `shakenfist_requests.py`
     descent: Descent = ()  # of its disk; empty: unknown
+    disk_ids: DiskIds | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -276,6 +285,7 @@ class InstanceChange:
     descent: StoredDescent | None = None
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
     unconfirmed_disks: Collection[str] | None = None
+    disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
@@ -348,6 +358,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values["guest"] = to_json(new.guest) if new.guest else None
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
     values["descent"] = descents.to_column(new.descent)
+    values["disk_ids"] = to_json(new.disk_ids) if new.disk_ids else None
     body = request.model_dump(mode="json", exclude_defaults=True)
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)
@@ -386,6 +397,8 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
         disk["disks_patch"] = to_json({"data_disks": as_stored(wanted.data_disks) or None})
     if wanted.unconfirmed_disks is not None:
         disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
+    if wanted.disk_ids is not None:
+        disk["disk_ids"] = to_json(wanted.disk_ids)
     error = wanted.error and wanted.error[:ERROR_CHARACTERS_MAX]
     CHANGE.into(target, vars(wanted), **size, **disk, guest=guest, error=error)
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import disk_snapshots, images, snapshot_hosts
+from fleet.ledger.records import disk_snapshots, images, instances, snapshot_hosts
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_requested
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict, NoSuch, NotFound
@@ -125,10 +125,29 @@ def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
 
 def rotate(ctx: Context, instance_uuid: str) -> None:
     """Delete the scheduled snapshots beyond the instance's `snapshot_keep`. One that is being read goes next time."""
+    keep_last_copies(ctx.database, instance_uuid)
     for snapshot in disk_snapshots.beyond_rotation(ctx.database, instance_uuid):
         with suppress(Conflict):
-            disk_snapshots.delete(ctx.database, snapshot, reason="rotation")
+            disk_snapshots.delete(ctx.database, snapshot, reason=disk_snapshots.ROTATION)
             remove_files(ctx, snapshot.uuid)
+
+
+def keep_last_copies(db: Database, instance_uuid: str) -> None:
+    """Take the last scheduled snapshot of each data disk that the instance no longer has out of the rotation.
+
+    Every rotation begins with this, so it does not matter in which way or under which release a disk went.
+    """
+    snapshots = disk_snapshots.scheduled_with_data_disks(db, instance_uuid)
+    instance = instances.get(db, instance_uuid) if snapshots else None
+    if instance is None:
+        return
+    covered = {(disk.name, instance.disk_ids.get(disk.name)) for disk in instance.disks}
+    for snapshot in snapshots:
+        ids = snapshot.disk_ids or {}
+        only_here = {(disk.name, ids.get(disk.name)) for disk in snapshot.disks} - covered
+        if only_here and snapshot.rotating:
+            disk_snapshots.keep_for(db, snapshot, sorted(name for name, _ in only_here))
+        covered |= only_here
 
 
 def remove_files(ctx: Context, uuid: str) -> None:

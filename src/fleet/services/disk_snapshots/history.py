@@ -7,9 +7,13 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import descents, disk_snapshots
 from fleet.ledger.records.descents import StoredDescent
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import descent
+from fleet.model import descent, disk_identity
 from fleet.model.descent import Descent
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import ROOT
+from fleet.model.operation import ONLY_DISKS, StoredOperation
+from fleet.model.request import InstanceRequest
 
 
 class Ancestor(NamedTuple):
@@ -19,16 +23,27 @@ class Ancestor(NamedTuple):
 
 def newest_ancestor(db: Database, instance: InstanceView) -> Ancestor | None:
     """Return the newest snapshot that was taken of the present disk, or that it descends from."""
-    for span in descent_of(db, instance).descent:
+    return _newest_within(db, descent_of(db, instance).descent)
+
+
+def predecessor(db: Database, snapshot: DiskSnapshot) -> DiskSnapshot | None:
+    """Return the next older snapshot in the history of this snapshot's disk."""
+    earlier = descent.before(inherited_from(db, snapshot.uuid), snapshot.taken_at_us or snapshot.created_at_us)
+    ancestor = _newest_within(db, earlier)
+    return ancestor.snapshot if ancestor else None
+
+
+def _newest_within(db: Database, spans: Descent) -> Ancestor | None:
+    for span in spans:
         snapshot = disk_snapshots.latest_within(db, span)
         if snapshot is not None:
             return Ancestor(snapshot, span.is_certain)
     return None
 
 
-def descent_of(db: Database, instance: InstanceView) -> StoredDescent:
-    """Return the descent of the present disk, as it may be stored. It is never empty."""
-    stored, replacement = descents.get(db, instance.uuid)
+def descent_of(db: Database, instance: InstanceView, but: str | None = None) -> StoredDescent:
+    """Return the descent of the present disk, as it may be stored, without the operation `but`. It is never empty."""
+    stored, replacement = descents.get(db, instance.uuid, but)
     known = stored.descent or descent.unknown(instance.uuid, inherited_from(db, instance.request.get("snapshot")))
     if replacement is None:
         return StoredDescent(known, stored.as_of_us)
@@ -57,6 +72,26 @@ def after_replacement(db: Database, instance_uuid: str, snapshot_uuid: str | Non
     """Return the descent of the disk that the instance has just got: from that snapshot, or else from its image."""
     moment_us = now_us(db)
     return StoredDescent(descent.new_disk(instance_uuid, moment_us, inherited_from(db, snapshot_uuid)), moment_us)
+
+
+def after_restore(db: Database, instance: InstanceView, restore: StoredOperation) -> StoredDescent:
+    snapshot_uuid = restore.params["snapshot"]
+    if ONLY_DISKS not in restore.params:
+        return after_replacement(db, instance.uuid, snapshot_uuid)
+    moment_us = now_us(db)
+    kept = descent.until(descent_of(db, instance, but=restore.uuid).descent, moment_us)
+    restored = inherited_from(db, snapshot_uuid)
+    inherited = descent.mixed(restored, kept) if ROOT in restore.params[ONLY_DISKS] else descent.mixed(kept, restored)
+    return StoredDescent(descent.new_disk(instance.uuid, moment_us, inherited), moment_us)
+
+
+def ids_after_create(db: Database, instance_uuid: str, request: InstanceRequest) -> DiskIds:
+    """An empty disk beside those of a snapshot is new, although an older snapshot may hold a disk of its name."""
+    snapshot = disk_snapshots.get(db, request.snapshot) if request.snapshot and request.data_disks else None
+    if snapshot is None:
+        return {}
+    new = disk_identity.renewed({}, (disk.name for disk in request.data_disks), instance_uuid, 0)
+    return disk_identity.copied(new, snapshot.disk_contents, snapshot.disk_ids or {})
 
 
 def after_fork(db: Database, fork_uuid: str, source: InstanceView) -> StoredDescent:

@@ -58,7 +58,9 @@ def begin(ctx: Context, wanted: NewImport, disks: Sequence[Disk], contents: Mapp
     store = proven_store(ctx)
     root, *data_disks = disks
     snapshot = _new_snapshot(ctx, wanted).with_contents(contents)
-    snapshot = replace(snapshot, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+    snapshot = replace(
+        snapshot, disk_gb=root.size_gb, data_disks=tuple(data_disks), disk_ids={} if data_disks else None
+    )
     for earlier in disk_snapshots.listing(db, wanted.namespace, 1, name=wanted.name, state=DiskSnapshotState.CREATING):
         if _is_repeat(snapshot, earlier):
             return earlier

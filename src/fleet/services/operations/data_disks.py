@@ -7,7 +7,7 @@ disk is also *unconfirmed*.
 |-----------------|--------------------------------|---------------------------------|--------------------------------|
 | request         | listed, charged, unconfirmed   |                                 | undone                         |
 | on the node     |                                | the guest releases the disk     | undone; attached again         |
-| `disk.changing` |                                | unconfirmed                     | it goes on                     |
+| `disk.changing` |                                | unconfirmed, with a new id      | it goes on                     |
 | on the node     | file, definition, guest        | definition, file                | it goes on                     |
 | `disk.done`     | confirmed                      | no longer listed or charged     |                                |
 
@@ -33,6 +33,7 @@ from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.errors import FencedOff, Forbidden
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations import disk_waits, undo
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
@@ -103,8 +104,11 @@ def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | No
             return _give_up(operation, obstacle)
         if not operations.heartbeat(operation.db, leased, seconds, step=CHANGING_STEP):
             raise FencedOff
+        # If a remove ends without a report, a repair or an evacuation may make the disk anew.
+        ids = instance.ids_with_new([name]) if leased.kind is OperationKind.REMOVE_DISK else None
+        unconfirmed = {*instance.unconfirmed_disks, name}
         # A protection or a fence since the read makes this plan outdated. A later protection finds the step.
-        plan = disk_charges.plan_for(operation.db, instance, instance.data_disks, {*instance.unconfirmed_disks, name})
+        plan = disk_charges.plan_for(operation.db, instance, instance.data_disks, unconfirmed, ids)
         if is_recorded or submit(operation.ctx, plan):
             return None
     return operation.wait("the instance keeps changing")
@@ -117,6 +121,8 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, needs_restart: bo
     kind = operation.leased.kind
     change = DiskChange.of(operation.leased.params)
     event = operation.event("disk added for the next start" if needs_restart else _DONE[kind], **change.as_payload())
+    if kind is OperationKind.REMOVE_DISK:
+        catalogue.keep_last_copies(operation.db, operation.instance_uuid)
 
     def settle(instance: InstanceView) -> WorkResult:
         disks = change.removed_from(instance.data_disks) if kind is OperationKind.REMOVE_DISK else instance.data_disks

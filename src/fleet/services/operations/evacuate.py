@@ -5,13 +5,14 @@ from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan, SettleMove
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import disk_snapshots, migration, operations
 from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, OperationUpdate
-from fleet.model import disk_fates
+from fleet.model import disk_fates, disk_identity
 from fleet.model.disk_fates import Fate, Fates
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -167,6 +168,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     if fates and data_disks != instance.data_disks:
         # The size is written again, because `SettleMove` takes any growth in the default pool for the root disk's.
         changes.append(InstanceChange(uuid=instance.uuid, size=Amounts(*instance.size), data_disks=data_disks))
+    ids = _ids_afterwards(operation, instance, fates)
+    if ids != instance.disk_ids:
+        changes.append(InstanceChange(uuid=instance.uuid, disk_ids=ids))
     put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
     changes += [
         Ending(put_back.uuid, "the evacuation has finished", overtakes=True, optional=True) for put_back in put_backs
@@ -185,6 +189,13 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         events=tuple(events),
     )
     return operation.settle(plan)
+
+
+def _ids_afterwards(operation: HeldOperation, instance: InstanceView, fates: Fates) -> DiskIds:
+    ids = instance.ids_with_new(disk_fates.names(fates, Fate.BLANK))
+    installed = disk_fates.names(fates, *disk_fates.FROM_SNAPSHOT)
+    snapshot = disk_snapshots.get(operation.db, operation.leased.params["snapshot"]) if installed else None
+    return disk_identity.copied(ids, installed, snapshot.disk_ids) if snapshot else ids
 
 
 @operation_call("evacuate.abort", OperationKind.EVACUATE)

@@ -14,6 +14,7 @@ from fleet.ledger.records import forks, images, instances, maintenance_guests, o
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model import disk_identity
 from fleet.model.admission import Admitted
 from fleet.model.data_disks import as_requested, as_stored
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
@@ -274,6 +275,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         guest=facts_of(guest),
         descent=history.after_fork(operation.db, leased.instance_uuid, source) if source else None,
     )
+    copy = operation.instance()
+    if source and copy and source.disk_ids != copy.disk_ids:
+        running = replace(running, disk_ids=disk_identity.of_listed(source.disk_ids, copy.data_disks))
     event = operation.event("instance forked", forked_from=leased.params["source"], attempts=leased.attempts)
     return operation.settle(Plan(charge=SettleCharge(leased.instance_uuid), changes=(running,), events=(event,)))
 

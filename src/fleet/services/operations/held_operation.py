@@ -31,6 +31,7 @@ from fleet.model.image import Firmware, Image, without_queries
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
+    ONLY_DISKS,
     SCHEDULED,
     Interruption,
     LeasedOperation,
@@ -239,6 +240,7 @@ class HeldOperation:
             revision=record.revision,
             protected=record.protected,
             user_data_sha256=record.user_data_sha256,
+            disk_ids=record.disk_ids,
             boot=boot,
             own_disk=has_own_disk(disk_of or instance),
             own_firmware=firmware,
@@ -262,8 +264,9 @@ class HeldOperation:
         if snapshot is None:
             return Definition(None, "its snapshot was deleted")
         definition = self.definition(instance, own_disk=True, own_firmware=snapshot.firmware, **overrides)
+        only_disks = self.leased.params.get(ONLY_DISKS)
         # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.
-        if definition.spec is not None and not snapshot.fits(definition.spec.data_disks):
+        if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
             return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
         return replace(definition, snapshot=snapshot)
 
@@ -329,6 +332,7 @@ def record_of(instance: InstanceView) -> DomainRecord:
         revision=instance.revision,
         protected=instance.protected,
         user_data_sha256=instance.user_data_sha256 or "",
+        disk_ids=instance.disk_ids,
     )
 
 

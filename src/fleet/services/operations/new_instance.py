@@ -150,6 +150,7 @@ def prepare(
         image_id=None if image is None or request.external else image.id,
         shakenfist_request=shakenfist_request,
         descent=new_disk(uuid, inherited=history.inherited_from(ctx.database, request.snapshot)),
+        disk_ids=history.ids_after_create(ctx.database, uuid, request),
     )
     operation_id = "" if request.external else ctx.new_uuid()
     placement = placement_request(namespace, request, image, **further)

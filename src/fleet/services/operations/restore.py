@@ -8,7 +8,7 @@ The request charges the data disks that come back or grow, and marks them as unc
 failure that has changed nothing takes them back. After any other end they stay marked, until the worker repairs them.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -20,12 +20,14 @@ from fleet.ledger.records.disk_snapshots import LeavingRotation, Reading
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model import disk_identity
 from fleet.model.disk_snapshot import DiskSnapshot
+from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import DISKS_BEFORE, REPLACING_STEP, RESTORE_IN_DOUBT, OperationView, WorkResult
+from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, RESTORE_IN_DOUBT, OperationView, WorkResult
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -45,6 +47,7 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
+from fleet.services.operations.restore_choice import RestoreChoice, in_words
 from fleet.services.operations.snapshot import deadline_seconds, require_own_disk
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, AcceptedRequest, own_instance, submit
 from fleet.services.scheduling.disk_admission import admit_disks
@@ -56,9 +59,16 @@ _AFTER_COMMIT: Final = "api_after_restore_commit_before_wake"
 
 
 def restore_instance(
-    ctx: Context, uuid: str, namespace: str | None, reference: str, *, names_nodes: bool = False, by: str = ""
+    ctx: Context,
+    uuid: str,
+    namespace: str | None,
+    reference: str,
+    *,
+    disks: Collection[str] | None = None,
+    names_nodes: bool = False,
+    by: str = "",
 ) -> AcceptedRequest | Refusal:
-    """`names_nodes`: a refusal may name the nodes that have room."""
+    """`disks` None restores all that the snapshot holds. `names_nodes`: a refusal may name the nodes that have room."""
     db = ctx.database
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(db, uuid)
@@ -66,28 +76,36 @@ def restore_instance(
         require_own_disk(db, instance)
         snapshot = catalogue.source_for(db, reference, instance.namespace)
         _require_replaceable(instance)
-        require_fit(db, snapshot, instance)
-        warnings = _warnings(snapshot, instance)
+        choice = RestoreChoice(snapshot, instance, disks)
+        choice.require_allowed()
+        if ROOT in choice.restored:
+            require_fit(db, snapshot, instance, disks)
+        if choice.subset:
+            require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
+        warnings = choice.warnings()
         for earlier in queue:
             is_same = earlier.kind is OperationKind.RESTORE and earlier.params["snapshot"] == snapshot.uuid
-            if is_same and earlier.cancel_requested_at is None:
+            if is_same and earlier.params.get(ONLY_DISKS) == choice.subset and earlier.cancel_requested_at is None:
                 return AcceptedRequest(uuid, instance.shown_state, earlier.uuid, warnings)
         require_place_in_queue(OperationKind.RESTORE, queue)
-        plan = _plan(ctx, snapshot, instance, queue, by)
+        plan = _plan(ctx, choice, queue, by)
         assert plan.operation is not None
         accepted = AcceptedRequest(uuid, instance.shown_state, plan.operation.uuid, warnings)
-        if snapshot.fits(instance.data_disks):
+        if not choice.needs_room:
             if submit(ctx, plan, _AFTER_COMMIT):
                 return accepted
             continue
         _require_growth_possible(db, instance, queue)
-        merged = snapshot.merged_with(instance.data_disks)
+        merged = snapshot.merged_with(instance.data_disks, disks)
         changed = [disk.name for disk in merged if disk not in instance.data_disks]
         unconfirmed = {*instance.unconfirmed_disks, *changed}
+        ids = disk_identity.copied(instance.disk_ids, choice.added, snapshot.disk_ids)
         # The admission raises the revision, after its own check that the instance is as it was read.
-        chosen = admit_disks(ctx, instance, merged, unconfirmed, replace(plan, changes=()), names_nodes=names_nodes)
+        chosen = admit_disks(
+            ctx, instance, merged, unconfirmed, replace(plan, changes=()), ids=ids, names_nodes=names_nodes
+        )
         if isinstance(chosen, Refusal):
-            need = f"snapshot {snapshot.name} needs room for {_named(changed)}"
+            need = f"snapshot {snapshot.name} needs room for {in_words(changed)}"
             return replace(chosen, detail=f"{need}: {chosen.detail}")
         if not isinstance(chosen, Outdated):
             ctx.fault(_AFTER_COMMIT)
@@ -96,12 +114,14 @@ def restore_instance(
     raise Conflict(CONTENDED)
 
 
-def _plan(
-    ctx: Context, snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str
-) -> Plan:
+def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], by: str) -> Plan:
+    snapshot = choice.snapshot
+    instance = choice.instance
     assert instance.node_id is not None
     params: dict[str, Any] = {"snapshot": snapshot.uuid}
-    if instance.unconfirmed_disks or not snapshot.fits(instance.data_disks):
+    if choice.subset:
+        params[ONLY_DISKS] = choice.subset
+    if instance.unconfirmed_disks or choice.needs_room:
         sizes_gb = {disk.name: disk.size_gb for disk in instance.data_disks}
         params[DISKS_BEFORE] = {"sizes_gb": sizes_gb, "unconfirmed": instance.unconfirmed_disks}
     operation = NewOperation(
@@ -112,13 +132,13 @@ def _plan(
         node_id=instance.node_id,
         known=[earlier.uuid for earlier in queue],
         params=params,
-        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in snapshot.disks)),
+        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in snapshot.chosen(choice.named))),
     )
     unchanged = InstanceChange(
         uuid=instance.uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision
     )
-    payload = {"operation": operation.uuid, **_about(snapshot, instance)}
-    level = "warning" if _warnings(snapshot, instance) else "info"
+    payload = {"operation": operation.uuid, **choice.as_payload()}
+    level = "warning" if choice.warnings() else "info"
     event = Event("instance", instance.uuid, "instance restore requested", payload, level, by)
     return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
 
@@ -129,44 +149,6 @@ def _require_growth_possible(db: Database, instance: InstanceView, queue: Sequen
         if earlier.kind is OperationKind.SNAPSHOT:  # it would find disks in the list that do not exist yet
             problem = "this restore adds or grows a disk, and the instance has an unfinished snapshot"
             raise Conflict(f"{problem}; wait for it", operation=earlier.uuid)
-
-
-def _warnings(snapshot: DiskSnapshot, instance: InstanceView) -> tuple[str, ...]:
-    warnings = []
-    left = [disk.name for disk in snapshot.lacks(instance.disks)]
-    # Names are unique in a namespace, not for an instance, so the snapshot of another one is easily mistaken.
-    if snapshot.instance_uuid != instance.uuid:
-        other = f"taken of another instance, {snapshot.instance_name} ({snapshot.instance_uuid})"
-        origin = "imported" if snapshot.is_imported else other
-        loss = "the data of the replaced disks" if left else "all its data"
-        warnings.append(f"snapshot {snapshot.name} was {origin}; {instance.name} loses {loss} and gets that one's")
-    if left:
-        warnings.append(f"the restore does not change {_named(left)}, which snapshot {snapshot.name} does not hold")
-    if added := _added(snapshot, instance):
-        warnings.append(f"the restore adds {_named(added)} from snapshot {snapshot.name}")
-    return tuple(warnings)
-
-
-def _added(snapshot: DiskSnapshot, instance: InstanceView) -> list[str]:
-    present = {disk.name for disk in instance.disks}
-    return [disk.name for disk in snapshot.disks if disk.name not in present]
-
-
-def _named(disk_names: Sequence[str]) -> str:
-    noun = "disk" if len(disk_names) == 1 else "disks"
-    return f"the {noun} {', '.join(disk_names)}"
-
-
-def _about(snapshot: DiskSnapshot, instance: InstanceView) -> dict[str, Any]:
-    """Return what the events of a restore say about its snapshot."""
-    about: dict[str, Any] = {"snapshot": snapshot.uuid, "name": snapshot.name}
-    if snapshot.instance_uuid != instance.uuid and not snapshot.is_imported:
-        about |= {"taken_of": snapshot.instance_uuid, "taken_of_name": snapshot.instance_name}
-    if left := snapshot.lacks(instance.disks):
-        about["disks_left"] = [disk.name for disk in left]
-    if added := _added(snapshot, instance):
-        about["disks_added"] = added
-    return about
 
 
 def _require_replaceable(instance: InstanceView) -> None:
@@ -182,7 +164,9 @@ def _require_replaceable(instance: InstanceView) -> None:
         raise Conflict(problem, state=str(instance.shown_state))
 
 
-def require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) -> None:
+def require_fit(
+    db: Database, snapshot: DiskSnapshot, instance: InstanceView, disks: Collection[str] | None = None
+) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
     remedy = f"create a new instance from it: `fleet instance create NAME --snapshot {snapshot.name}`"
     own = images.by_id(db, instance.image_id or "")
@@ -190,7 +174,7 @@ def require_fit(db: Database, snapshot: DiskSnapshot, instance: InstanceView) ->
     is_other_arch = own is not None and other is not None and own.arch != other.arch
     if is_other_arch or _kernel(own) != _kernel(other) or snapshot.firmware is not firmware_of(instance, own):
         raise Conflict(f"snapshot {snapshot.name} needs another architecture, firmware or kernel; {remedy}")
-    snapshot.merged_with(instance.data_disks)  # refuses too many
+    snapshot.merged_with(instance.data_disks, disks)  # refuses too many
     # The size comes last: a disk never shrinks again, so a resize is advised only if it helps.
     disk_gb = instance.sizes.current.disk_gb
     if snapshot.disk_gb > disk_gb:
@@ -208,6 +192,7 @@ def _kernel(image: Image | None) -> list[str]:
 @dataclass(frozen=True, slots=True)
 class RestoreJob:
     definition: Definition  # one with a problem makes the worker clean up and report it
+    is_partial: bool = False  # compat(0.3.0): its API overlooks `ONLY_DISKS`, and would record a whole restore
 
 
 @operation_call("restore.begin", OperationKind.RESTORE)
@@ -227,7 +212,8 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
     if instance.state is not InstanceState.STOPPED:
         return RestoreJob(Definition(None, f"its instance is in state {instance.state}"))
     size = instance.sizes.current._asdict()
-    return RestoreJob(operation.definition_from(instance, leased.params["snapshot"], **size))
+    definition = operation.definition_from(instance, leased.params["snapshot"], **size)
+    return RestoreJob(definition, is_partial=ONLY_DISKS in leased.params)
 
 
 @operation_call("restore.replacing", OperationKind.RESTORE)
@@ -244,14 +230,23 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     snapshot = disk_snapshots.get(operation.db, snapshot_uuid)
     if instance is None:
         raise FencedOff
-    facts = facts_with_disk(facts_of(guest) or instance.guest, own_disk=True)
+    only_disks = operation.leased.params.get(ONLY_DISKS)
+    facts = facts_of(guest)
+    if only_disks is None or ROOT in only_disks:
+        facts = facts_with_disk(facts or instance.guest, own_disk=True)
     # The state is written again, because that ends its sleep.
     change = operation.change(states={InstanceState.STOPPED}, to_state=InstanceState.STOPPED, guest=facts)
     # The disk is replaced, whatever state the instance has by now.
-    replaced = operation.change(descent=history.after_replacement(operation.db, instance.uuid, snapshot_uuid))
-    if snapshot is not None and instance.unconfirmed_disks:
-        replaced = replace(replaced, unconfirmed_disks=instance.unconfirmed_disks - snapshot.disk_contents.keys())
-    about = _about(snapshot, instance) if snapshot else {"snapshot": snapshot_uuid, "name": None}
+    replaced = operation.change(descent=history.after_restore(operation.db, instance, operation.leased))
+    about = {"snapshot": snapshot_uuid, "name": None}
+    if snapshot is not None:
+        choice = RestoreChoice(snapshot, instance, only_disks)
+        about = choice.as_payload()
+        if instance.unconfirmed_disks:
+            replaced = replace(replaced, unconfirmed_disks={*instance.unconfirmed_disks}.difference(choice.restored))
+        ids = disk_identity.copied(instance.disk_ids, choice.restored, snapshot.disk_ids)
+        if ids != instance.disk_ids:
+            replaced = replace(replaced, disk_ids=ids)
     event = operation.event("instance restored", "warning", **about)
     plan = Plan(changes=(change, replaced), disk_snapshot=LeavingRotation(instance.uuid), events=(event,))
     return operation.settle(plan)

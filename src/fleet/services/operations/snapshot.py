@@ -255,6 +255,8 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
         change = operation.change(as_of_us=instance.updated_at_us, descent=replace(stored, descent=descent))
         submit(operation.ctx, Plan(changes=(change,)))
     snapshot = replace(snapshot, descent=descent, data_disks=instance.data_disks, data_contents={}, **size._asdict())
+    if instance.data_disks:
+        snapshot = replace(snapshot, disk_ids=instance.disk_ids)
     disk_snapshots.begin_copy(operation.db, snapshot)
     return SnapshotJob(tuple(disk.name for disk in snapshot.disks)) if instance.data_disks else None
 

@@ -7,8 +7,10 @@ from typing import BinaryIO, Final
 
 from fleet.hypervisor.image_file import MIB
 from fleet.ledger.records import disk_snapshots, operations
+from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.errors import Conflict, FencedOff, Forbidden
 from fleet.model.lifecycle import OperationKind
+from fleet.model.operation import ONLY_DISKS
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Upload, store_errors
 from fleet.services.operations import evacuate
@@ -88,6 +90,10 @@ def open_download(scope: NodeScope, lease: Lease, part: str) -> Download:
     if part not in snapshot.contents:
         problem = f"snapshot {snapshot.name} has the parts {', '.join(snapshot.contents)}, but not {part}"
         raise Conflict(f"{problem}; upgrade the node's worker and all control hosts")
+    chosen = snapshot.chosen(watch.operation.leased.params.get(ONLY_DISKS))
+    # compat(0.3.0): its workers install every disk, but none before they have all.
+    if part not in {VARIABLES, *(snapshot.part_of(disk.name) for disk in chosen)}:
+        raise Conflict(f"this operation does not restore the part {part}; upgrade the node's worker")
     file = DiskSnapshotStore(scope.ctx.settings).open(snapshot, part)
     return Download(file, snapshot.contents[part].size_bytes, watch)
 

@@ -15,6 +15,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import images, instances, namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView, NewInstance
+from fleet.model import disk_identity
 from fleet.model.admission import Admitted
 from fleet.model.data_disks import as_stored
 from fleet.model.domain import Domain
@@ -134,6 +135,7 @@ def record_instance(
             protected=domain.protected,
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),
+            disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

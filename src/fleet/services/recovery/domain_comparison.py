@@ -230,7 +230,7 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
     found_disks.require_plausible(scope, instance, disks)
     payload = {"node": found.node.name, "data_disks": as_stored(disks), "reason": "; ".join(found.disk_problems)}
     events = _events(found.node, found.uuid, DATA_DISKS_CORRECTED, payload, by)
-    plan = disk_charges.plan_for(scope.db, instance, disks, unconfirmed)
+    plan = disk_charges.plan_for(scope.db, instance, disks, unconfirmed, found_disks.ids_of(instance, domain))
     (outcome,) = apply(scope.db, [replace(plan, events=events)])
     return isinstance(outcome, Admitted | Written)
 

@@ -12,8 +12,9 @@ from pydantic import TypeAdapter, ValidationError
 
 from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import storage_pools
+from fleet.model import disk_identity, storage_pools
 from fleet.model.data_disks import DataDisks, as_stored
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.domain import Domain
 from fleet.model.input_errors import invalid
@@ -49,6 +50,12 @@ def corrected(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Doma
         if found.name not in unconfirmed and (is_certain or found.pool != known.pool):
             disks[found.name] = replace(found, snapshot=known.snapshot)
     return tuple(disks.values())
+
+
+def ids_of(instance: InstanceView, domain: Domain) -> DiskIds:
+    """A disk that the ledger lacks keeps the identity that its domain records."""
+    further = {disk.name for disk in domain.data_disks} - {disk.name for disk in instance.data_disks}
+    return disk_identity.copied(instance.disk_ids, further, domain.disk_ids)
 
 
 def problems(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Domain) -> list[str]:

@@ -10,6 +10,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Stage
 from fleet.model.data_disks import as_stored
+from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
@@ -35,6 +36,7 @@ def admit_disks(
     unconfirmed: Collection[str],
     rest: Plan,
     *,
+    ids: DiskIds | None = None,
     names_nodes: bool = False,
 ) -> Chosen | Refusal | Outdated:
     """Give the instance these data disks, which are more or larger than its present ones, and write `rest` with them.
@@ -45,7 +47,7 @@ def admit_disks(
     if current.instance.updated_at_us != instance.updated_at_us:
         return Outdated("instance")
     request, added = growth_request(ctx, current, data_disks)
-    charging = disk_charges.plan_for(ctx.database, instance, data_disks, unconfirmed)
+    charging = disk_charges.plan_for(ctx.database, instance, data_disks, unconfirmed, ids)
 
     def make_plan(on: Candidate) -> Plan:
         return replace(

@@ -20,9 +20,10 @@ from fleet.model.data_disks import as_stored
 from fleet.model.disk_fates import Fate
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
+from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import KEEPS_ROOT, EvacuationMethod
+from fleet.model.operation import KEEPS_ROOT, ONLY_DISKS, EvacuationMethod
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
@@ -31,6 +32,7 @@ from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.base.features import has_feature
 from fleet.services.inventory import nodes
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
@@ -39,7 +41,7 @@ from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
 from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
-from fleet.services.tasks.evacuation_verdicts import CHOOSE, LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
+from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
 from fleet.services.tasks.group_moves import Group, Leaver
 
 PARALLEL: Final = 16
@@ -117,7 +119,7 @@ def step(ctx: Context, task: Task) -> None:
     elif failed := task.having(MoveState.FAILED, MoveState.CANCELLED):
         reason = f"these instances could not move: {steps.listed([move.name for move in failed])}"
         if any("snapshot" in move.details for move in task.having(MoveState.FAILED)):
-            reason += f"; if a snapshot cannot be used, evacuate again: {CHOOSE}"
+            reason += f"; if a snapshot cannot be used, {evacuation_snapshots.way_out(ctx.database, task)}"
         steps.finish(ctx, task, TaskState.FAILED, reason)
     else:
         lost = steps.listed([move.name for move in task.moves if move.details["action"] == LOST])
@@ -191,6 +193,8 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
     shared_pools = disk_fates.shared_pools(verdict.fates)
     able = receivers(source, peers.values(), way, shared_pools)
+    if ONLY_DISKS in details:
+        able = [name for name in able if has_feature(ctx.database, name, Feature.PARTIAL_RESTORE)]
     current = ChargedInstance(instance, held[0], node.name)
     arriving = _with_disks(current, disk_fates.data_disks_of(verdict.fates))
     needed = loss.needed_by_others(instance.uuid)
@@ -317,6 +321,8 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
         params["disks"] = disk_fates.to_json(fates)
         if params["method"] == EvacuationMethod.REBUILD and Fate.REBUILT not in fates.values():
             params[KEEPS_ROOT] = True
+    if ONLY_DISKS in move.details:
+        params[ONLY_DISKS] = move.details[ONLY_DISKS]
     reading = None
     if "snapshot" in move.details:
         params["snapshot"] = move.details["snapshot"]

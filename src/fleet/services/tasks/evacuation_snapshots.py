@@ -1,19 +1,24 @@
 """The snapshots that an operator chooses for the instances of an evacuation."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from fleet.ledger.records import instances
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import disk_snapshots, instances
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
+from fleet.model.names import qualified
 from fleet.model.operation import EvacuationMethod
-from fleet.model.task import Move, Task
+from fleet.model.task import Move, MoveState, Task
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations.restore import require_fit
+from fleet.services.tasks.evacuation_verdicts import CHOOSE
 
 CHOICES_MAX: Final = 1000
+ADVISED_MAX: Final = 5  # the reason of a task is short; the next evacuation names further snapshots
 
 
 def resolve(ctx: Context, task: Task, wanted: Mapping[str, str]) -> dict[str, str]:
@@ -44,6 +49,23 @@ def _instances_meant(ctx: Context, task: Task, reference: str) -> list[str]:
     named = [move for move in task.moves if move.name == reference]
     meant = matches(ctx, "instance", None, lambda owner: [move for move in named if owner in {None, move.namespace}])
     return [move.instance_uuid for move in meant]
+
+
+def way_out(db: Database, task: Task) -> str:
+    """Name the older snapshots for the failed moves. They lose more than was announced, so the operator decides."""
+    name_counts = Counter(move.name for move in task.moves)
+    options = []
+    for move in task.having(MoveState.FAILED):
+        tried = disk_snapshots.get(db, move.details.get("snapshot", ""))
+        older = history.predecessor(db, tried) if tried else None
+        if older is not None:
+            instance = qualified(move.namespace, move.name) if name_counts[move.name] == 1 else move.instance_uuid
+            options.append(f"--snapshot {instance}={older.name}")
+        if len(options) == ADVISED_MAX:
+            break
+    if not options:
+        return f"evacuate again: {CHOOSE}, although the disk's history has no older snapshot"
+    return f"take the next older one: `fleet node evacuate {task.node} {' '.join(options)} --fenced --wait`"
 
 
 def require_used(task: Task, foreseen: Sequence[Move]) -> None:

@@ -15,7 +15,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeAbilities
-from fleet.model.operation import EvacuationMethod, MigrationStep
+from fleet.model.operation import ONLY_DISKS, EvacuationMethod, MigrationStep
 from fleet.model.task import Task
 from fleet.model.timestamps import format_duration
 from fleet.placement.moves.receivers import surviving_pools
@@ -35,6 +35,7 @@ UNKNOWN_DESCENT: Final = (
     "The descent of its disk is unknown: this latest snapshot may be one that a restore had undone."
 )
 _MAY_BE_BLANK: Final = "may come back empty: the node had not confirmed a change, so a missing file is made anew."
+_NAMESAKE: Final = "the snapshot holds another disk of the same name, which takes its place."
 _LOST_BY_FATE: Final = {
     Fate.KEPT: "Nothing: it stays as it is.",
     Fate.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
@@ -53,6 +54,7 @@ class Verdict(NamedTuple):
     details: Mapping[str, Any] = {}  # further fields of its move
     fates: Fates = MappingProxyType({})  # empty if it has no disks to lose
     unconfirmed: Collection[str] = ()  # the names of kept disks whose files may be missing
+    replaced_namesakes: Collection[str] = ()  # lost disks whose names the snapshot has for other disks
 
     def as_details(self) -> dict[str, Any]:
         details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
@@ -64,6 +66,8 @@ class Verdict(NamedTuple):
         return details
 
     def _lost_on(self, disk_name: str, fate: Fate) -> str:
+        if disk_name in self.replaced_namesakes:
+            return f"All its data: {_NAMESAKE}"
         return f"It {_MAY_BE_BLANK}" if disk_name in self.unconfirmed else _LOST_BY_FATE[fate]
 
 
@@ -187,10 +191,9 @@ def _verdict_without_disk(
         ancestor = history.Ancestor(chosen, is_certain=True)
     if ancestor is not None and (restore or chosen_uuid):
         try:
-            fates = disk_fates.decide(instance.disks, reachable, ancestor.snapshot, rebuild=False)
+            return _restoring(ctx, instance, ancestor.snapshot, reachable, is_certain=ancestor.is_certain)
         except Conflict as error:
             return lost._replace(why=error.detail)
-        return _restoring(ctx, instance, ancestor.snapshot, fates, is_certain=ancestor.is_certain)
     advice = None
     if ancestor is not None:
         advice = f"--restore uses its snapshot {ancestor.snapshot.name}"
@@ -221,8 +224,11 @@ def _is_imported(ctx: Context, instance: InstanceView) -> bool:
 
 
 def _restoring(
-    ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, fates: Fates, *, is_certain: bool
+    ctx: Context, instance: InstanceView, snapshot: DiskSnapshot, reachable: Collection[str], *, is_certain: bool
 ) -> Verdict:
+    """Raises Conflict if the instance would have too many disks."""
+    namesakes = snapshot.namesakes(instance.uuid, instance.data_disks, instance.disk_ids)
+    fates = disk_fates.decide(instance.disks, reachable, snapshot, rebuild=False, namesakes=namesakes)
     taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
     age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
     age = f"which is {format_duration(age_seconds)} old"
@@ -234,10 +240,16 @@ def _restoring(
         data_lost += f" All data on its {_named(instance, blank)}, which the snapshot lacks."
         if Fate.RESTORED not in fates.values():
             data_lost += " Note that --rebuild alone would lose only that."
+    replaced = [name for name in disk_fates.names(fates, Fate.RESTORED) if name in namesakes]
+    for name in replaced:
+        data_lost += f" All data on its disk {name}: {_NAMESAKE}"
     if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
     details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
-    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details, fates=fates)
+    installed = disk_fates.names(fates, *disk_fates.FROM_SNAPSHOT)
+    if len(installed) < len(snapshot.disks):
+        details[ONLY_DISKS] = list(installed)
+    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details, fates=fates, replaced_namesakes=replaced)
 
 
 def _of_other_origin(snapshot: DiskSnapshot) -> str:

@@ -6,6 +6,7 @@ import { save, transfer } from "../lib/files.js";
 import { fileSize } from "../lib/format.js";
 import { go, route } from "../lib/route.js";
 import { sha256 } from "../lib/sha256.js";
+import { NAMES } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
@@ -41,9 +42,9 @@ function restoreObstacle(instance, snapshot) {
   return null;
 }
 
-function diskFates(instance, snapshot) {
+function diskFates(instance, snapshot, chosen) {
   const present = ["root", ...instance.data_disks.map((disk) => disk.name)];
-  const saved = snapshot.disks.map((disk) => disk.name);
+  const saved = chosen ?? snapshot.disks.map((disk) => disk.name);
   const fates = facts({
     Replaced: saved.filter((name) => present.includes(name)).join(", "),
     Added: saved.filter((name) => !present.includes(name)).join(", "),
@@ -66,8 +67,15 @@ function restore(snapshot) {
         required: snapshot.imported,
         hint: !snapshot.imported && "Leave it empty for the snapshot's own instance.",
       },
+      snapshot.disks.length > 1 && {
+        name: "disks",
+        label: "Only these disks",
+        type: NAMES,
+        placeholder: snapshot.disks.map((disk) => disk.name).join(", "),
+        hint: "Leave it empty for all. A disk that was added anew is overwritten only if you name it.",
+      },
     ],
-    async preview({ instance: reference = snapshot.instance_uuid }, form) {
+    async preview({ instance: reference = snapshot.instance_uuid, disks }, form) {
       if (snapshot.imported && reference === snapshot.instance_uuid) return el("p", "Name the instance to restore.");
       const instance = await get(`/instances/${encodeURIComponent(reference)}`);
       const obstacle = restoreObstacle(instance, snapshot);
@@ -76,13 +84,16 @@ function restore(snapshot) {
         throw new Problem(409, { detail: obstacle, stoppable: canStop && instance });
       }
       if ((form.field("instance").read() ?? snapshot.instance_uuid) === reference) target = instance;
+      const loser = disks ? `On ${disks.join(", ")}, ${instance.name}` : instance.name;
+      const isMixed = disks && [{ name: "root" }, ...instance.data_disks].some(({ name }) => !disks.includes(name));
       const loss =
         instance.uuid === snapshot.instance_uuid
-          ? [`${instance.name} loses all that it wrote since this snapshot was taken, `, when(snapshot.taken_at), "."]
-          : `${instance.name} loses all its data, and gets that of ${snapshot.instance_name || snapshot.name}.`;
+          ? [`${loser} loses all that it wrote since this snapshot was taken, `, when(snapshot.taken_at), "."]
+          : `${loser} loses all its data, and gets that of ${snapshot.instance_name || snapshot.name}.`;
       return [
         notice("bad", el("p", el("b", loss)), "Its saved memory is discarded too. You cannot undo this."),
-        diskFates(instance, snapshot),
+        diskFates(instance, snapshot, disks),
+        isMixed && notice("warn", "The disks then show different moments. Take a new snapshot afterwards."),
         el("p", "To keep the present data, take a snapshot first. The instance stays stopped."),
       ];
     },
@@ -90,7 +101,8 @@ function restore(snapshot) {
       const stop = () => openStop(stoppable).addEventListener("close", () => form.update());
       return stoppable && button(`Stop ${stoppable.name}`, stop, "remedy");
     },
-    run: async () => followOperation(await post(`/instances/${target.uuid}/restore`, { snapshot: snapshot.uuid })),
+    run: async ({ disks }) =>
+      followOperation(await post(`/instances/${target.uuid}/restore`, { snapshot: snapshot.uuid, disks })),
   };
 }
 

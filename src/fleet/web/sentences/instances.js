@@ -182,8 +182,12 @@ export const INSTANCES = {
   "scheduled snapshot postponed": ({ error }) => `The scheduled snapshot was put off${because(error)}`,
   "instance restore requested": ({ name, taken_of_name: other }) =>
     `A restore was requested from the snapshot${named(name)}${ofOther(other)}`,
-  "instance restored": ({ name, taken_of_name: other }) =>
-    `The disks were replaced with the snapshot${named(name)}${ofOther(other)}`,
+  "instance restored": ({ name, taken_of_name: other, only_disks: disks }) =>
+    disks
+      ? `Only ${disks.join(", ")} came back from the snapshot${named(name)}${ofOther(other)}`
+      : `The disks were replaced with the snapshot${named(name)}${ofOther(other)}`,
+  "snapshot left the rotation": ({ name, disks }) =>
+    `The schedule keeps the snapshot${named(name)} as its last copy of ${disks?.join(", ") ?? "a disk"}`,
   "snapshot imported": ({ name, size_bytes: bytes }) =>
     `The snapshot${named(name)} was imported${phrase(" (", fileSize, ")")(bytes)}`,
   "snapshot deleted": ({ name, reason }) =>
