@@ -13,12 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor import power
 from fleet.hypervisor.console_log import FILES
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.hypervisor.contract import DomainSpec, Fault, Grace, HypervisorError
 from fleet.hypervisor.image_cache import ImageCache
 from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
-from fleet.model.domain import DomainState, StopCause
+from fleet.model.domain import DomainRecord, DomainState, StopCause
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest, raw, serving
@@ -33,15 +32,13 @@ pytestmark = pytest.mark.slow
 TALKATIVE = bytes.fromhex("baf803 b9c800 b030 ee fec0 3c7b 75f9 b00a ee e2f2 30e4 cd16 ebe9")
 TALK = (bytes(range(ord("0"), ord("z") + 1)) + b"\n") * 200
 ENTER_KEY = 28
+# On a busy machine, booting takes longer than the default timeout.
+NO_CUT = Grace(BOOT_SECONDS_MAX, lambda cause: pytest.fail(f"the power was cut: {cause}"))
 
 
 @pytest.fixture
-def driver(
-    libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[LibvirtHypervisor]:
+def driver(libvirt_host: LibvirtHost, host_packages: Path, tmp_path: Path) -> Iterator[LibvirtHypervisor]:
     libvirt = load_binding(host_packages)
-    # On a busy machine, booting takes longer than a normal stop timeout.
-    monkeypatch.setattr(power, "STOP_SECONDS", BOOT_SECONDS_MAX)
     yield open_driver(libvirt_host.uri, tmp_path)
     remove_domains(libvirt.open(libvirt_host.uri))
 
@@ -86,11 +83,11 @@ def test_guest_goes_through_full_life_cycle(
     login = ["dbclient", "-y", "-y", "-i", key, "-p", port, "root@127.0.0.1", "hostname; echo kept > /data/file"]
     assert libvirt_host.run(login, timeout=BOOT_SECONDS_MAX).stdout.strip() == "web"
 
-    driver.reboot(UUID)
+    driver.reboot(UUID, grace=NO_CUT)
     wait_for_console(driver, ADDRESS, 2)
     assert driver.guest(UUID) == guest
 
-    driver.stop(UUID)
+    driver.stop(UUID, grace=NO_CUT)
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.GUEST)
     assert (driver.guest(UUID).machine, driver.guest(UUID).ports) == (guest.machine, {})
 
@@ -111,22 +108,30 @@ def test_guest_goes_through_full_life_cycle(
 def test_guest_stopped_during_boot_shuts_down_gracefully(driver: LibvirtHypervisor, tiny: DomainSpec) -> None:
     driver.create(tiny)
 
-    driver.stop(UUID)
+    driver.stop(UUID, grace=NO_CUT)
 
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.GUEST)
 
 
 @pytest.mark.system
-def test_guest_that_ignores_button_is_reset_or_forced_off(
-    driver: LibvirtHypervisor, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(power, "STOP_SECONDS", 1)
+def test_guest_that_ignores_button_is_reset_or_forced_off(driver: LibvirtHypervisor) -> None:
+    cuts = []
+    grace = Grace(1, lambda cause: cuts.append((cause, state(driver)[0])))
+    updates = [DomainRecord(name="renamed", request={}, revision=1, protected=False, user_data_sha256="")]
+
+    def update_meanwhile() -> bool:
+        """Its event must not be taken for the guest's restart."""
+        if updates:
+            driver.write_record(UUID, updates.pop())
+        return False
+
     driver.create(EMPTY)
 
-    driver.reboot(UUID)
-    assert state(driver) == (DomainState.RUNNING, None)
-    driver.stop(UUID)
+    driver.reboot(UUID, update_meanwhile, grace)
+    assert (state(driver), updates) == ((DomainState.RUNNING, None), [])
+    driver.stop(UUID, grace=grace)
 
+    assert cuts == [("timeout", DomainState.RUNNING)] * 2
     assert state(driver) == (DomainState.SHUT_OFF, StopCause.FORCED)
 
 

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
+    DEFAULT_GRACE,
     Abilities,
     ConsolePart,
     CopiedDisk,
@@ -39,6 +40,7 @@ from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReas
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment, HardwareOffer
 from fleet.model.idleness import Activity
+from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from tests.overlap import hardware
 from tests.overlap.disks import Disk, History, read_file, write_file
@@ -437,7 +439,7 @@ class Host(HostDisks):
         else:
             self.halt(uuid, StopCause.FORCED)
 
-    def stop(self, uuid, *, force=False, cancelled=never):
+    def stop(self, uuid, *, force=False, cancelled=never, grace=DEFAULT_GRACE):
         guest = self.guests.get(uuid)
         if guest is None:
             return
@@ -451,9 +453,11 @@ class Host(HostDisks):
         if not force and guest.is_active:
             self.poll("stopping")
             raise_if_cancelled(cancelled)
+            if guest.state is DomainState.CRASHED:
+                grace.before_cut(CutCause.CRASHED)
         self.halt(uuid, StopCause.FORCED if force else StopCause.GUEST)
 
-    def reboot(self, uuid, cancelled=never):
+    def reboot(self, uuid, cancelled=never, grace=DEFAULT_GRACE):
         if uuid in self.guests and self.guests[uuid].state is DomainState.CRASHED:
             self.start(uuid)
         if uuid not in self.guests or self.guests[uuid].state is not DomainState.RUNNING:

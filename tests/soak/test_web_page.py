@@ -121,7 +121,7 @@ def test_several_instances_are_stopped_rebooted_started_and_deleted(admin: As, p
     page.visit("instances")
 
     page.toggle("web-3")
-    act(page, "Stop", "60 seconds", "1 done.")
+    act(page, "Stop", "asked to shut down", "1 done.")
     page.toggle("Select all")
     act(page, "Reboot", "Reboot 10 instances", "1 refused, 9 done.")
     act(page, "Start", "web-3", "1 done.")  # The refused one has stayed selected.

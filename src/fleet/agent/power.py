@@ -1,16 +1,21 @@
 """Starting, stopping and rebooting a guest."""
 
 from contextlib import suppress
+from functools import partial
 
 from fleet.agent import hardware, resize, sleep
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.hypervisor.contract import Fault, Grace, HypervisorError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
 from fleet.model.progress import ProgressReport
+from fleet.model.shutdown import CutCause
 from fleet.services.operations import disk_waits, power
 from fleet.services.operations.hardware import Equipment
 from fleet.services.operations.power import PowerJob
+from fleet.telemetry import get_logger
+
+_log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
@@ -33,22 +38,24 @@ def run(attempt: OperationAttempt) -> WorkResult:
         attempt.require_storage()
     attempt.fault(f"worker_before_hypervisor_{leased.kind}")
     if leased.kind is not OperationKind.START and not leased.forced:
-        attempt.worker.free_slot()  # the guest has a minute to react
+        attempt.worker.free_slot()  # the guest may take up to an hour
         if job.paused:  # only a running guest can save its data
-            with suppress(HypervisorError):  # a stop then ends it after the minute, and a reboot is refused
+            with suppress(HypervisorError):  # a stop then ends it after its timeout, and a reboot is refused
                 attempt.driver.resume(uuid)
+    grace = Grace(leased.shutdown_seconds, partial(_announce_cut, attempt, job))
+    cancelled = partial(_is_cancelled, attempt)
     try:
         if leased.kind is OperationKind.START:
             hardware.start(attempt, job.equipment)
         elif leased.kind is OperationKind.STOP:
-            attempt.driver.stop(uuid, force=leased.forced, cancelled=attempt.cancelled)
+            attempt.driver.stop(uuid, force=leased.forced, cancelled=cancelled, grace=grace)
         elif leased.forced:
             _cycle_power(attempt, job.equipment)
         elif _awaits_start(attempt, job):  # only a new QEMU process reads the new definition
-            attempt.driver.stop(uuid, cancelled=attempt.cancelled)
+            attempt.driver.stop(uuid, cancelled=cancelled, grace=grace)
             hardware.start(attempt, job.equipment)
         else:
-            attempt.driver.reboot(uuid, attempt.cancelled)
+            attempt.driver.reboot(uuid, cancelled, grace)
     except HypervisorError as error:
         may_wait = leased.kind is OperationKind.START and error.fault is Fault.DISK_LOCKED
         if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
@@ -60,6 +67,18 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if job.sizes:
         resize.follow_domain(attempt.control, attempt.driver, uuid, leased.node_id, during=leased.uuid)
     return attempt.settle(power.done, attempt.guest())
+
+
+def _is_cancelled(attempt: OperationAttempt) -> bool:
+    """A guest may take longer to shut down than the worker's watchdog allows an operation without progress."""
+    attempt.worker.progressed(attempt.leased.uuid)
+    return attempt.cancelled()
+
+
+def _announce_cut(attempt: OperationAttempt, job: PowerJob, cause: CutCause) -> None:
+    if job.records_cuts:
+        attempt.call(power.cutting, cause, attempt.lease_seconds)
+    _log.warning("guest.power_cut", instance_id=attempt.instance_uuid, cause=str(cause))
 
 
 def _awaits_start(attempt: OperationAttempt, job: PowerJob) -> bool:

@@ -3,7 +3,7 @@
 from typing import Annotated, Any
 from uuid import UUID
 
-from pydantic import AfterValidator, Field
+from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
 from fleet.api.hardware_schemas import InstanceHardware, instance_hardware
 from fleet.api.paging import Paging
@@ -19,7 +19,7 @@ from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
-from fleet.model.request import Name
+from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.update import affinity_of
 
 
@@ -108,6 +108,7 @@ class InstanceAnswer(ResponseModel):
     machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     restart: RestartPolicy
+    shutdown_seconds: int = Field(description="A stop or reboot cuts the power after this time")
     wait_for_capacity_seconds: int = source("request.wait_for_capacity_seconds", 0)
     external: bool = Field(description="The caller creates the machine; fleet only reserves its capacity")
     origin: Origin = Field(description="`rebuilt` means from its domain after a database loss")
@@ -180,6 +181,14 @@ class InstanceSearch(Paging):
 
 class StopBody(StrictModel):
     force: bool = Field(False, description="Cut the power without asking the guest")
+    shutdown_seconds: ShutdownSeconds | None = Field(None, description="Overrides the instance's timeout for this stop")
+
+    @field_validator("shutdown_seconds")
+    @classmethod
+    def _check_graceful(cls, seconds: int | None, info: ValidationInfo) -> int | None:
+        if seconds is not None and info.data.get("force"):
+            raise ValueError("cannot be combined with force, which does not wait for the guest")
+        return seconds
 
 
 class RebootBody(StrictModel):

@@ -37,6 +37,7 @@ FLAGS: Final = {
     "initrd_sha256": "--initrd",
     "snapshot_every_seconds": "--snapshot-every",
     "snapshot_keep": "--snapshot-keep",
+    "shutdown_seconds": "--shutdown-timeout",
     "sleep_after_idle_seconds": "--sleep-after",
     "wait_for_capacity_seconds": "--wait-for-capacity",
 }

@@ -23,7 +23,7 @@ KEY_FILE_BYTES_MAX: Final = 1024**2
 HARDWARE: Final = ("dedicated", "huge_pages", "huge_pages_mb")
 TOP_LEVEL: Final = (
     *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
-    "restart",
+    *("restart", "shutdown_seconds"),
     *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
     *("snapshot", "snapshot_every_seconds", "snapshot_keep", "custom_resources", "data_disks"),
     *HARDWARE,

@@ -30,6 +30,7 @@ class UpdateOptions:
     protect: Annotated[bool, Option("--protect", help="Refuse to delete, rebuild or restore it")] = False
     unprotect: Annotated[bool, Option("--unprotect", help="End its protection")] = False
     restart: Annotated[RestartPolicy | None, Option(help="Whether it starts again after a crash or a panic")] = None
+    shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; at most 1h")] = None
     snapshot_every: Annotated[int | None, duration_option("Take a snapshot this often; 0 ends the schedule")] = None
     snapshot_keep: Annotated[int | None, Option(min=1, help="Keep this many scheduled snapshots")] = None
 
@@ -62,6 +63,7 @@ class UpdateOptions:
         if self.restart is not None:
             body["restart"] = self.restart
         body |= without_none(snapshot_every_seconds=self.snapshot_every, snapshot_keep=self.snapshot_keep)
+        body |= without_none(shutdown_seconds=self.shutdown_timeout)
         if not body:
             raise Misused("missing: something to change", "for example --tag role=web, --unpin or --protect")
         return body

@@ -8,7 +8,7 @@ from typer import Option
 
 from fleet.cli.durations import duration_option, wait_time
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note
+from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 
@@ -23,7 +23,10 @@ DISK_WAIT_SECONDS: Final = 6 * 3600
 class WaitOptions:
     wait: Annotated[bool, Option("--wait", help="Wait until it is done, showing progress")] = False
     wait_seconds: Annotated[
-        int | None, duration_option("The time limit of --wait; default: 5min, or 6h for a snapshot", wait_time)
+        int | None,
+        duration_option(
+            "The time limit of --wait; default: 5min plus any shutdown timeout, or 6h for a snapshot", wait_time
+        ),
     ] = None
 
     def __post_init__(self) -> None:
@@ -44,8 +47,11 @@ def await_address(cli: CliContext, instance: Mapping[str, Any], waiting: WaitOpt
         return for_address(cli.api, instance["uuid"], waiting.wait_seconds or WAIT_SECONDS, lambda _: status.show(text))
 
 
-def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: WaitOptions) -> Any:
-    """Return the instance once the accepted operation is done. Raise `WaitError` if it fails or times out."""
+def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: WaitOptions) -> Any:
+    """Return the instance once the accepted operation is done. Raise `WaitError` if it fails or times out.
+
+    A power cut is printed as a warning, and added to `accepted`, which the command prints as its result.
+    """
     from fleet.client.waiting import for_operation
 
     uuid = accepted["operation_id"]
@@ -53,7 +59,9 @@ def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: W
     def show(operation: "Operation") -> None:
         subject = f"{operation.kind} of instance {name}"
         subject += f" on {operation.node}" if operation.node else ""
-        if operation.state != "pending":
+        if operation.state == "running" and operation.shutdown_seconds and not operation.progress:
+            status.show(f"{subject}: the guest has {operation.shutdown_seconds} s to shut down")
+        elif operation.state != "pending":
             status.show(f"{subject}: {operation.progress or 'in progress'}")
         elif operation.error:
             status.show(f"{subject}: waiting for a retry after: {operation.error}")
@@ -61,11 +69,17 @@ def wait_for(cli: CliContext, name: str, accepted: Mapping[str, Any], waiting: W
             hint = f"the node may be busy or down: fleet operation show {uuid}"
             status.show(f"{subject}: {operation.progress or 'waiting for its node'}", hint)
 
+    done = None
     try:
         with StatusLine(cli.output) as status:
             if uuid:
-                for_operation(cli.api, uuid, waiting.wait_seconds or WAIT_SECONDS, show, name=name)
+                seconds = waiting.wait_seconds or WAIT_SECONDS
+                done = for_operation(cli.api, uuid, seconds, show, name=name, allows_shutdown=not waiting.wait_seconds)
     except KeyboardInterrupt:
         note(f"no longer waiting; the operation continues: fleet operation show {uuid}")
         raise
+    if done is not None and done.power_cut:
+        accepted["power_cut"] = True
+        for warning in done.warnings:
+            warn(f"instance {name}: {warning}")
     return cli.api.get(f"/instances/{accepted['uuid']}")

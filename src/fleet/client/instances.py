@@ -50,6 +50,7 @@ class InstanceFields(TypedDict, total=False):
     strategy: str
     sleep_after_idle_seconds: int
     restart: str
+    shutdown_seconds: int
     wait_for_capacity_seconds: int
     make_room: bool
     unique_name: bool
@@ -69,6 +70,7 @@ class InstanceChanges(TypedDict, total=False):
     snapshot_every_seconds: int
     snapshot_keep: int
     restart: str
+    shutdown_seconds: int
     force: bool
     dry_run: bool
 
@@ -84,6 +86,7 @@ class Accepted:
         self.state: str = answer["state"]
         self.operation_id: str | None = answer.get("operation_id")
         self.warnings: list[str] = answer.get("warnings", [])
+        self.operation: Operation | None = None  # its result, after `wait`
         self._session = session
         self._name = name
         self._timeout = timeout
@@ -94,8 +97,10 @@ class Accepted:
     def wait(self, timeout: float | None = None, on_poll: OnPoll[Operation] = None) -> Instance:
         """Return the instance once the work is done, or raise `WaitFailed` or `WaitTimeout`.
 
-        The default is 5 minutes, or 6 hours for work that may copy a disk, plus `wait_for_capacity_seconds`.
+        The default is 5 minutes, or 6 hours for work that may copy a disk, plus `wait_for_capacity_seconds` and the
+        guest's time to shut down. Afterwards, `operation.power_cut` says whether that time ran out.
         """
+        is_default = timeout is None
         timeout = self._timeout if timeout is None else timeout
         operation_id = self.operation_id
         if operation_id is None and self.state == "pending":
@@ -104,7 +109,9 @@ class Accepted:
             operation_id = waiting.create_operation(self._session, self.uuid)
             timeout = max(0.0, deadline - time.monotonic())
         if operation_id is not None:
-            waiting.for_operation(self._session, operation_id, timeout, on_poll, name=self._name)
+            self.operation = waiting.for_operation(
+                self._session, operation_id, timeout, on_poll, name=self._name, allows_shutdown=is_default
+            )
         return Instance.of(self._session.get(instance_path(self.uuid)))
 
 
@@ -245,9 +252,12 @@ class Instances:
     def start(self, instance: InstanceReference) -> Accepted:
         return self._act(instance, "start")
 
-    def stop(self, instance: InstanceReference, *, force: bool = False) -> Accepted:
-        """Ask the guest to shut down, and cut its power after 60 s. `force` cuts it at once."""
-        return self._act(instance, "stop", {"force": True} if force else None)
+    def stop(
+        self, instance: InstanceReference, *, force: bool = False, shutdown_seconds: int | None = None
+    ) -> Accepted:
+        """Ask the guest to shut down, and cut its power after its timeout or `shutdown_seconds`; `force`: at once."""
+        body = without_none(force=force or None, shutdown_seconds=shutdown_seconds)
+        return self._act(instance, "stop", body or None)
 
     def reboot(self, instance: InstanceReference, *, hard: bool = False) -> Accepted:
         return self._act(instance, "reboot", {"hard": True} if hard else None)
@@ -326,9 +336,10 @@ class Operations:
     def get(self, uuid: str) -> Operation:
         return Operation.of(self._session.get(f"/operations/{segment(uuid)}"))
 
-    def wait(self, uuid: str, timeout: float = WAIT_SECONDS, on_poll: OnPoll[Operation] = None) -> Operation:
+    def wait(self, uuid: str, timeout: float | None = None, on_poll: OnPoll[Operation] = None) -> Operation:
         """Return the operation once it is done, or raise `WaitFailed` or `WaitTimeout`."""
-        return waiting.for_operation(self._session, uuid, timeout, on_poll)
+        seconds = WAIT_SECONDS if timeout is None else timeout
+        return waiting.for_operation(self._session, uuid, seconds, on_poll, allows_shutdown=timeout is None)
 
     def retry(self, uuid: str) -> Operation:
         return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/retry"))

@@ -4,7 +4,7 @@ from typing import TypedDict, Unpack
 
 from fleet.client.nodes import PLAN_SECONDS
 from fleet.client.records import Maintenance
-from fleet.client.routes import segment
+from fleet.client.routes import segment, without_none
 from fleet.client.session import Session
 
 
@@ -14,6 +14,7 @@ class MaintenanceOptions(TypedDict, total=False):
     nodes_at_once: int | str  # a number, or a percentage such as "10%"
     ignore_pins: bool
     stop_unmovable: bool
+    shutdown_seconds: int | None
     dry_run: bool
 
 
@@ -23,7 +24,8 @@ class Maintenances:
 
     def start(self, **options: Unpack[MaintenanceOptions]) -> Maintenance:
         """Begin to empty the hypervisors in waves."""
-        return Maintenance.of(self._session.request("POST", "/maintenance", options, timeout=PLAN_SECONDS))
+        body = without_none(**options)
+        return Maintenance.of(self._session.request("POST", "/maintenance", body, timeout=PLAN_SECONDS))
 
     def get(self) -> Maintenance:
         """Return the latest maintenance, even if it has ended."""

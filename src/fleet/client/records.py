@@ -94,6 +94,7 @@ class Instance(Record):
     machine: str
     sleep_after_idle_seconds: int
     restart: str
+    shutdown_seconds: int = 0
     wait_for_capacity_seconds: int
     external: bool
     origin: str
@@ -193,6 +194,9 @@ class Operation(Record):
     finished_at: datetime | None
     deadline_at: datetime | None
     cancel_requested_at: datetime | None
+    shutdown_seconds: int = 0
+    power_cut: bool = False
+    warnings: list[str] = field(default_factory=list, hash=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -337,6 +341,7 @@ class Maintenance(Record):
     nodes_at_once: int
     ignore_pins: bool
     stop_unmovable: bool
+    shutdown_seconds: int | None = None
     expected_moves: int | None
     nodes: list[MaintenanceNode]
 

@@ -15,6 +15,7 @@ OUTAGE_SECONDS_MAX: Final = 300
 OPERATION_POLL_SECONDS: Final = 0.25
 POLL_SECONDS: Final = 0.5
 ADDRESS_POLL_SECONDS: Final = 1.0
+RECENT_OPERATIONS: Final = 50  # of one instance; several times what its queue holds
 MOVES_PER_POLL: Final = 500  # each answer lists all moves, so a larger task is polled less often
 
 R = TypeVar("R")
@@ -42,21 +43,51 @@ def poll(session: Session, path: str, timeout: float, interval: float | None = N
 
 
 def for_operation(
-    session: Session, uuid: str, timeout: float, on_poll: OnPoll[Operation] = None, *, name: str | None = None
+    session: Session,
+    uuid: str,
+    timeout: float,
+    on_poll: OnPoll[Operation] = None,
+    *,
+    name: str | None = None,
+    allows_shutdown: bool = False,
 ) -> Operation:
-    """Return the operation once it is done. `name` is that of its instance, for messages."""
-    for document in poll(session, f"/operations/{segment(uuid)}", timeout, OPERATION_POLL_SECONDS):
+    """Return the operation once it is done. `name` is that of its instance, for messages.
+
+    With `allows_shutdown`, the timeout grows by the time that the guest may take to shut down first.
+    """
+
+    def documents() -> Iterator[Any]:
+        nonlocal timeout
+        path = f"/operations/{segment(uuid)}"
+        yield from poll(session, path, timeout, OPERATION_POLL_SECONDS)
+        further_seconds = _shutdown_seconds(session, operation) if allows_shutdown else 0
+        if further_seconds:
+            timeout += further_seconds
+            yield from poll(session, path, further_seconds)
+
+    for document in documents():
         operation = Operation.of(document)
         subject = f"{operation.kind} of instance {name or operation.instance_name or operation.instance_uuid}"
         if operation.state == "done":
             return operation
         if operation.state in {"failed", "cancelled"} or operation.finished_at:
             message = f"{subject} failed: {operation.error or operation.state}"
-            raise WaitFailed(message, uuid=operation.instance_uuid, last=operation)
+            raise WaitFailed(message, *operation.warnings, uuid=operation.instance_uuid, last=operation)
         if on_poll:
             on_poll(operation)
     message = f"{subject} is not done after {_limit(timeout)}; the operation continues"
     raise WaitTimeout(message, f"fleet operation show {uuid}", uuid=operation.instance_uuid, last=operation)
+
+
+def _shutdown_seconds(session: Session, operation: Operation) -> int:
+    """Add up the shutdown timeouts of an operation and of the operations that it has had to wait for."""
+    seconds = 0
+    for document in session.iterate("/operations", instance=operation.instance_uuid, limit=RECENT_OPERATIONS):
+        other = Operation.of(document)
+        was_open = other.finished_at is None or other.finished_at >= operation.created_at
+        if was_open and other.created_at <= operation.created_at:
+            seconds += other.shutdown_seconds
+    return seconds
 
 
 def for_node(session: Session, uuid: str, timeout: float, on_poll: OnPoll[Instance] = None) -> Instance:

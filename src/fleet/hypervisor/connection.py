@@ -44,7 +44,7 @@ CANCEL_POLL_SECONDS: Final = 0.5
 # Calls to a dead peer end only when the keep-alive closes the connection.
 KEEP_ALIVE_SECONDS: Final = 5
 KEEP_ALIVE_PROBES: Final = 3
-CHANGE_EVENTS: Final = ("LIFECYCLE", "METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE", "TUNABLE")
+CHANGE_EVENTS: Final = ("METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE", "TUNABLE")
 
 _loop_lock = threading.Lock()
 
@@ -160,6 +160,7 @@ class LibvirtConnection:
     def __init__(self, uri: str) -> None:
         self.libvirt, self.libvirt_qemu = import_libvirt()
         self.events: Counter[str] = Counter()  # by domain uuid
+        self.power_events: Counter[str] = Counter()  # the resets and changes of state among `events`
         self.rebooted: set[str] = set()  # the uuids of the domains that were reset; a user may take them out again
         self.watchers: list[Callable[[], None]] = []
         self._uri = uri
@@ -332,12 +333,17 @@ class LibvirtConnection:
             for name in CHANGE_EVENTS:
                 event = getattr(self.libvirt, f"VIR_DOMAIN_EVENT_ID_{name}")
                 opened.domainEventRegisterAny(None, event, lambda _, one, *__: self.changed(one.UUIDString()), None)
+            opened.domainEventRegisterAny(None, self.libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, self._on_power_event, None)
             opened.domainEventRegisterAny(None, self.libvirt.VIR_DOMAIN_EVENT_ID_REBOOT, self._on_reboot, None)
             self._listening = opened
             self.changed()
 
-    def _on_reboot(self, _connection: Any, domain: Any, _opaque: None) -> None:
+    def _on_reboot(self, connection: Any, domain: Any, _opaque: None) -> None:
         self.rebooted.add(domain.UUIDString())
+        self._on_power_event(connection, domain)
+
+    def _on_power_event(self, _connection: Any, domain: Any, *_details: object) -> None:
+        self.power_events[domain.UUIDString()] += 1
         self.changed(domain.UUIDString())
 
     def open(self) -> Any:

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
@@ -26,6 +26,7 @@ from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
 from fleet.model.load import GuestCounters
 from fleet.model.progress import ProgressReport
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
 
 Progress = Callable[[ProgressReport], None]
@@ -283,6 +284,17 @@ class SerialPort(Protocol):
     def close(self) -> None: ...
 
 
+@dataclass(frozen=True, slots=True)
+class Grace:
+    """The time that a guest gets to shut down. If `before_cut` raises, the guest keeps its power."""
+
+    seconds: float = SHUTDOWN_SECONDS_DEFAULT
+    before_cut: Callable[[CutCause], None] = lambda _cause: None
+
+
+DEFAULT_GRACE: Final = Grace()
+
+
 class Hypervisor(Protocol):
     """One node's hypervisor. The default implementations suit a driver without real guests."""
 
@@ -379,11 +391,13 @@ class Hypervisor(Protocol):
     def end_panic(self, uuid: str, *, resume: bool) -> None:
         """Let a crashed guest go on with its panic, or destroy it. Any other domain is left as it is."""
 
-    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
+    def stop(
+        self, uuid: str, *, force: bool = False, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE
+    ) -> None:
         """Ask the guest to shut down (unless `force`), then destroy it and any saved memory. It may be missing."""
 
-    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
-        """Restart the guest; REFUSED if it is not running."""
+    def reboot(self, uuid: str, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE) -> None:
+        """Restart the guest, and reset it after its `grace`; REFUSED if it is not running."""
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         """Set the size for the next start, and give a running guest at least its `live_size`. A disk never shrinks.

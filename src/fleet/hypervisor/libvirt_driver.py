@@ -18,11 +18,13 @@ from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.contract import (
+    DEFAULT_GRACE,
     Abilities,
     Cancelled,
     ConsolePart,
     DomainSpec,
     Fault,
+    Grace,
     GuestInfo,
     HypervisorError,
     MigrationSpec,
@@ -136,6 +138,7 @@ class LibvirtHypervisor(GuestCreation):
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
+            features.append(Feature.SHUTDOWN_TIMEOUT)
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -202,15 +205,17 @@ class LibvirtHypervisor(GuestCreation):
     def has_rebooted(self, uuid: str) -> bool:
         return uuid in self._link.rebooted
 
-    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
-        power.stop(self._link, uuid, self._prepare_start, force=force, cancelled=cancelled)
+    def stop(
+        self, uuid: str, *, force: bool = False, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE
+    ) -> None:
+        power.stop(self._link, uuid, self._prepare_start, force=force, cancelled=cancelled, grace=grace)
 
-    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
+    def reboot(self, uuid: str, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE) -> None:
         if self._link.on_domain(uuid, power.needs_new_process):
-            self.stop(uuid, cancelled=cancelled)
+            self.stop(uuid, cancelled=cancelled, grace=grace)
             self.start(uuid)
         else:
-            power.reboot_in_place(self._link, uuid, cancelled)
+            power.reboot_in_place(self._link, uuid, cancelled, grace)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         self._finish_restore(uuid)

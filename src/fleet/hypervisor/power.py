@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from fleet.hypervisor import managed_save, resizing
 from fleet.hypervisor.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
-from fleet.hypervisor.contract import Cancelled, Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.hypervisor.contract import Cancelled, Fault, Grace, HypervisorError, raise_if_cancelled, refused
 from fleet.hypervisor.domain_states import domain_state, pause_reason
 from fleet.hypervisor.host import TEST
 from fleet.model.domain import DomainState
+from fleet.model.shutdown import CutCause
 
 GUEST_SECONDS: Final = 5.0
 START_SECONDS: Final = 90.0
-STOP_SECONDS: Final = 60.0  # the time that a guest gets to shut down
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
 ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
@@ -73,37 +73,55 @@ def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
 
 
 def stop(
-    link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], *, force: bool, cancelled: Cancelled
+    link: LibvirtConnection,
+    uuid: str,
+    prepare: Callable[[Any], None],
+    *,
+    force: bool,
+    cancelled: Cancelled,
+    grace: Grace,
 ) -> None:
-    if not force:
-        managed_save.restore(link, uuid, prepare)
-    deadline = time.monotonic() + (0 if force else STOP_SECONDS)
     domain_id: int | None = None
 
-    def press(domain: Any) -> int | None:
-        """Return the domain's id while it runs. A new id means that it stopped and was started again."""
+    def state_of(domain: Any) -> DomainState | None:
+        """None: the guest has stopped. A new id means that it was started again since."""
+        nonlocal domain_id
         state = domain_state(*domain.state())
-        current_id = int(domain.ID())
         if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
             domain.managedSaveRemove()
-        if state is DomainState.SHUT_OFF or domain_id not in {None, current_id}:
+        if state is DomainState.SHUT_OFF or domain_id not in {None, domain.ID()}:
             return None
-        if state is DomainState.CRASHED or time.monotonic() >= deadline:
-            destroy(link.libvirt, domain)
-            return None
+        domain_id = domain.ID()
+        return state
+
+    def press(domain: Any) -> DomainState | None:
+        state = state_of(domain)
         if state is DomainState.RUNNING:
             _press_power_button(link, domain)
-        return current_id
+        return state
 
-    def press_in_turn() -> int | None:
-        needs_qemu = time.monotonic() < deadline  # destroying does not
-        lane = Lane.GUEST if needs_qemu else Lane.QUICK
-        return link.on_domain(uuid, press, DESTROY_SECONDS, lane=lane, cancelled=cancelled)
+    def cut(domain: Any) -> None:
+        if state_of(domain) is not None:
+            destroy(link.libvirt, domain)
 
-    seen = link.events[uuid]
-    while (domain_id := press_in_turn()) is not None:
-        _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
-        seen = link.events[uuid]
+    # Only the button takes the guest's lane, so a process that hangs can still be ended.
+    if not force:
+        managed_save.restore(link, uuid, prepare)
+        deadline = time.monotonic() + grace.seconds
+        while time.monotonic() < deadline:
+            seen = link.events[uuid]
+            state = link.on_domain(uuid, press, DESTROY_SECONDS, lane=Lane.GUEST, cancelled=cancelled)
+            if state in {None, DomainState.CRASHED}:
+                break
+            _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
+        else:
+            state = link.on_domain(uuid, state_of, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
+        if state is None:
+            link.changed(uuid)
+            return
+        if state is not DomainState.SHUTTING_DOWN:  # such a guest has finished, and only its process is left
+            grace.before_cut(CutCause.CRASHED if state is DomainState.CRASHED else CutCause.TIMEOUT)
+    link.on_domain(uuid, cut, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
     link.changed(uuid)
 
 
@@ -120,24 +138,29 @@ def needs_new_process(domain: Any) -> bool:
     return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
 
 
-def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled) -> None:
-    deadline = time.monotonic() + STOP_SECONDS
+def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled, grace: Grace) -> None:
+    deadline = time.monotonic() + grace.seconds
 
     def press(connection: Any) -> bool:
         """Return whether the reboot is complete."""
         domain = link.find(connection, uuid)
         if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
             raise refused(f"domain {uuid} does not run")
-        if time.monotonic() >= deadline:
-            domain.reset()
-            return True
         domain.reboot(link.qemu_flags(link.libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
         return link.host(connection).domain_type == TEST
 
-    # An event means that the guest has restarted; another press would restart it twice.
+    # A power event means that the guest has restarted; another press would restart it twice.
+    power_events = link.power_events[uuid]
     seen = link.events[uuid]
-    while link.events[uuid] == seen and not link.call(press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
-        _await_guest(link, uuid, seen, time.monotonic() + BUTTON_SECONDS, cancelled)
+    while link.power_events[uuid] == power_events:
+        if time.monotonic() >= deadline:
+            grace.before_cut(CutCause.TIMEOUT)
+            link.on_domain(uuid, lambda domain: domain.reset(), lane=Lane.GUEST, cancelled=cancelled)
+            return
+        if link.call(press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
+            return
+        _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
+        seen = link.events[uuid]
 
 
 def _await_guest(link: LibvirtConnection, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:

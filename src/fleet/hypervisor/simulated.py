@@ -12,12 +12,14 @@ from urllib.parse import quote
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
+    DEFAULT_GRACE,
     Cancelled,
     CopiedDisk,
     DiskCopyOut,
     DiskSource,
     DomainSpec,
     Fault,
+    Grace,
     GuestInfo,
     Hypervisor,
     HypervisorError,
@@ -43,6 +45,7 @@ from fleet.model.domain import Domain, DomainRecord, DomainState, StopCause
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
 from fleet.model.progress import ProgressReport
+from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 
 MIGRATION_POLL_SECONDS: Final = 0.1
@@ -203,9 +206,13 @@ class SimulatedHypervisor(Hypervisor):
             progress(ProgressReport(activity, poll * 100 // polls))
             raise_if_cancelled(cancelled)
 
-    def _await_shutdown(self, cancelled: Cancelled) -> None:
-        if "shutdown" in self.plan.delays:
-            self._wait("shutdown", "shutting down", no_progress, cancelled)
+    def _await_shutdown(self, cancelled: Cancelled, grace: Grace) -> None:
+        needed_seconds = self.plan.delays.get("shutdown", 0.0)
+        for _ in range(round(min(needed_seconds, grace.seconds) / MIGRATION_POLL_SECONDS)):
+            raise_if_cancelled(cancelled)
+            self.sleep(MIGRATION_POLL_SECONDS)
+        if needed_seconds > grace.seconds:
+            grace.before_cut(CutCause.TIMEOUT)
 
     def start(self, uuid: str) -> None:
         with self._call("start") as state:
@@ -233,9 +240,11 @@ class SimulatedHypervisor(Hypervisor):
             if domain is not None and domain.state is DomainState.CRASHED:
                 state.domains[uuid] = replace(domain, state=DomainState.RUNNING if resume else DomainState.SHUT_OFF)
 
-    def stop(self, uuid: str, *, force: bool = False, cancelled: Cancelled = never) -> None:
+    def stop(
+        self, uuid: str, *, force: bool = False, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE
+    ) -> None:
         if not force:
-            self._await_shutdown(cancelled)
+            self._await_shutdown(cancelled, grace)
         with self._call("stop") as state:
             if uuid in state.domains:
                 state.domains[uuid] = replace(
@@ -243,11 +252,11 @@ class SimulatedHypervisor(Hypervisor):
                 )
                 state.resize(uuid, state.sizes(uuid).target)
 
-    def reboot(self, uuid: str, cancelled: Cancelled = never) -> None:
+    def reboot(self, uuid: str, cancelled: Cancelled = never, grace: Grace = DEFAULT_GRACE) -> None:
         domain = read_state(self.path).domains.get(uuid)
         if domain is None or not domain.state.holds_capacity:
             raise refused(f"domain {uuid} does not run")
-        self._await_shutdown(cancelled)
+        self._await_shutdown(cancelled, grace)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
         with self._call("resize") as state:

@@ -15,6 +15,7 @@ class Feature(StrEnum):
     ATTACH = "attach"
     HARD_REBOOT = "hard_reboot"
     RESTART = "restart"  # tells a crash or a panic from a shutdown
+    SHUTDOWN_TIMEOUT = "shutdown_timeout"  # waits for a guest as long as asked, and reports a power cut
     CUSTOM_RESOURCES = "custom_resources"  # reads requests that have some, and writes their changes into the domain
     HARDWARE = "hardware"  # gives guests cores, huge pages and devices, and replaces the devices of a stopped one
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation

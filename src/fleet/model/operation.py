@@ -1,12 +1,13 @@
 """A stored operation, as the control plane and the nodes both see it."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.progress import ProgressReport
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause, cut_warning
 
 # Values of `step`.
 KEEP_DISKS = "keep_disks"  # a delete of an adopted guest, or a clean-up
@@ -21,6 +22,8 @@ AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's res
 
 DISKS_BEFORE = "disks_before"  # a parameter of a restore during which data disks are unconfirmed
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
+SHUTDOWN_SECONDS = "shutdown_seconds"  # a parameter of a graceful stop or reboot
+POWER_CUT = "power_cut"  # likewise, added when its worker gives up on the guest: the `CutCause`
 
 # A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
@@ -71,6 +74,26 @@ class StoredOperation:
     @property
     def forced(self) -> bool:
         return self.kind in {OperationKind.STOP, OperationKind.REBOOT} and self.step == FORCED
+
+    @property
+    def shutdown_seconds(self) -> int:
+        """How long it may wait for the guest to shut down. compat(0.3.0): its API stores no timeout."""
+        if self.forced or self.kind not in {OperationKind.STOP, OperationKind.REBOOT}:
+            return 0
+        return int(self.params.get(SHUTDOWN_SECONDS, SHUTDOWN_SECONDS_DEFAULT))
+
+    @property
+    def power_cut(self) -> bool:
+        return POWER_CUT in self.params
+
+    @property
+    def warnings(self) -> list[str]:
+        return [cut_warning(CutCause(self.params[POWER_CUT]), self.shutdown_seconds)] if self.power_cut else []
+
+
+def deadline_behind(queue: Iterable[StoredOperation], own_seconds: float) -> float:
+    """Return the deadline of a new operation. It runs from the request, so it grows by the shutdowns ahead of it."""
+    return own_seconds + sum(earlier.shutdown_seconds for earlier in queue)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

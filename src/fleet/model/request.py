@@ -36,6 +36,7 @@ from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
 from fleet.model.resources import AMOUNT_MAX, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, SHUTDOWN_SECONDS_MAX
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.supply import Need
@@ -139,6 +140,9 @@ Networks = Annotated[list[str], Field(max_length=NETWORKS_MAX), AfterValidator(_
 Restart = Annotated[
     RestartPolicy, Field(strict=False, description="`on-failure` starts the guest again after a crash or a panic")
 ]
+ShutdownSeconds = Annotated[
+    int, Field(ge=1, le=SHUTDOWN_SECONDS_MAX, description="A stop or reboot cuts the power after this time")
+]
 SnapshotName = Annotated[str, AfterValidator(lambda text: text and _name(text))]
 SnapshotInterval = Annotated[int, AfterValidator(_snapshot_interval)]
 PageSize = Annotated[int, AfterValidator(_page_size)]
@@ -206,6 +210,7 @@ class InstanceRequest(StrictModel):
     strategy: Annotated[str, AfterValidator(_strategy)] = ""
     sleep_after_idle_seconds: int = Field(default=0, ge=0, le=2**31)
     restart: Restart = RestartPolicy.NO
+    shutdown_seconds: ShutdownSeconds = SHUTDOWN_SECONDS_DEFAULT
     wait_for_capacity_seconds: int = Field(
         default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long"
     )
@@ -317,6 +322,8 @@ class InstanceRequest(StrictModel):
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
         if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
             raise ValueError("cannot be combined with restart: the caller runs the machine")
+        if external and info.data.get("shutdown_seconds") not in {None, SHUTDOWN_SECONDS_DEFAULT}:
+            raise ValueError("cannot be combined with shutdown_seconds: the caller stops the machine")
         return external
 
     @property
@@ -437,6 +444,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.UEFI.value)
         if self.restart is RestartPolicy.ON_FAILURE:
             needed.add(Feature.RESTART.value)
+        if self.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
+            needed.add(Feature.SHUTDOWN_TIMEOUT.value)
         if self.snapshot or self.snapshot_every_seconds:
             needed.add(Feature.SNAPSHOTS.value)
         if self.custom_resources:

@@ -10,7 +10,17 @@ from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.input_errors import refusal_of
 from fleet.model.json_schemas import without_defaults
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.request import Affinity, InstanceRequest, Name, Restart, Rules, SnapshotCount, SnapshotInterval
+from fleet.model.request import (
+    Affinity,
+    InstanceRequest,
+    Name,
+    Restart,
+    Rules,
+    ShutdownSeconds,
+    SnapshotCount,
+    SnapshotInterval,
+)
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
@@ -40,6 +50,7 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
     snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: no longer")
     snapshot_keep: SnapshotCount = Field(default=0, description="Scheduled snapshots to keep")
     restart: Restart = RestartPolicy.NO
+    shutdown_seconds: ShutdownSeconds = SHUTDOWN_SECONDS_DEFAULT
     force: bool = Field(default=False, description="Go ahead even if the update breaks a constraint")
     dry_run: bool = Field(default=False, description="Check the update and change nothing")
 
@@ -52,7 +63,9 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
     def applied_to(self, stored: Mapping[str, Any]) -> dict[str, Any]:
         """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
         given = self.model_fields_set
-        body = self.model_dump(mode="json", include=given & {"restart", "placement_rules", "affinity"})
+        body = self.model_dump(
+            mode="json", include=given & {"restart", "shutdown_seconds", "placement_rules", "affinity"}
+        )
         if body.get("affinity") == {}:
             body["affinity"] = None
         if "tags" in given:
@@ -113,6 +126,7 @@ def changeable_values(stored: Mapping[str, Any]) -> dict[str, Any]:
         **{name: stored.get(name, 0) for name in SCHEDULE_FIELDS},
         "metadata": _merged(stored.get("metadata"), {"affinity": None}),
         "restart": stored.get("restart", RestartPolicy.NO.value),
+        "shutdown_seconds": stored.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT),
     }
 
 

@@ -20,6 +20,7 @@ from fleet.model.guest import parse_user_data, user_data_digest
 from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import parse_rules, trim_tags
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import Size
 from fleet.model.ssh_key import key_entries, parse_ssh_key
 from fleet.terraform import data_disks
@@ -124,6 +125,7 @@ ARGUMENTS: Final = (
     Argument("pin", TEXT, Change.IN_PLACE, "The node that it must run on; a change migrates it", ""),
     Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
     Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
+    Argument("shutdown_seconds", NUMBER, Change.IN_PLACE, "Its time to shut down", SHUTDOWN_SECONDS_DEFAULT),
     Argument("snapshot_every_seconds", NUMBER, Change.IN_PLACE, "Take snapshots this often", 0),
     Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),

@@ -34,7 +34,7 @@ def leave_first_wave(scenario: Scenario) -> None:
 
     worker = scenario.worker(*FIRST_WAVE)
     with terminating(worker):
-        body = {"labels": PATCHED, "nodes_at_once": len(FIRST_WAVE), "stop_unmovable": True}
+        body = {"labels": PATCHED, "nodes_at_once": len(FIRST_WAVE), "stop_unmovable": True, "shutdown_seconds": 900}
         scenario.ask("POST", "/maintenance", body)
         wait_for(lambda: nodes_in("ready") == {"patch-finished", "patch-ready", "patch-returning"}, "nodes are ready")
         for name in ("patch-finished", "patch-returning"):

@@ -261,8 +261,17 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
 
 @router.post("/{uuid}/stop", operation_id="instance_stop", **OPERATION)
 def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody = GRACEFUL) -> Response:
-    """Ask the guest to shut down, and cut its power after 60 s. It keeps its capacity. The body is optional."""
-    return _accepted(change_power(ctx, uuid, caller.scope, OperationKind.STOP, force=body.force, by=caller.by))
+    """Ask the guest to shut down, and cut its power after its timeout. It keeps its capacity. The body is optional."""
+    stopping = change_power(
+        ctx,
+        uuid,
+        caller.scope,
+        OperationKind.STOP,
+        force=body.force,
+        shutdown_seconds=body.shutdown_seconds,
+        by=caller.by,
+    )
+    return _accepted(stopping)
 
 
 @router.post("/{uuid}/reboot", operation_id="instance_reboot", **OPERATION)

@@ -14,7 +14,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.model.body_problems import StrictModel
 from fleet.model.labels import parse_labels
 from fleet.model.maintenance import Maintenance, MaintenanceState
-from fleet.model.request import Name
+from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.task import TaskState
 from fleet.services.tasks import maintenance
 
@@ -27,6 +27,7 @@ class MaintenanceBody(StrictModel):
     nodes_at_once: int | str = Field(1, description="The largest wave: a number, or a percentage such as `10%`")
     ignore_pins: bool = Field(False, description="Move pinned instances, and their pins")
     stop_unmovable: bool = Field(False, description="Stop the guests that cannot move, and start them again")
+    shutdown_seconds: ShutdownSeconds | None = Field(None, description="Overrides the timeouts of the stopped guests")
     dry_run: bool = Field(False, description="Only return the plan")
 
     @field_validator("nodes_at_once", mode="before")
@@ -65,6 +66,7 @@ class MaintenanceAnswer(ResponseModel):
     nodes_at_once: int
     ignore_pins: bool
     stop_unmovable: bool
+    shutdown_seconds: int | None = Field(None, description="null: each guest has its own timeout")
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
 

@@ -41,6 +41,9 @@ class OperationAnswer(ResponseModel):
     cancel_requested_at: Timestamp | None
     progress: str = Field(description="Progress of the current attempt, for people; may be empty")
     progress_percent: int | None = Field(description="How much of the activity in `progress` is done; null: unknown")
+    shutdown_seconds: int = Field(description="How long a graceful stop or reboot waits for the guest; otherwise 0")
+    power_cut: bool = Field(description="A graceful stop or reboot had to cut the power")
+    warnings: list[str] = Field(description="About its result, for people")
 
 
 def _answer(ctx: Context, operation: OperationView) -> OperationAnswer:

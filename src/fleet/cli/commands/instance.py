@@ -273,9 +273,11 @@ def stop(
     instances: Instances,
     waiting: WaitOptions,
     force: Annotated[bool, Option("--force", help="Power off immediately")] = False,
+    shutdown_timeout: Annotated[int | None, duration_option("Overrides their shutdown timeout; at most 1h")] = None,
 ) -> None:
-    """Shut instances down, and power them off after 60 seconds. They keep their capacity and their disks."""
-    _change(cli, instances, waiting, "/stop", {"force": True} if force else None, question=POWER_CUT if force else None)
+    """Shut instances down, and cut the power after their shutdown timeout. They keep their capacity and disks."""
+    body = without_none(force=force or None, shutdown_seconds=shutdown_timeout)
+    _change(cli, instances, waiting, "/stop", body or None, question=POWER_CUT if force else None)
 
 
 @app.command()
@@ -285,7 +287,7 @@ def reboot(
     waiting: WaitOptions,
     hard: Annotated[bool, Option("--hard", help="Power off immediately, then start; unsaved data is lost")] = False,
 ) -> None:
-    """Restart running instances. A guest that does not react within 60 seconds is reset."""
+    """Restart running instances. A guest that does not shut down within its shutdown timeout is reset."""
     _change(cli, instances, waiting, "/reboot", {"hard": True} if hard else None, question=POWER_CUT if hard else None)
 
 
@@ -401,7 +403,9 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
         found = wait_for(cli, instance, answer, waiting)
         answer["applies"] = "live" if found["state"] == "running" and not found["pending_resize"] else "next_start"
         if options.reboot and found["pending_resize"]:
-            found = wait_for(cli, instance, cli.api.request("POST", f"/instances/{found['uuid']}/reboot"), waiting)
+            rebooting = cli.api.request("POST", f"/instances/{found['uuid']}/reboot")
+            found = wait_for(cli, instance, rebooting, waiting)
+            answer |= without_none(power_cut=rebooting.get("power_cut"))
             answer["rebooted"] = True
         answer |= {name: found[name] for name in ("state", "node", "pending_resize")}
     if cli.output.is_human:

@@ -6,6 +6,7 @@ from typing import Annotated
 from typer import Argument, Option
 
 from fleet.cli import completion
+from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.output import Output
 from fleet.cli.session import CliContext
@@ -29,6 +30,7 @@ def start(
     stop_unmovable: Annotated[
         bool, Option("--stop-unmovable", help="Stop the guests that cannot move, and start them again")
     ] = False,
+    shutdown_timeout: Annotated[int | None, duration_option("Overrides the timeouts of the stopped guests")] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan")] = False,
 ) -> None:
     """Empty the hypervisors in waves. Work on each node that is ready, and report it with `done`."""
@@ -38,6 +40,7 @@ def start(
         nodes_at_once=nodes_at_once,
         ignore_pins=ignore_pins,
         stop_unmovable=stop_unmovable,
+        shutdown_seconds=shutdown_timeout,
         dry_run=dry_run,
     )
     _print(cli.output, started)

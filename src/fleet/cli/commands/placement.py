@@ -70,6 +70,7 @@ API_NAMES: Final = {
     "rules": "placement_rules",
     "resource": "custom_resources",
     "snapshot_every": "snapshot_every_seconds",
+    "shutdown_timeout": "shutdown_seconds",
     "sleep_after": "sleep_after_idle_seconds",
     "wait_for_capacity": "wait_for_capacity_seconds",
 }
@@ -119,6 +120,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
     strategy: Annotated[str | None, Option(help="How to rank the nodes that fit", autocompletion=strategies)] = None
     sleep_after: Annotated[int | None, duration_option("Sleep after this idle time, such as 30min")] = None
     restart: Annotated[RestartPolicy | None, Option(help="Start it again after a crash or a panic; default: no")] = None
+    shutdown_timeout: Annotated[int | None, duration_option("Its time to shut down; default: 60s, at most 1h")] = None
     wait_for_capacity: Annotated[int | None, duration_option("If no node has room, stay pending for this long")] = None
     external: Annotated[bool | None, Option("--external", help="Only reserve capacity; create no guest")] = None
 

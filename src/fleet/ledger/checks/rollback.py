@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 SHOWN_MAX: Final = 100  # for each feature
 
@@ -115,6 +116,27 @@ FEATURES: Final = (
             ORDER BY i.namespace, i.name LIMIT :limit
         """),
         remedy="wait for its operation, or cancel it",
+    ),
+    _Feature(
+        since="r0023",
+        name="a shutdown timeout",
+        users=Sql(f"""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND (
+                JSON_EXTRACT(request, '$.shutdown_seconds') IS NOT NULL
+                OR uuid IN (SELECT instance_uuid FROM operations WHERE state IN ('pending', 'running')
+                    AND CAST(JSON_EXTRACT(params, '$.shutdown_seconds') AS INTEGER) > {SHUTDOWN_SECONDS_DEFAULT}))
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy=f"update the instance with --shutdown-timeout {SHUTDOWN_SECONDS_DEFAULT}, and let its stop end",
+    ),
+    _Feature(
+        since="r0023",
+        name="a maintenance with a shutdown timeout",
+        users=Sql("""
+            SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
+            WHERE state = 'running' AND JSON_EXTRACT(details, '$.shutdown_seconds') IS NOT NULL LIMIT :limit
+        """),
+        remedy="let it finish, or run `fleet maintenance cancel`",
     ),
 )
 

@@ -27,6 +27,7 @@ from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import GuestSizes, Size
 
 ERROR_CHARACTERS_MAX = 2000
@@ -167,6 +168,10 @@ class InstanceView:
     @property
     def restart(self) -> RestartPolicy:
         return RestartPolicy(self.request.get("restart", RestartPolicy.NO))
+
+    @property
+    def shutdown_seconds(self) -> int:
+        return int(self.request.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT))
 
     @property
     def size(self) -> Size:

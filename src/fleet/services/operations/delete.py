@@ -164,7 +164,7 @@ def _wait_for_others(operation: HeldOperation) -> WorkResult:
 def _end_for_delete(ctx: Context, other: OperationView) -> None:
     """End an operation unless a worker holds it. That worker learns of the delete from `interruption`."""
     if other.kind is not OperationKind.MIGRATE:
-        # A running stop may wait a minute for its guest, and is harmless.
+        # A running stop may wait long for its guest, and is harmless.
         ending = Ending(other.uuid, BEING_DELETED, overtakes=other.kind is OperationKind.STOP)
         submit(ctx, Plan(changes=(ending,)))
         return

@@ -21,7 +21,7 @@ from fleet.model.errors import Conflict, InstanceProtected, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import OperationKind, OperationState, Origin
-from fleet.model.operation import NEXT_START, OperationView
+from fleet.model.operation import NEXT_START, OperationView, deadline_behind
 from fleet.model.spelling import suggestion
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
@@ -285,7 +285,7 @@ def _queue_operation(
         node_id=instance.node_id,
         known=[earlier.uuid for earlier in checked.queue],
         params=asdict(checked.change),
-        deadline_seconds=DEADLINE_SECONDS,
+        deadline_seconds=deadline_behind(checked.queue, DEADLINE_SECONDS),
     )
     answer = checked.answer(operation.uuid)
     payload = {"operation": operation.uuid, **checked.change.as_payload()}

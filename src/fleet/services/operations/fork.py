@@ -21,7 +21,7 @@ from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.operation import WorkResult
+from fleet.model.operation import OperationView, WorkResult, deadline_behind
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.context import Context
@@ -64,6 +64,7 @@ _INHERITED: Final = (
     "arch",
     "sleep_after_idle_seconds",
     "restart",
+    "shutdown_seconds",
     "max_cpus",
     "max_memory_mb",
     "custom_resources",
@@ -107,14 +108,14 @@ def fork(
             if source.unconfirmed_disks:  # their operation may have ended, or begun, between two of these reads
                 require_confirmed(source, [*queue, *operations.unfinished(ctx.database, source_uuid)])
             try:
-                return place_beside(source, keyed)
+                return place_beside(source, queue, keyed)
             except NotFound as error:
                 present = instances.get(ctx.database, source_uuid)
                 if present is None or present.revision == source.revision:
                     raise Conflict("the instance was deleted or moved while its fork was placed") from error
         raise Conflict(CONTENDED)
 
-    def place_beside(source: InstanceView, keyed: Keyed | None) -> Created | Refusal:
+    def place_beside(source: InstanceView, queue: list[OperationView], keyed: Keyed | None) -> Created | Refusal:
         _require_forkable(ctx.database, source)
         has_cores_or_pages = request.dedicated or request.huge_pages_mb > 0
         if force and has_cores_or_pages:
@@ -132,7 +133,8 @@ def fork(
             plan = new.plan(on, reason=str(Reason.FORK), forked_from=source.uuid, enforce=not force)
             assert plan.operation is not None
             assert plan.instance is not None
-            seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * sum(disk.size_gb for disk in reserved.disks)
+            copy_seconds = DEADLINE_SECONDS + DEADLINE_SECONDS_PER_GB * sum(disk.size_gb for disk in reserved.disks)
+            seconds = deadline_behind(queue, copy_seconds)
             params = {"source": source.uuid, "machine": source.guest.get("machine", "")}
             operation = replace(plan.operation, kind=OperationKind.FORK, params=params, deadline_seconds=seconds)
             asked = {"operation": operation.uuid, "fork": new.uuid, "force": force}

@@ -5,18 +5,20 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
+from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import maintenance_guests, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
-from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
+from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation, NewParams
 from fleet.model.disk_change import DISK_KINDS
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, FencedOff
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, RestartPolicy
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
-from fleet.model.operation import FORCED, RESTART, STALE_MEMORY, OperationView, WorkResult
+from fleet.model.operation import FORCED, POWER_CUT, RESTART, SHUTDOWN_SECONDS, STALE_MEMORY, OperationView, WorkResult
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -26,6 +28,7 @@ from fleet.services.operations.held_operation import (
     CANCELLED,
     GONE,
     HeldOperation,
+    LeaseSeconds,
     Text,
     facts_of,
     operation_call,
@@ -55,19 +58,37 @@ _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "
 
 
 def change_power(
-    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
+    ctx: Context,
+    uuid: str,
+    namespace: str | None,
+    kind: OperationKind,
+    *,
+    force: bool = False,
+    shutdown_seconds: int | None = None,
+    by: str = "",
 ) -> AcceptedRequest:
     """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped."""
-    accepted = queue_power_change(ctx, uuid, namespace, kind, force=force, by=by)
+    accepted = queue_power_change(ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, by=by)
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
     return accepted
 
 
 def queue_power_change(
-    ctx: Context, uuid: str, namespace: str | None, kind: OperationKind, *, force: bool = False, by: str = ""
+    ctx: Context,
+    uuid: str,
+    namespace: str | None,
+    kind: OperationKind,
+    *,
+    force: bool = False,
+    shutdown_seconds: int | None = None,
+    by: str = "",
 ) -> AcceptedRequest:
-    """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest."""
+    """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest.
+
+    `shutdown_seconds` overrides the instance's timeout, and that of a stop that is under way.
+    """
+    is_graceful = not force and kind is not OperationKind.START
     is_hard_reboot = force and kind is OperationKind.REBOOT
     for _ in range(TRIES_MAX):
         queue = operations.unfinished(ctx.database, uuid)
@@ -79,11 +100,15 @@ def queue_power_change(
         if is_hard_reboot:
             require_feature(ctx.database, instance.node, Feature.HARD_REBOOT)
         last = next((earlier for earlier in reversed(queue) if _decides_power(earlier, kind)), None)
-        if _is_redundant(kind, instance, last, force=force):
+        replaced = _replaced_stop(queue, last, shutdown_seconds) if kind is OperationKind.STOP else []
+        if not replaced and _is_redundant(kind, instance, last, force=force):
             return AcceptedRequest(uuid, instance.shown_state, last.uuid if last else None)
         if _disturbs_maintenance(ctx.database, instance, kind, force=force):
             raise Conflict(NODE_IN_MAINTENANCE, state=str(instance.state))
         require_place_in_queue(kind, queue, forced=force)
+        timeout_seconds = shutdown_seconds or instance.shutdown_seconds
+        if is_graceful and timeout_seconds != SHUTDOWN_SECONDS_DEFAULT:
+            require_feature(ctx.database, instance.node, Feature.SHUTDOWN_TIMEOUT)
         operation = NewOperation(
             uuid=ctx.new_uuid(),
             kind=kind,
@@ -92,16 +117,32 @@ def queue_power_change(
             node_id=instance.node_id,
             step=FORCED if force else "",
             known=[earlier.uuid for earlier in queue],
+            params={SHUTDOWN_SECONDS: timeout_seconds} if is_graceful else None,
             deadline_seconds=HARD_REBOOT_DEADLINE_SECONDS if is_hard_reboot else None,
         )
         event = Event(
             "instance", uuid, f"instance {kind} requested", {"operation": operation.uuid, "force": force}, by=by
         )
         unchanged = InstanceChange(uuid=uuid, states={instance.state}, on_node=instance.node_id)
-        plan = Plan(changes=(unchanged, *_overtaken(queue, kind, force=force)), operation=operation, events=(event,))
+        changes = (unchanged, *replaced, *_overtaken(queue, kind, force=force))
+        plan = Plan(changes=changes, operation=operation, events=(event,))
         if submit(ctx, plan, "api_after_power_commit_before_wake"):
             return AcceptedRequest(uuid, instance.shown_state, operation.uuid)
     raise Conflict(CONTENDED)
+
+
+def _replaced_stop(
+    queue: Sequence[OperationView], last: OperationView | None, shutdown_seconds: int | None
+) -> list[Ending]:
+    """End a graceful stop that has another timeout. Joining it could cut the power earlier than the user has asked."""
+    if last is None or last.kind is not OperationKind.STOP or last.forced or last.cancel_requested_at is not None:
+        return []
+    if shutdown_seconds in {None, last.shutdown_seconds} or last.power_cut:
+        return []
+    if last is not queue[-1]:  # the new stop would come after work that expects a stopped guest
+        problem = f"a stop with a timeout of {last.shutdown_seconds} s is under way, and other operations wait for it"
+        raise Conflict(f"{problem}; its timeout can no longer change", operation=last.uuid)
+    return [Ending(last.uuid, "a stop with another timeout was asked for", overtakes=True)]
 
 
 def _disturbs_maintenance(db: Database, instance: InstanceView, kind: OperationKind, *, force: bool) -> bool:
@@ -177,6 +218,7 @@ class PowerJob:
     sizes: GuestSizes | None  # None: the guest has the size of its charge
     paused: bool = False
     equipment: Equipment | None = None
+    records_cuts: bool = False  # compat(0.3.0): its API lacks the call `power.cutting`
 
 
 @operation_call("power.begin", *RESULTS)
@@ -206,7 +248,22 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
         return operation.end(OperationState.CANCELLED, NODE_IN_MAINTENANCE)  # its request came just before
     may_boot = kind is OperationKind.REBOOT or (kind is OperationKind.START and not paused)
     equipment = equipment_of(operation, instance) if may_boot or instance.sleeping else None
-    return PowerJob(sleeping=instance.sleeping, sizes=sizes, paused=paused, equipment=equipment)
+    return PowerJob(sleeping=instance.sleeping, sizes=sizes, paused=paused, equipment=equipment, records_cuts=True)
+
+
+@operation_call("power.cutting", OperationKind.STOP, OperationKind.REBOOT)
+def cutting(operation: HeldOperation, cause: CutCause, seconds: LeaseSeconds) -> None:
+    """Record a power cut before it happens. If the worker died after it, the next attempt would see a stopped guest."""
+    leased = operation.leased
+    operation.require_charge()
+    if not operations.heartbeat(operation.db, leased, seconds):
+        raise FencedOff
+    if leased.power_cut:
+        return
+    payload = {"kind": str(leased.kind), "cause": str(cause), "shutdown_seconds": leased.shutdown_seconds}
+    event = operation.event("guest did not shut down, so its power was cut", "warning", **payload)
+    marked = NewParams(leased.uuid, {**leased.params, POWER_CUT: cause})
+    apply(operation.db, [Plan(changes=(marked,), events=(event,))])
 
 
 @operation_call("power.done", *RESULTS)

@@ -27,7 +27,15 @@ from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, RESTORE_IN_DOUBT, OperationView, WorkResult
+from fleet.model.operation import (
+    DISKS_BEFORE,
+    ONLY_DISKS,
+    REPLACING_STEP,
+    RESTORE_IN_DOUBT,
+    OperationView,
+    WorkResult,
+    deadline_behind,
+)
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -124,6 +132,7 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
     if instance.unconfirmed_disks or choice.needs_room:
         sizes_gb = {disk.name: disk.size_gb for disk in instance.data_disks}
         params[DISKS_BEFORE] = {"sizes_gb": sizes_gb, "unconfirmed": instance.unconfirmed_disks}
+    copied_gb = sum(disk.size_gb for disk in snapshot.chosen(choice.named))
     operation = NewOperation(
         uuid=ctx.new_uuid(),
         kind=OperationKind.RESTORE,
@@ -132,7 +141,7 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
         node_id=instance.node_id,
         known=[earlier.uuid for earlier in queue],
         params=params,
-        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in snapshot.chosen(choice.named))),
+        deadline_seconds=deadline_behind(queue, deadline_seconds(copied_gb)),
     )
     unchanged = InstanceChange(
         uuid=instance.uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision

@@ -39,7 +39,7 @@ from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, FencedOff, NameTaken
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import SCHEDULED, OperationView, WorkResult
+from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
 from fleet.model.sizes import Size
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
@@ -180,6 +180,7 @@ def _new_snapshot(
 
 def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str) -> Plan:
     assert instance.node_id is not None
+    copied_gb = sum(disk.size_gb for disk in instance.disks if disk.snapshot)
     operation = NewOperation(
         uuid=snapshot.operation_uuid,
         kind=OperationKind.SNAPSHOT,
@@ -189,7 +190,7 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
         step=SCHEDULED if snapshot.scheduled else "",
         known=[earlier.uuid for earlier in queue],
         params={"snapshot": snapshot.uuid},
-        deadline_seconds=deadline_seconds(sum(disk.size_gb for disk in instance.disks if disk.snapshot)),
+        deadline_seconds=deadline_behind(queue, deadline_seconds(copied_gb)),
     )
     payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
     return Plan(

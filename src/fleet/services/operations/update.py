@@ -14,6 +14,7 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.request import parse_stored_request
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.update import PLACEMENT_FIELDS, InstanceUpdate
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
@@ -26,7 +27,8 @@ from fleet.services.scheduling.place import Refusal
 TRIES_MAX: Final = 8
 PAUSE_SECONDS: Final = 0.01  # the longest first pause; it doubles with each try
 BREAKS_NAMED_MAX: Final = 5
-RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart"}  # these decide where an evacuation can put it
+# These decide where an evacuation can put the instance.
+RESTART_FIELDS: Final = PLACEMENT_FIELDS | {"protected", "restart", "shutdown_seconds"}
 NO_PANIC_DEVICE: Final = "its guest has no panic device, so it is restarted only after a crash of its process"
 
 
@@ -52,6 +54,9 @@ def update_instance(
     if wanted.restart is RestartPolicy.ON_FAILURE:
         require_machine(instance)
         require_feature(db, instance.node, Feature.RESTART)
+    if wanted.shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
+        require_machine(instance)
+        require_feature(db, instance.node, Feature.SHUTDOWN_TIMEOUT)
     with_rules = ctx.configuration().enforces_rules
     for attempt in range(TRIES_MAX):
         result = updates.update(db, uuid, instance.namespace, wanted, with_rules=with_rules, by=by)

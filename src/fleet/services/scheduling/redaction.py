@@ -130,7 +130,7 @@ _REQUEST: Final[Mapping[str, View]] = {
     **dict.fromkeys(("cpu_features", "dedicated", "huge_pages_mb", "threads_per_core", "device_names"), plain),
     "custom_resources": whole,
     "data_disks": whole,
-    **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep"), plain),
+    **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep", "shutdown_seconds"), plain),
     **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
     **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
     # The admin may have named the destinations of a move.
@@ -251,7 +251,18 @@ _PAYLOAD: Final = fields(
     *("gpu", "gpus", "gpu_uuids", "gpus_counted", "bound", "charged", "bound_uuids", "unbound_uuids"),
     *("dedicated", "huge_pages_mb"),
     # operations and guests
-    *("operation", "kind", "attempt", "attempts", "error", "retry_in_seconds", "force", "cause", "by"),
+    *(
+        "operation",
+        "kind",
+        "attempt",
+        "attempts",
+        "error",
+        "retry_in_seconds",
+        "force",
+        "cause",
+        "by",
+        "shutdown_seconds",
+    ),
     *("instance", "name", "state", "previous_state", "origin", "difference", "external", "unplaced", "lost"),
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
     *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name"),

@@ -31,6 +31,7 @@ PLAIN_FIELDS: Final = frozenset(
         *("name", "namespace", "tags", "metadata", "cpus", "memory_mb", "disk_gb", "max_cpus", "max_memory_mb"),
         *("image", "image_needs", "networks", "region", "arch", "restart", "external", "wait_for_capacity_seconds"),
         *("snapshot_every_seconds", "snapshot_keep", "custom_resources", "dedicated", "huge_pages_mb", "data_disks"),
+        "shutdown_seconds",
     }
 )
 _other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))

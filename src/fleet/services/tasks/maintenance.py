@@ -14,11 +14,15 @@ from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
+from fleet.model.features import Feature
+from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import IN_WAVE, Maintenance, MaintenanceState, Member, wave_size
 from fleet.model.node import WITHOUT_DRIVER
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
 from fleet.services.base.context import Context
+from fleet.services.base.features import has_feature
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.tasks import maintenance_wave, steps
 from fleet.services.tasks.maintenance_plan import Planner, Unmovable
@@ -35,9 +39,12 @@ def start(
     nodes_at_once: int | str = 1,
     ignore_pins: bool = False,
     stop_unmovable: bool = False,
+    shutdown_seconds: int | None = None,
     dry_run: bool = False,
     by: str = "",
 ) -> Maintenance:
+    if shutdown_seconds is not None and not stop_unmovable:
+        raise invalid("shutdown_seconds", "applies only if the maintenance may stop the guests that cannot move")
     tasks.require_none_running(ctx.database, TaskKind.MAINTENANCE)
     maintenance_nodes.require_all_returned(ctx.database)
     nodes = _selected(ctx, labels or {}, exclude)
@@ -46,6 +53,12 @@ def start(
         "ignore_pins": ignore_pins,
         "stop_unmovable": stop_unmovable,
     }
+    if shutdown_seconds is not None:
+        options["shutdown_seconds"] = shutdown_seconds
+        outdated = [node.name for node in nodes if not has_feature(ctx.database, node.name, Feature.SHUTDOWN_TIMEOUT)]
+        if outdated and shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
+            problem = f"the workers of {steps.listed(outdated)} lack the feature `{Feature.SHUTDOWN_TIMEOUT}`"
+            raise Conflict(f"{problem}; upgrade or exclude them", feature=str(Feature.SHUTDOWN_TIMEOUT))
     task = Task(kind=TaskKind.MAINTENANCE, details=options, by=by)
     planner = Planner(ctx, ignore_pins=ignore_pins)
     unmovable = _by_node(planner.unmovable(node.name for node in nodes))

@@ -104,16 +104,17 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
         active = ctx.database.unit(lambda conn: maintenance_nodes.make_ready(conn, member))
         return f"it waits for the operations of {steps.listed(active)}" if active else None
     names = sorted(instances.names_by_uuid(ctx.database, running.keys()).values())
-    if not steps.get(ctx, member.task_id).details["stop_unmovable"]:  # they were off when the wave began
+    options = steps.get(ctx, member.task_id).details
+    if not options["stop_unmovable"]:  # they were off when the wave began
         why = needs_consent(names)
         ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
         return None
     for uuid in running:
-        _stop(ctx, member, uuid)
+        _stop(ctx, member, uuid, options.get("shutdown_seconds"))
     return f"it waits for {steps.listed(names)} to stop"
 
 
-def _stop(ctx: Context, member: Member, uuid: str) -> None:
+def _stop(ctx: Context, member: Member, uuid: str, shutdown_seconds: int | None) -> None:
     """A guest that its owner is stopping is left alone, so that it stays off afterwards."""
     if not _runs_on(ctx, member, uuid):
         return
@@ -124,7 +125,7 @@ def _stop(ctx: Context, member: Member, uuid: str) -> None:
         maintenance_guests.forget(ctx.database, uuid)
         return
     with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
-        queue_power_change(ctx, uuid, None, OperationKind.STOP, by=BY)
+        queue_power_change(ctx, uuid, None, OperationKind.STOP, shutdown_seconds=shutdown_seconds, by=BY)
 
 
 def _runs_on(ctx: Context, member: Member, uuid: str) -> bool:

@@ -8,6 +8,7 @@ import { FLAG } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { workBadge } from "../ui/operation.js";
 import { badge, instanceLink, notice, table } from "../ui/widgets.js";
+import { shutdownField } from "./shutdown.js";
 
 const SENT_AT_ONCE = 4;
 const FOLLOWED_AT_ONCE = 8;
@@ -25,8 +26,8 @@ function deleteNote({ protected: isProtected, external, origin }) {
 const VERBS = {
   start: { effect: () => el("p", "The guests boot, wake or continue on their nodes.") },
   stop: {
-    fields: cutPower("force"),
-    effect: ({ force }) => (force ? unsavedNotice() : el("p", "Each guest has 60 seconds to shut down.")),
+    fields: [...cutPower("force"), shutdownField({ placeholder: "their own" })],
+    effect: ({ force }) => (force ? unsavedNotice() : el("p", "Each guest is asked to shut down.")),
   },
   reboot: {
     fields: cutPower("hard"),
@@ -93,8 +94,8 @@ function follow(rows) {
     const unfinished = rows.filter(({ state }) => UNFINISHED.includes(state));
     const due = unfinished.toSorted((a, b) => (a.round ?? 0) - (b.round ?? 0)).slice(0, FOLLOWED_AT_ONCE);
     const update = async (row) => {
-      const { state, error } = await get(`/operations/${row.operation}`);
-      Object.assign(row, { state, error, round });
+      const { state, error, warnings = [] } = await get(`/operations/${row.operation}`);
+      Object.assign(row, { state, error, round, warnings: [...new Set([...row.warnings, ...warnings])] });
     };
     await Promise.all(due.map(update));
     return results(rows);

@@ -2,13 +2,14 @@
 
 import { idempotentPost, may, post, queryString, request, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
-import { duration, heading, size } from "../lib/format.js";
+import { counted, duration, heading, size } from "../lib/format.js";
 import { AMOUNTS, DISK, FLAG, INTEGER, MEMORY } from "../lib/types.js";
 import { goToCreated, openAction } from "../ui/dialog.js";
 import { followOperation } from "../ui/operation.js";
 import { button, notice, warningsOf } from "../ui/widgets.js";
 import { clearedHardware, hardwareFields } from "./hardware.js";
 import { previewPlacement, remedies } from "./placement.js";
+import { shutdownField } from "./shutdown.js";
 import { update } from "./update.js";
 
 export const SETTLED = ["running", "paused", "stopped", "sleeping"];
@@ -23,12 +24,12 @@ const resume = ({ uuid, node }) => ({
   run: async () => followOperation(await post(`/instances/${uuid}/start`), { kind: "resume" }),
 });
 
-const stop = ({ node }) => ({
-  fields: [{ name: "force", label: "Cut the power at once", type: FLAG }],
-  preview: ({ force }) => [
+const stop = ({ node, shutdown_seconds: ownSeconds }) => ({
+  fields: [{ name: "force", label: "Cut the power at once", type: FLAG }, shutdownField({ placeholder: "its own" })],
+  preview: ({ force, shutdown_seconds: seconds = ownSeconds }) => [
     force
       ? notice("warn", "The guest loses what it has not saved.")
-      : el("p", "The guest has 60 seconds to shut down."),
+      : el("p", `The guest has ${counted(seconds, "second")} to shut down.`),
     el("p", `It keeps its disks and its capacity on ${node}.`),
   ],
 });

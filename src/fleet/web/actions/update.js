@@ -5,6 +5,7 @@ import { el } from "../lib/dom.js";
 import { FLAG, JSON_VALUE, PAIRS, RESTART } from "../lib/types.js";
 import { warningsOf } from "../ui/widgets.js";
 import { hasOwnDisk, scheduleFields } from "./schedule.js";
+import { shutdownField } from "./shutdown.js";
 
 const LABELS = {
   "placement.node": "pin",
@@ -12,6 +13,7 @@ const LABELS = {
   placement_rules: "rules",
   protected: "protection",
   restart: "restart policy",
+  shutdown_seconds: "shutdown timeout",
   snapshot_every_seconds: "snapshot interval",
   snapshot_keep: "number of snapshots to keep",
 };
@@ -42,6 +44,7 @@ function changes(before, after) {
     affinity: replaced(before.affinity, after.affinity),
     protected: differs(before.protected, after.protected) ? Boolean(after.protected) : undefined,
     restart: differs(before.restart, after.restart) ? (after.restart ?? "no") : undefined,
+    shutdown_seconds: number("shutdown_seconds"),
     snapshot_every_seconds: number("snapshot_every_seconds"),
     snapshot_keep: number("snapshot_keep"),
     force: after.force,
@@ -61,6 +64,7 @@ export function update(instance) {
     affinity: unlessEmpty(affinity),
     protected: instance.protected || undefined,
     restart: instance.restart === "no" ? undefined : instance.restart,
+    shutdown_seconds: instance.external ? undefined : instance.shutdown_seconds,
     snapshot_every_seconds: instance.snapshot_every_seconds || undefined,
     snapshot_keep: instance.snapshot_every_seconds ? instance.snapshot_keep : undefined,
   };
@@ -82,6 +86,7 @@ export function update(instance) {
       { name: "affinity", label: "Affinity", type: JSON_VALUE, value: before.affinity },
       { name: "metadata", label: "Metadata", type: JSON_VALUE, value: before.metadata },
       ...(hasOwnDisk(instance) ? scheduleFields(before) : []),
+      !instance.external && shutdownField({ value: before.shutdown_seconds, required: true }),
       { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
       !instance.external && { name: "restart", label: "Restart on failure", type: RESTART, value: before.restart },
       { name: "force", label: "Force it if it breaks a constraint", type: FLAG },

@@ -7,6 +7,7 @@ import { FLAG, NAMES, PAIRS } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { OPTIONS, guestTable, memberTable, unmovableGuests } from "../ui/waves.js";
 import { button, facts, notice } from "../ui/widgets.js";
+import { shutdownField } from "./shutdown.js";
 
 const PREVIEW_ROWS = 20;
 export const READY_NODES_STAY =
@@ -63,6 +64,7 @@ export function startButton() {
         type: FLAG,
         hint: "They start again when their node is back. Otherwise their node is left out.",
       },
+      shutdownField({ placeholder: "that of each guest" }),
     ],
     preview: async (body) => planPreview(await post("/maintenance", { ...body, dry_run: true })),
     run: (body) => post("/maintenance", body),

@@ -88,6 +88,10 @@ export const INSTANCES = {
   "instance started": ({ node }) => `The guest started${on(node)}`,
   "instance stop requested": ({ force }) => (force ? "A power cut was requested" : "A stop was requested"),
   "instance stopped": ({ node }) => `The guest stopped${on(node)}`,
+  "guest did not shut down, so its power was cut": ({ cause, shutdown_seconds: seconds }) =>
+    cause === "crashed"
+      ? "The guest had crashed, so its power was cut"
+      : `The guest did not shut down ${seconds ? `within ${duration(seconds)}` : "in time"}, so its power was cut`,
   "instance reboot requested": ({ force }) => (force ? "A hard reboot was requested" : "A reboot was requested"),
   "instance rebooted": ({ node }) => `The guest rebooted${on(node)}`,
   "instance delete requested": deleteRequested,

@@ -20,6 +20,7 @@ function status(operation) {
   return [
     !finished && el("small", notes.filter(Boolean).join(" · ")),
     state !== "done" && error && el("small.bad", error),
+    operation.power_cut && el("small.warn", "the power was cut"),
   ];
 }
 
@@ -60,6 +61,7 @@ function progress(operation, { inDialog = true, kind = operation.kind }) {
   const { state, node, error } = operation;
   if (state === "done" && operation.step === "next_start")
     return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
+  if (state === "done" && operation.power_cut) return notice("warn", operation.warnings.map(sentence).join(" "));
   if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".");
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));

@@ -3,6 +3,7 @@
 import { hardwareFields } from "../actions/hardware.js";
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { scheduleFields } from "../actions/schedule.js";
+import { shutdownField } from "../actions/shutdown.js";
 import { FIXED_ADDRESSES, withFixedNetworks } from "../lib/addresses.js";
 import { get, idempotentPost, session } from "../lib/api.js";
 import { DATA_DISKS } from "../lib/disks.js";
@@ -117,6 +118,7 @@ const fieldGroups = (admin, linked) => ({
   "Waiting, sleep and more": [
     { name: "wait_for_capacity_seconds", label: "Wait for capacity", type: TIME, hint: "Such as 10m." },
     { name: "sleep_after_idle_seconds", label: "Sleep when idle for", type: TIME, hint: "Such as 30m." },
+    shutdownField({ placeholder: "60s" }),
     { name: "restart", label: "Restart on failure", type: RESTART, hint: "After a crash or a kernel panic." },
     admin && { name: "make_room", label: "Make room", type: FLAG, hint: "Migrate other instances if it does not fit." },
     { name: "unique_name", label: "Unique name", type: FLAG, hint: "Refuse a name that the namespace has already." },

@@ -58,6 +58,7 @@ const details = (instance) =>
     Size: size({ ...instance, ...instance.pending_resize?.current }),
     "After next start": instance.pending_resize && size({ ...instance, ...instance.pending_resize.target }),
     Sleeps: instance.sleep_after_idle_seconds > 0 && `when idle for ${duration(instance.sleep_after_idle_seconds)}`,
+    "Shutdown timeout": !instance.external && TIME.show(instance.shutdown_seconds),
     Restarts: instance.restart === "on-failure" && "after a crash or a kernel panic",
     GPUs: [`${instance.gpu_kind} ${instance.gpu_profile}`.trim(), lines(instance.gpu_uuids)],
     ...(instance.hardware && heldHardware(instance.hardware)),

@@ -53,6 +53,7 @@ function summary(maintenance) {
       "Nodes at once": maintenance.nodes_at_once,
       "Pinned guests": maintenance.ignore_pins ? "move too" : "cannot move",
       "Unmovable guests": maintenance.stop_unmovable ? "are stopped and started again" : "keep their node out",
+      "Shutdown timeout": maintenance.shutdown_seconds > 0 && counted(maintenance.shutdown_seconds, "second"),
       Task: link(id.slice(0, 8), `tasks/${id}`),
     }),
   );

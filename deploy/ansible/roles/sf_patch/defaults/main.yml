@@ -3,6 +3,8 @@
 sf_patch_nodes_at_once: 1
 sf_patch_labels: {}
 sf_patch_stop_unmovable: false
+# The time that the stopped guests get to shut down. 0: each has its own timeout.
+sf_patch_shutdown_seconds: 0
 
 # apt-get's command: upgrade, or dist-upgrade, which may also remove packages.
 sf_patch_upgrade: upgrade

@@ -27,6 +27,8 @@
           + ['--exclude'] | product(sf_patch_other_nodes) | flatten
           + (['--ignore-pins'] if sf_ignore_pins | bool else [])
           + (['--stop-unmovable'] if sf_patch_stop_unmovable | bool else [])
+          + (['--shutdown-timeout', sf_patch_shutdown_seconds | string]
+          if sf_patch_stop_unmovable | bool and sf_patch_shutdown_seconds | string != '0' else [])
           + (['--dry-run'] if ansible_check_mode else []) }}
       vars:
         sf_patch_other_nodes: >-

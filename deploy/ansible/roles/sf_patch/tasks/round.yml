@@ -11,7 +11,11 @@
       register: sf_patch_shown
       changed_when: false
       until: sf_patch_shown.rc == 0 and sf_patch_shown.stdout | from_json | sf_next_step != 'wait'
-      retries: "{{ sf_patch_wave_seconds | int // 5 }}"
+      vars:
+        # A guest's own timeout is at most an hour.
+        sf_patch_stop_seconds: >-
+          {{ (sf_patch_shutdown_seconds | int or 3600) if sf_patch_stop_unmovable | bool else 0 }}
+      retries: "{{ (sf_patch_wave_seconds | int + sf_patch_stop_seconds | int) // 5 }}"
       delay: 5
 
     - name: Choose among the ready hosts

@@ -144,6 +144,7 @@ class _Steps:
         self._disks = instance_disks.present(instance)
         self._is_new = is_new
         self._operation: Accepted | None = None
+        self._wait_seconds = 0  # for that operation
 
     def apply(self) -> Instance:
         disks = instance_disks.wanted(self._run, self._instance)  # first, so that a refusal changes nothing
@@ -174,13 +175,18 @@ class _Steps:
             self._run.warn(f"instance {instance.name} gets its new size at its next start; `state: rebooted` does that")
         return instance
 
-    def started(self, operation: Accepted) -> None:
+    def started(self, operation: Accepted, shutdown_seconds: int = 0) -> None:
         self._run.warn(*operation.warnings)
         self._operation = operation
+        self._wait_seconds = self._options["wait_seconds"] + shutdown_seconds
 
     def _await_operation(self) -> None:
         if self._operation is not None:
-            self._instance = self._operation.wait(self._options["wait_seconds"])
+            self._instance = self._operation.wait(self._wait_seconds)
+            result = self._operation.operation
+            if result is not None and result.power_cut:
+                self._run.result["power_cut"] = True
+                self._run.warn(*(f"instance {self._instance.name}: {warning}" for warning in result.warnings))
             if isinstance(self._operation, DiskChange) and self._operation.needs_restart():
                 name = self._instance.name
                 self._run.warn(f"instance {name} gets its new disk at its next start; `state: rebooted` does that")
@@ -300,5 +306,7 @@ class _Steps:
             act = self._instances.start
         if not self._run.is_check:
             self._await_operation()
-            self.started(act(self._instance))
+            accepted = act(self._instance)
+            operation = self._run.client.operations.get(accepted.operation_id) if accepted.operation_id else None
+            self.started(accepted, operation.shutdown_seconds if operation else 0)
         self._run.record({"state": state}, {"state": wanted})

@@ -104,6 +104,11 @@ options:
     description: V(on-failure) starts the guest again after a crash or a panic.
     type: str
     choices: ["no", on-failure]
+  shutdown_seconds:
+    description:
+      - The time that the guest gets to shut down, at most 3600. A new instance has 60.
+      - After it, a stop or a reboot cuts the power, and the task warns.
+    type: int
   snapshot_every_seconds:
     description: How often to take a snapshot. V(0) ends the schedule.
     type: int
@@ -194,7 +199,9 @@ options:
     type: bool
     default: false
   wait_seconds:
-    description: The limit of each wait. After it the task fails, and fleet carries on.
+    description:
+      - The limit of each wait. After it the task fails, and fleet carries on.
+      - The wait for a stop or a reboot is longer by O(shutdown_seconds).
     type: int
     default: 600
 """
@@ -261,4 +268,8 @@ problem:
   returned: when fleet refuses a request
   type: dict
   sample: {code: out_of_capacity, status: 507}
+power_cut:
+  description: The guest did not shut down, so its power was cut.
+  returned: when a stop or a reboot that the task waited for had to do that
+  type: bool
 """

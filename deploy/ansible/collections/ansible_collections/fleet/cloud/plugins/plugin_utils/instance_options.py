@@ -19,10 +19,18 @@ from fleet.model.custom_resources import without_zeros
 from fleet.model.guest import user_data_digest
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import InstanceRequest
+from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 SIZES: Final = ("cpus", "memory_mb", "disk_gb")
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
-SETTINGS: Final = ("placement_rules", "affinity", "restart", "snapshot_every_seconds", "snapshot_keep")
+SETTINGS: Final = (
+    "placement_rules",
+    "affinity",
+    "restart",
+    "shutdown_seconds",
+    "snapshot_every_seconds",
+    "snapshot_keep",
+)
 """These change in place, and an update takes their whole value."""
 FIXED: Final = (
     *("image", "ssh_keys", "networks", "fixed_addresses", "max_cpus", "max_memory_mb", "region", "arch"),
@@ -51,7 +59,8 @@ def changeable(instance: Instance) -> dict[str, Any]:
         "node": instance.placement.node,
         "node_labels": instance.placement.labels,
         "protected": instance.protected,
-        **{name: instance.raw[name] for name in SETTINGS},
+        **{name: instance.raw.get(name) for name in SETTINGS},
+        "shutdown_seconds": instance.shutdown_seconds or SHUTDOWN_SECONDS_DEFAULT,  # compat(0.3.0): its API has none
     }
 
 
@@ -66,6 +75,8 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
         if run.options["snapshot_every_seconds"] == 0:
             values.pop("snapshot_keep", None)
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *FIXED, *ONLY_AT_CREATION)
+    if values.get("shutdown_seconds") == SHUTDOWN_SECONDS_DEFAULT:  # compat(0.3.0): it refuses the field
+        del values["shutdown_seconds"]
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources
     if disks := instance_disks.requested(run, replaced):
