@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import struct
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts, read_new_facts
 from fleet.model.image import ImageFormat
 from tests.hypervisor.conftest import LibvirtHost
-from tests.hypervisor.image_files import arm64_kernel, bzimage, qcow2, raw
+from tests.hypervisor.image_files import arm64_kernel, bzimage, partitioned, qcow2, raw
 
 GPT_LAST_SECTOR = 8191
 
@@ -77,6 +78,20 @@ def test_iso_is_refused_only_as_a_new_image() -> None:
     assert facts(hybrid).format is ImageFormat.RAW
     with pytest.raises(BadImage, match="is an ISO file"):
         read_new_facts(io.BytesIO(hybrid), "x.iso", len(hybrid))
+
+
+def efi_kernel() -> bytes:
+    """For arm64, with one section."""
+    head = struct.pack("<2s54x4sI4sHH16x16xII16x", b"MZ", b"ARM\x64", 64, b"PE", 0xAA64, 1, 3584, 512)
+    return head.ljust(4096, b"k")
+
+
+@pytest.mark.parametrize("whole", [efi_kernel(), bzimage(), partitioned(boot_code=b"")], ids=["arm64", "amd64", "MBR"])
+def test_new_image_is_refused_at_each_cut(whole: bytes) -> None:
+    read_new_facts(io.BytesIO(whole), "x", len(whole))
+    for length in range(1024, len(whole), len(whole) // 64):
+        with pytest.raises(BadImage, match="is truncated"):
+            read_new_facts(io.BytesIO(whole[:length]), "x", length)
 
 
 def test_partial_file_gets_only_header_checks() -> None:

@@ -3,17 +3,22 @@
 import gzip
 import os
 import random
+import struct
 import subprocess
 import tarfile
+from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from fleet.cli.disk_import import conversion, formats, run
 from fleet.cli.outcome import Misused
 from fleet.hypervisor.image_file import GIB, MIB, BadImage
+from tests.hypervisor.image_files import partitioned, raw
 
 DATA = random.Random(1).randbytes(2 * MIB)
+TEXT = DATA[: 150 * 1024].hex().encode()  # it compresses, and ends within a cluster
 
 
 @pytest.fixture(autouse=True)
@@ -76,12 +81,146 @@ def test_no_extent_of_a_descriptor_is_skipped(encoding: str) -> None:
     assert_imported_whole(descriptor(*lines, encoding=encoding))
 
 
-@pytest.mark.parametrize("kind", SINGLE_FILES)
-def test_truncated_file_is_refused(kind: str) -> None:
-    path = made(kind)
-    os.truncate(path, len(path.read_bytes().rstrip(b"\0")) - MIB)
-    with pytest.raises(BadImage):
-        assert_imported_whole(path)
+def assert_no_cut_loses_data(path: Path, cut: Path | None = None) -> None:
+    """Shorten a file step by step. A cut that `inspect` accepts must have taken only padding."""
+    cut = cut or path
+    size = cut.stat().st_size
+    data_end = len(cut.read_bytes().rstrip(b"\0"))
+    near_ends = {end - missing for end in (size, data_end) for missing in (1, 2, 100, 511, 512, 513, 1024, 1536)}
+    lengths = {length for length in (*range(0, size, 4096), *range(1, size, 4999), *near_ends) if length >= 0}
+    formats.inspect(path, is_root=False)
+    content = cut.read_bytes()
+    shortest = size
+    for length in sorted(lengths, reverse=True):
+        os.truncate(cut, length)
+        with suppress(BadImage):
+            formats.inspect(path, is_root=False)
+            shortest = length
+    cut.write_bytes(content[:shortest])
+    assert_imported_whole(path)
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        *("qcow2", "qcow2 -c", "qcow2 -c -o compression_type=zstd", "qcow2 -o compat=0.10", "qcow2 -o extended_l2=on"),
+        *("qcow2 -o cluster_size=512", "qcow2 -o preallocation=metadata", "vdi", "vdi -o static=on"),
+        *("vmdk", "vmdk -o zeroed_grain=on", "vmdk -o subformat=streamOptimized"),
+    ],
+)
+def test_file_is_refused_at_each_cut(kind: str) -> None:
+    Path("source.raw").write_bytes(TEXT)
+    assert_no_cut_loses_data(made(kind))
+
+
+@pytest.mark.parametrize(
+    ("subformat", "extent"),
+    [("monolithicFlat", "flat"), ("twoGbMaxExtentFlat", "f001"), ("twoGbMaxExtentSparse", "s001")],
+)
+def test_extent_is_refused_at_each_cut(subformat: str, extent: str) -> None:
+    Path("source.raw").write_bytes(TEXT)
+    assert_no_cut_loses_data(made(f"vmdk -o subformat={subformat}"), Path(f"disk-{extent}.vmdk"))
+
+
+@pytest.mark.parametrize("has_footer", [False, True])
+def test_stream_with_its_directory_last_is_refused_at_each_cut(*, has_footer: bool) -> None:
+    """qemu-img puts the directory first, unlike VMware's and VirtualBox's tools."""
+    Path("source.raw").write_bytes(TEXT)
+    path = made("vmdk -o subformat=streamOptimized")
+    content = bytearray(path.read_bytes())
+    content += bytes(-len(content) % 512)
+    (directory,) = struct.unpack_from("<Q", content, 56)
+    struct.pack_into("<Q", content, 56, len(content) // 512)
+    content += content[directory * 512 :][:512]
+    if has_footer:
+        content += struct.pack("<QII496x", 1, 0, 3) + content[:512] + bytes(512)
+        content[56:64] = b"\xff" * 8
+    path.write_bytes(content)
+    assert_no_cut_loses_data(path)
+
+
+def test_no_cut_of_a_descriptor_drops_an_extent() -> None:
+    qemu("create -f vmdk -o subformat=twoGbMaxExtentFlat disk.vmdk 5G")
+    path = Path("disk.vmdk")
+    counts = set()
+    for length in range(path.stat().st_size, 0, -1):
+        os.truncate(path, length)
+        with suppress(BadImage):
+            counts.add(len(formats.inspect(path, is_root=False).extents))
+    assert counts == {3}
+
+
+@pytest.mark.parametrize("subformat", ["dynamic", "fixed"])
+def test_vhdx_is_refused_at_each_cut(subformat: str) -> None:
+    path = made(f"vhdx -o subformat={subformat},block_size=1M")
+    end = len(path.read_bytes().rstrip(b"\0"))
+    for length in (end - 1, end - 512, *range(end - MIB, 0, -MIB), 200_000, 8):
+        os.truncate(path, length)
+        with pytest.raises(BadImage):
+            assert_imported_whole(path)
+
+
+def test_vhdx_that_ends_before_its_block_table_is_not_taken_for_blank() -> None:
+    """qemu-img puts the table before the metadata, but the format allows any order."""
+    path = made("vhdx -o block_size=1M")
+    entry = path.read_bytes().index(bytes.fromhex("6677c22d23f600429d64115e9bfd4a08"))
+    assert "is truncated" in refusal(patch(path, entry + 16, struct.pack("<Q", path.stat().st_size)))
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        pytest.param(partitioned(boot_code=b"")[:512], id="MBR"),
+        pytest.param(struct.pack("<512x8s24xQ", b"EFI PART", 4095), id="GPT"),
+        pytest.param(struct.pack("<512x8s16x8s32xQ", b"LABELONE", b"LVM2 001", 2 * MIB), id="LVM"),
+        pytest.param(struct.pack(">4sIQ", b"XFSB", 4096, 512), id="XFS"),
+        pytest.param(struct.pack("<1028xI16xI28xH", 512, 2, 0xEF53), id="ext4"),
+    ],
+)
+def test_raw_data_disk_must_hold_what_its_start_records(head: bytes) -> None:
+    path = patch(Path("source.raw"), 0, head.ljust(2048, b"\0"))
+    formats.inspect(path, is_root=False)
+    os.truncate(path, 2 * MIB - 512)
+    assert "is truncated" in refusal(path)
+
+
+def test_flat_file_must_have_the_length_in_the_descriptor_beside_it() -> None:
+    Path("disk-flat.vmdk").write_bytes(DATA)
+    descriptor('RW 4097 VMFS "disk-flat.vmdk"')
+    assert "is truncated" in refusal(Path("disk-flat.vmdk"))
+
+
+def test_base_of_a_snapshot_is_refused() -> None:
+    base = made("vmdk -o subformat=monolithicFlat", "db.vmdk")
+    other = made("vmdk", "db_1.vmdk")
+    qemu("create -f vmdk -b db.vmdk -F vmdk db-000001.vmdk")
+
+    formats.inspect(other, is_root=False)
+    assert "db-000001.vmdk" in refusal(base)
+    assert "db-000001.vmdk" in refusal(Path("db-flat.vmdk"))
+    assert "db-000001.vmdk" in refusal(base.rename("renamed.vmdk"))
+    Path("db_1-000002-sesparse.vmdk").touch()
+    assert "db_1-000002-sesparse.vmdk" in refusal(other)
+    Path("db_8D1C7B1E-0000-4000-8000-000000000001.avhdx").touch()
+    assert ".avhdx" in refusal(made("vhdx", "db.vhdx"))
+
+
+def warnings_of(root: Path) -> str:
+    warnings: list[str] = []
+    run.import_files(Mock(), "db", {"root": root}, {}, Path(), warnings.append)
+    return "\n".join(warnings)
+
+
+def test_doubtful_disk_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "no boot sector" in warnings_of(made("vmdk"))
+    Path("source.raw").write_bytes(raw())
+    assert warnings_of(made("vmdk")) == ""
+    assert warnings_of(made("vhdx", "disk.vhdx")) == ""
+    assert "it is open" in warnings_of(patch(made("qcow2", "disk.qcow2"), 79, b"\1"))
+    Path("disk.vmdk.lck").mkdir()
+    assert "lck lies beside it and its header" in warnings_of(patch(Path("disk.vmdk"), 72, b"\1"))
+    monkeypatch.setattr(conversion, "_require_space", lambda _folder: patch(Path("source.raw"), MIB, b"new"))
+    assert "changed while it was read" in warnings_of(Path("source.raw"))
 
 
 def test_file_with_a_parent_or_a_data_file_is_refused() -> None:

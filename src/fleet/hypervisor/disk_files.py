@@ -15,7 +15,8 @@ from fleet.hypervisor.contract import file_errors
 from fleet.hypervisor.durable_files import sync_folder
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.file_presence import files_in, is_present
-from fleet.hypervisor.image_file import GIB, QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
+from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.qcow2 import QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 from fleet.model.disks import ROOT
 
 OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base

@@ -4,7 +4,8 @@ import os
 import struct
 from pathlib import Path
 
-from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION, QCOW2_HEADER, Qcow2Header
+from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION
+from fleet.hypervisor.qcow2 import QCOW2_HEADER, Qcow2Header
 
 
 def write_empty_qcow2(path: Path, size_bytes: int, base: Path | None = None) -> None:

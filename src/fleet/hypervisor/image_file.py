@@ -2,16 +2,18 @@
 
 import struct
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
+from fleet.hypervisor import initramfs
 from fleet.hypervisor.boot_sector import (
     SECTOR,
     Readable,
     boots_only_by_uefi,
-    first_sector_of_qcow2,
+    gpt_end,
     has_boot_signature,
     partitions_end,
 )
+from fleet.hypervisor.qcow2 import DIRTY_FEATURE, QCOW2_MAGIC, Qcow2Header, Qcow2Tables
 from fleet.model.arch import AMD64, ARM64
 from fleet.model.image import ImageFormat
 
@@ -53,9 +55,9 @@ _INITRD: Final = (
 )
 _ISO_9660: Final = (0x8000, b"\x01CD001")  # the offset and the start of the primary volume descriptor
 _PE_MACHINES: Final = {0x8664: AMD64, 0x014C: AMD64, 0xAA64: ARM64}
+_PE_HEADER: Final = struct.Struct("<4s2xH12xH2x")  # magic, sections, length of the optional header
+_PE_SECTION: Final = struct.Struct("<16xII16x")  # length and offset in the file
 
-QCOW2_MAGIC: Final = b"QFI\xfb"
-QCOW2_HEADER: Final = struct.Struct(">4sIQIIQIIQQI12xQ16xII")  # skips the snapshot table and the optional features
 _EXTERNAL_DATA: Final = 1 << 2
 _CORRUPT: Final = 1 << 1
 _KNOWN_FEATURES: Final = 0b11111  # dirty, corrupt, external data, compression type, extended L2 entries
@@ -63,28 +65,6 @@ BACKING_FORMAT_EXTENSION: Final = 0xE2792ACA
 DATA_FILE_EXTENSION: Final = 0x44415441
 _TABLE_BYTES_MAX: Final = 8 * 1024 * 1024
 _FILE_BYTES_MAX: Final = 1 << 50
-
-
-class Qcow2Header(NamedTuple):
-    magic: bytes = QCOW2_MAGIC
-    version: int = 3
-    backing_offset: int = 0
-    backing_bytes: int = 0
-    cluster_bits: int = 16
-    disk_bytes: int = 0
-    encryption: int = 0
-    l1_entries: int = 0
-    l1_offset: int = 0
-    refcounts_offset: int = 0
-    refcount_clusters: int = 1
-    features: int = 0
-    refcount_order: int = 4
-    header_bytes: int = QCOW2_HEADER.size
-
-    @classmethod
-    def parse(cls, head: bytes) -> "Qcow2Header":
-        header = cls(*QCOW2_HEADER.unpack_from(head.ljust(QCOW2_HEADER.size, b"\0")))
-        return header if header.version == 3 else header._replace(features=0, refcount_order=4, header_bytes=72)
 
 
 class BadImage(ValueError):
@@ -98,6 +78,7 @@ class Facts:
     disk_bytes: int = 0  # 0 for a kernel
     uefi_only: bool = False
     proves_length: bool = field(default=False, compare=False)  # its own tables show that it is not cut off
+    has_boot_sector: bool = field(default=False, compare=False)
 
     @property
     def min_disk_gb(self) -> int:
@@ -105,14 +86,23 @@ class Facts:
 
 
 def read_new_facts(file: Readable, name: str, size: int, *, head_only: bool = False) -> Facts:
-    """Like `read_facts`, but stricter. compat(0.1.0): nodes must still accept the images that it has registered."""
+    """Like `read_facts`, but stricter. compat(0.3.0): nodes must still accept the images that it has registered."""
     head = _head(file, name, size)
     offset, magic = _ISO_9660
-    if head.startswith(magic, offset):
+    if head.startswith(magic, offset) and not head.startswith(QCOW2_MAGIC):
         raise BadImage(f"{name} is an ISO file; fleet does not run installers, so add the distribution's cloud image")
     facts = read_facts(file, name, size, head_only=head_only)
     if facts.format is ImageFormat.KERNEL and not facts.arch:
         raise BadImage(f"{name} is a kernel for neither amd64 nor arm64")
+    if facts.format is ImageFormat.KERNEL and not facts.proves_length:
+        require_size(name, size, _pe_end(head))
+    elif facts.format is ImageFormat.RAW and not facts.proves_length:
+        require_size(name, size, partitions_end(head))
+    elif facts.format is ImageFormat.QCOW2 and not head_only:
+        header = Qcow2Header.parse(head)
+        # Valid refcounts have shown that the last cluster begins in the file, but not that it ends there.
+        if size % (1 << header.cluster_bits) or header.features & DIRTY_FEATURE:
+            require_size(name, size, Qcow2Tables(file, size, header).allocation().end)
     return facts
 
 
@@ -124,7 +114,7 @@ def read_facts(file: Readable, name: str, size: int, *, head_only: bool = False)
     if head[0x202:0x206] == b"HdrS":
         sectors = head[0x1F1] or 4
         paragraphs = int.from_bytes(head[0x1F4:0x1F8], "little")
-        _require_size(name, size, (sectors + 1) * SECTOR + paragraphs * 16)
+        require_size(name, size, (sectors + 1) * SECTOR + paragraphs * 16)
         return Facts(ImageFormat.KERNEL, AMD64, proves_length=True)
     if head[0x38:0x3C] == b"ARM\x64":
         return Facts(ImageFormat.KERNEL, ARM64)
@@ -149,6 +139,16 @@ def check_initrd(file: Readable, name: str, size: int) -> None:
         raise BadImage(f"{name} is not an initramfs (a cpio archive, compressed or not)")
 
 
+def check_new_initrd(file: Readable, name: str, size: int, *, head_only: bool = False) -> None:
+    """Like `check_initrd`, but it reads the whole file."""
+    check_initrd(file, name, size)
+    if head_only or size > initramfs.CHECKED_BYTES_MAX:
+        return
+    file.seek(0)
+    if initramfs.is_truncated(file.read(size)):
+        raise BadImage(f"{name} is truncated: its last archive has no end; copy or download it again")
+
+
 def _head(file: Readable, name: str, size: int) -> bytes:
     if size == 0:
         raise BadImage(f"{name} is empty")
@@ -160,7 +160,7 @@ def _head(file: Readable, name: str, size: int) -> bytes:
     return head
 
 
-def _require_size(name: str, size: int, wanted: int) -> None:
+def require_size(name: str, size: int, wanted: int) -> None:
     if size < wanted:
         problem = "is truncated" if wanted < _FILE_BYTES_MAX else "is damaged"
         raise BadImage(f"{name} {problem}: it has {size} bytes and needs {wanted}; copy or download it again")
@@ -176,12 +176,15 @@ def _raw(head: bytes, name: str, size: int) -> Facts:
         )
     if not has_boot_signature(head):
         raise BadImage(f"{name} has no boot sector; an image is a whole disk that boots, not a file system or data")
-    has_gpt = head[SECTOR : SECTOR + 8] == b"EFI PART"
-    if has_gpt:
-        last = int.from_bytes(head[SECTOR + 32 : SECTOR + 40], "little")
-        _require_size(name, size, (last + 1) * SECTOR)
-    proves_length = has_gpt or 0 < partitions_end(head) <= size
-    return Facts(ImageFormat.RAW, disk_bytes=size, uefi_only=boots_only_by_uefi(head), proves_length=proves_length)
+    require_size(name, size, gpt_end(head))
+    proves_length = 0 < (gpt_end(head) or partitions_end(head)) <= size
+    return Facts(
+        ImageFormat.RAW,
+        disk_bytes=size,
+        uefi_only=boots_only_by_uefi(head),
+        proves_length=proves_length,
+        has_boot_sector=True,
+    )
 
 
 def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool) -> Facts:
@@ -205,16 +208,36 @@ def _qcow2(file: Readable, head: bytes, name: str, size: int, *, head_only: bool
     if not 9 <= header.cluster_bits <= 21 or header.refcount_order > 6 or header.disk_bytes == 0:
         raise BadImage(f"{name} has a broken qcow2 header; copy or download it again")
     refcounts_end = header.refcounts_offset + (header.refcount_clusters << header.cluster_bits)
-    _require_size(name, size, max(header.l1_offset + header.l1_entries * 8, refcounts_end))
+    require_size(name, size, max(header.l1_offset + header.l1_entries * 8, refcounts_end))
     if head_only:
         return Facts(ImageFormat.QCOW2, disk_bytes=header.disk_bytes)
-    _require_size(name, size, _bytes_used(file, size, header))
-    sector = first_sector_of_qcow2(
-        file, size, l1_offset=header.l1_offset, cluster_bits=header.cluster_bits, features=header.features
-    )
+    require_size(name, size, _bytes_used(file, size, header))
+    sector = Qcow2Tables(file, size, header).first_sector()
     return Facts(
-        ImageFormat.QCOW2, disk_bytes=header.disk_bytes, uefi_only=boots_only_by_uefi(sector), proves_length=True
+        ImageFormat.QCOW2,
+        disk_bytes=header.disk_bytes,
+        uefi_only=boots_only_by_uefi(sector),
+        proves_length=True,
+        has_boot_sector=has_boot_signature(sector),
     )
+
+
+def _pe_end(head: bytes) -> int:
+    """Return the length that the sections of a kernel with an EFI stub need; 0 for a kernel without one."""
+    if not head.startswith(b"MZ"):
+        return 0
+    at = int.from_bytes(head[0x3C:0x40], "little")
+    table = at + _PE_HEADER.size
+    if len(head) < table:
+        return table
+    magic, sections, optional_bytes = _PE_HEADER.unpack_from(head, at)
+    if magic != b"PE\0\0":
+        return 0
+    table += optional_bytes
+    table_end = table + sections * _PE_SECTION.size
+    if len(head) < table_end:
+        return table_end
+    return max((offset + length for length, offset in _PE_SECTION.iter_unpack(head[table:table_end])), default=0)
 
 
 def _bytes_used(file: Readable, size: int, header: Qcow2Header) -> int:

@@ -4,7 +4,8 @@ import os
 import struct
 from typing import Final, NamedTuple
 
-from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION, DATA_FILE_EXTENSION, QCOW2_MAGIC, Qcow2Header
+from fleet.hypervisor.image_file import BACKING_FORMAT_EXTENSION, DATA_FILE_EXTENSION
+from fleet.hypervisor.qcow2 import QCOW2_MAGIC, Qcow2Header
 
 HEADER_BYTES_MAX: Final = 2 * 1024**2  # qcow2 keeps the names in its first cluster, and this is the largest one
 # libvirt's names of the formats in which QEMU follows no link.

@@ -21,7 +21,7 @@ from fleet.client.file_body import FileBody
 from fleet.client.images import arch_of_file
 from fleet.client.routes import segment
 from fleet.client.transport import CHUNK_BYTES
-from fleet.hypervisor.image_file import BadImage, check_initrd, read_new_facts
+from fleet.hypervisor.image_file import BadImage, check_new_initrd, read_new_facts
 from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
 
@@ -120,7 +120,7 @@ def _inspect(path: Path, body: dict[str, Any], *, is_initrd: bool, has_initrd: b
             raise Misused(f"{path} is not a regular file")
         with path.open("rb") as file:
             if is_initrd:
-                check_initrd(file, str(path), path.stat().st_size)
+                check_new_initrd(file, str(path), path.stat().st_size)
                 return
             facts = read_new_facts(file, str(path), path.stat().st_size)
     except BadImage as error:

@@ -15,7 +15,7 @@ from fleet.cli.names import (
     split,
 )
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import note
+from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 from fleet.cli.waiting import WaitOptions, wait_for
@@ -152,11 +152,17 @@ def import_snapshot(
         arch=arch or arch_of_file(root_file, option="--arch") or None,
         firmware=firmware,
     )
+    warnings = []
+
+    def warn_at_once(warning: str) -> None:
+        warn(warning)
+        warnings.append(warning)
+
     try:
-        imported = run.import_files(cli.api.snapshots, name, files, options, work_dir)
+        imported = run.import_files(cli.api.snapshots, name, files, options, work_dir, warn_at_once)
     except BadImage as error:
         raise Misused(str(error)) from None
-    _show(cli, imported.raw)
+    _show(cli, imported.raw | {"warnings": warnings} if warnings and cli.output.is_json else imported.raw)
     if cli.output.is_human:
         in_namespace = f" --namespace {namespace}" if namespace else ""
         note(f"start it with: fleet instance create {name} --snapshot {name}{in_namespace} --wait")

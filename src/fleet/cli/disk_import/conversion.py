@@ -51,7 +51,7 @@ def _require_space(folder: Path) -> None:
 
 
 def _require_sound(source: SourceDisk, path: Path) -> None:
-    """A conversion alone would read the missing part of a truncated file as zeros."""
+    """This finds damaged tables, the missing blocks of a VHDX, and the lock of a running QEMU."""
     command = [qemu_img.PROGRAM, "check", "-q", "-f", source.format, str(path)]
     ended = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if ended.returncode not in _SOUND_STATUSES:

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import BinaryIO, Final
 from uuid import UUID
 
-from fleet.cli.disk_import import vmdk
+from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk
 from fleet.client.errors import reason
-from fleet.hypervisor.boot_sector import SECTOR, has_boot_signature, partitions_end
-from fleet.hypervisor.image_file import HEAD_BYTES, QCOW2_MAGIC, BadImage, read_facts, read_new_facts
+from fleet.hypervisor.boot_sector import SECTOR, has_boot_signature
+from fleet.hypervisor.image_file import HEAD_BYTES, BadImage, read_new_facts, require_size
+from fleet.hypervisor.qcow2 import DIRTY_FEATURE, QCOW2_MAGIC, Qcow2Header
 
 _UNPACK: Final = "unpack it, and give the disks that are in it"
 _CONVERT: Final = "convert it first, with: qemu-img convert -f {} -O qcow2 FILE NEW.qcow2"
@@ -48,6 +49,10 @@ _VDI_MAGIC: Final = b"\x7f\x10\xda\xbe"
 _VDI_HEADER: Final = struct.Struct("<76xI264xI28xI8xI")  # type, offset of the data, block size, allocated blocks
 _VDI_WHOLE_TYPES: Final = frozenset({1, 2})  # dynamic and fixed
 
+_VHDX_HEADER_OFFSETS: Final = (64 * 1024, 128 * 1024)
+_VHDX_HEADER: Final = struct.Struct("<8xQ32x16s")  # sequence number, id of the log
+_VHDX_REGION: Final = struct.Struct("<QI")  # offset and length, after its id
+_VHDX_BLOCK_TABLE: Final = UUID("2dc27766-f623-4200-9d64-115e9bfd4a08").bytes_le
 _VHDX_REGIONS_OFFSET: Final = 192 * 1024
 _VHDX_TABLE_BYTES: Final = 64 * 1024
 _VHDX_METADATA: Final = UUID("8b7ca206-4790-4b9a-b8fe-575f050f886e").bytes_le
@@ -59,6 +64,7 @@ class SourceDisk:
     path: Path
     format: str  # as qemu-img names it
     extents: tuple[vmdk.Extent, ...] = ()  # of a VMDK whose data is in further files
+    is_unclean: bool = False  # its header says that a hypervisor has not closed it
 
 
 def inspect(path: Path, *, is_root: bool) -> SourceDisk:
@@ -68,9 +74,11 @@ def inspect(path: Path, *, is_root: bool) -> SourceDisk:
         if not stat.S_ISREG(mode) and not stat.S_ISBLK(mode):
             raise BadImage(f"{path} is neither a regular file nor a block device")
         with path.open("rb") as file:
-            return _identify(file, path, is_root=is_root)
+            source = _identify(file, path, is_root=is_root)
+        guest_folder.require_no_snapshot(path)
     except OSError as error:
         raise BadImage(f"{error.filename or path} cannot be read: {reason(error)}") from None
+    return source
 
 
 def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
@@ -79,14 +87,15 @@ def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
     if not size_bytes:
         raise BadImage(f"{path} is empty")
     if head.startswith(QCOW2_MAGIC):
-        read_facts(file, str(path), size_bytes)
-        return SourceDisk(path, "qcow2")
-    if head.startswith(vmdk.SPARSE_MAGIC):
+        read_new_facts(file, str(path), size_bytes)
+        return SourceDisk(path, "qcow2", is_unclean=bool(Qcow2Header.parse(head).features & DIRTY_FEATURE))
+    if head.startswith(sparse_vmdk.MAGIC):
+        header = sparse_vmdk.checked_header(path)
         vmdk.check_single_file(path, head)
-        return SourceDisk(path, "vmdk")
+        return SourceDisk(path, "vmdk", is_unclean=header.is_unclean)
     if head.startswith(b"vhdxfile"):
         _check_vhdx(file, path, size_bytes)
-        return SourceDisk(path, "vhdx")
+        return SourceDisk(path, "vhdx", is_unclean=_has_open_log(file))
     if head.startswith(_VDI_MAGIC, 64):
         _check_vdi(path, head, size_bytes)
         return SourceDisk(path, "vdi")
@@ -94,22 +103,42 @@ def _identify(file: BinaryIO, path: Path, *, is_root: bool) -> SourceDisk:
         if head.startswith(magic, offset):
             raise BadImage(f"{path} is {description}")
     if vmdk.is_descriptor(head, size_bytes):
-        return SourceDisk(path, "vmdk", vmdk.read_extents(path))
+        extents = vmdk.read_extents(path)
+        return SourceDisk(path, "vmdk", extents, is_unclean=any(extent.is_unclean for extent in extents))
     _check_raw(file, path, size_bytes)
+    require_size(str(path), size_bytes, raw_length.recorded_bytes(head))
+    if descriptor := guest_folder.descriptor_of(path):
+        require_size(str(path), size_bytes, vmdk.listed_bytes(descriptor, path.resolve().name))
     if is_root:
         _check_raw_root(file, path, head, size_bytes)
     return SourceDisk(path, "raw")
 
 
 def _check_vhdx(file: BinaryIO, path: Path, size_bytes: int) -> None:
+    """qemu-img checks the blocks, but only to whole sectors, and takes a missing block table for an empty disk."""
     file.seek(_VHDX_REGIONS_OFFSET)
-    _, _, entry = file.read(_VHDX_TABLE_BYTES).partition(_VHDX_METADATA)
-    metadata_offset = int.from_bytes(entry[:8], "little")
-    if not 0 < metadata_offset < size_bytes:
-        raise BadImage(f"{path} is a truncated or damaged VHDX; copy it again")
-    file.seek(metadata_offset)
+    regions = file.read(_VHDX_TABLE_BYTES)
+    offsets = {}
+    for region in (_VHDX_BLOCK_TABLE, _VHDX_METADATA):
+        _, _, entry = regions.partition(region)
+        if len(entry) < _VHDX_REGION.size or size_bytes % SECTOR:
+            raise BadImage(f"{path} is a truncated or damaged VHDX; copy it again")
+        offset, length = _VHDX_REGION.unpack_from(entry)
+        require_size(str(path), size_bytes, offset + length)
+        offsets[region] = offset
+    file.seek(offsets[_VHDX_METADATA])
     if _VHDX_PARENT_LOCATOR in file.read(_VHDX_TABLE_BYTES):
         raise BadImage(f"{path} is {vmdk.DELTA}")
+
+
+def _has_open_log(vhdx: BinaryIO) -> bool:
+    """Of its two headers, the one with the higher sequence number counts."""
+    headers = []
+    for offset in _VHDX_HEADER_OFFSETS:
+        vhdx.seek(offset)
+        headers.append(_VHDX_HEADER.unpack(vhdx.read(_VHDX_HEADER.size)))
+    _, log_id = max(headers)
+    return any(log_id)
 
 
 def _check_vdi(path: Path, head: bytes, size_bytes: int) -> None:
@@ -145,6 +174,4 @@ def _check_raw(file: BinaryIO, path: Path, size_bytes: int) -> None:
 def _check_raw_root(file: BinaryIO, path: Path, head: bytes, size_bytes: int) -> None:
     if not has_boot_signature(head):
         raise BadImage(f"{path} has no boot sector; give the whole disk that the guest boots from, not a partition")
-    facts = read_new_facts(file, str(path), size_bytes)
-    if not facts.proves_length and partitions_end(head) > size_bytes:
-        raise BadImage(f"{path} is truncated: its partitions need {partitions_end(head)} bytes; copy it again")
+    read_new_facts(file, str(path), size_bytes)

@@ -4,13 +4,13 @@ import math
 import os
 import signal
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Final
 
-from fleet.cli.disk_import import conversion, formats
+from fleet.cli.disk_import import conversion, formats, guest_folder
 from fleet.cli.outcome import Misused
 from fleet.cli.output import console
 from fleet.cli.steps import steps
@@ -23,6 +23,7 @@ from fleet.model.disks import ROOT
 from fleet.model.image import Firmware
 
 WORK_DIR: Final = "/var/tmp"  # noqa: S108 - only the parent of a private folder; /tmp is often in memory
+_MAY_RUN: Final = "so its guest may not have shut down, and the copy may be inconsistent"
 
 
 def parse_files(root_file: Path, data_disks: Sequence[str]) -> dict[str, Path]:
@@ -45,16 +46,32 @@ def parse_files(root_file: Path, data_disks: Sequence[str]) -> dict[str, Path]:
 
 
 def import_files(
-    snapshots: Snapshots, name: str, files: Mapping[str, Path], options: ImportOptions, work_dir: Path | None
+    snapshots: Snapshots,
+    name: str,
+    files: Mapping[str, Path],
+    options: ImportOptions,
+    work_dir: Path | None,
+    warn: Callable[[str], None],
 ) -> Snapshot:
     sources = {disk: formats.inspect(path, is_root=disk == ROOT) for disk, path in files.items()}
+    for source in sources.values():
+        signs = guest_folder.signs_of_use(source.path)
+        if source.is_unclean:
+            signs.append("its header says that it is open")
+        if signs:
+            warn(f"{source.path}: {' and '.join(signs)}, {_MAY_RUN}")
     conversion.require_qemu_img()
     snapshots.check_import(name, **options)
     with _work_folder(work_dir) as folder, steps(console(error=True)) as bars:
         converted = {disk: folder / f"{disk}.qcow2" for disk in sources}
         facts = {}
         for disk, source in sources.items():
+            modified_ns = _modified_ns(source)
             facts[disk] = conversion.convert(source, converted[disk], bars.reach(f"{disk}: % converted", 100))
+            if _modified_ns(source) != modified_ns:
+                warn(f"{source.path}: it changed while it was read, {_MAY_RUN}")
+            if disk == ROOT and not facts[disk].has_boot_sector:
+                warn(f"{source.path} has no boot sector, so a guest may not boot from it; is it a data disk?")
         if facts[ROOT].uefi_only and not options.get("firmware"):
             options = {**options, "firmware": Firmware.UEFI.value}
         bar_of = cache(bars.reach)  # each appears when its step begins
@@ -65,6 +82,11 @@ def import_files(
 
         root = converted.pop(ROOT)
         return snapshots.import_qcow2(name, root, converted, on_progress=show, **options)
+
+
+def _modified_ns(source: formats.SourceDisk) -> list[int]:
+    paths = [source.path, *(extent.path for extent in source.extents)]
+    return [path.stat().st_mtime_ns for path in paths if path.exists()]
 
 
 @contextmanager

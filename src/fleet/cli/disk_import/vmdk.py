@@ -6,21 +6,24 @@ qemu-img never reads a user's descriptor. It would follow any path, and skip an 
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import dataclass, replace
+from pathlib import Path, PureWindowsPath
 from typing import Final
 
+from fleet.cli.disk_import import sparse_vmdk
 from fleet.hypervisor.boot_sector import SECTOR
-from fleet.hypervisor.image_file import MIB, BadImage
+from fleet.hypervisor.image_file import HEAD_BYTES, MIB, BadImage
 
-SPARSE_MAGIC: Final = b"KDMV"
 DESCRIPTOR_BYTES_MAX: Final = MIB
 DELTA: Final = "only the changes to another file, its parent; merge the guest's snapshots, or clone the disk"
 ONE_EXTENT: Final = "only one extent of a VMDK; give the small .vmdk file that lists all of them"
 
-_CAPACITY: Final = slice(12, 20)  # in the header of a sparse file, in sectors
 _CREATE_TYPE: Final = re.compile(rb'createType\s*=\s*"(\w+)"', re.IGNORECASE)
 _PARENT: Final = re.compile(rb"parentFileNameHint|parentCID\s*=\s*(?!ffffffff)\w", re.IGNORECASE)
+_PARENT_NAME: Final = re.compile(r'parentFileNameHint\s*=\s*"([^"]*)"', re.IGNORECASE)
+_CONTENT_ID: Final = re.compile(r"^\s*(CID|parentCID)\s*=\s*([0-9a-fA-F]+)", re.MULTILINE)
+_UNSET_CONTENT_ID: Final = 0xFFFFFFFE  # of a new disk; the next value means that there is no parent
+_SPLIT_EXTENT: Final = re.compile(r'-[sf]\d{3,}\.vmdk"')
 _ENCODING: Final = re.compile(rb'encoding\s*=\s*"([\w-]+)"', re.IGNORECASE)
 _SETTING: Final = re.compile(r"[\w.]+\s*=.*")
 _EXTENT: Final = re.compile(r'(?:RW|RDONLY)\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE)\s+"([^"]+)"(?:\s+(\d{1,15}))?')
@@ -32,11 +35,30 @@ class Extent:
     is_sparse: bool
     sectors: int
     first_sector: int  # in its file, unless that is sparse
+    is_unclean: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Lineage:
+    """How a descriptor identifies itself and its parent. None: it does not say."""
+
+    content_id: int | None
+    parent_content_id: int | None
+    parent_name: str | None
+
+
+def read_lineage(path: Path) -> Lineage:
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    text = _decoded(_text(head[SECTOR:] if head.startswith(sparse_vmdk.MAGIC) else head))
+    ids = {key: int(value, 16) for key, value in _CONTENT_ID.findall(text) if int(value, 16) < _UNSET_CONTENT_ID}
+    hint = _PARENT_NAME.search(text)
+    parent_name = PureWindowsPath(hint[1]).name if hint else None
+    return Lineage(content_id=ids.get("CID"), parent_content_id=ids.get("parentCID"), parent_name=parent_name)
 
 
 def check_single_file(path: Path, head: bytes) -> None:
     """The name in its embedded descriptor does not matter: qemu-img ignores it, so that the file can be renamed."""
-    _sparse_sectors(path, head)
     descriptor = _text(head[SECTOR:])
     if _PARENT.search(descriptor):
         raise BadImage(f"{path} is {DELTA}")
@@ -67,11 +89,20 @@ def read_extents(descriptor: Path) -> tuple[Extent, ...]:
         sectors, kind, name, first_sector = match.groups(default="0")
         path = _extent_path(descriptor, name)
         extent = Extent(path=path, is_sparse=kind == "SPARSE", sectors=int(sectors), first_sector=int(first_sector))
-        _require_length(extent)
-        extents.append(extent)
+        extents.append(_checked(extent))
     if not extents:
         raise BadImage(f"{descriptor} lists no extents; copy it again")
+    if _SPLIT_EXTENT.search(_decoded(content).strip().splitlines()[-1]):  # the disk database should follow
+        raise BadImage(f"{descriptor} is truncated: it ends within its list of extents; copy it again")
     return tuple(extents)
+
+
+def listed_bytes(descriptor: Path, name: str) -> int:
+    """Return the length that a descriptor needs of a flat file; 0 if it does not list the file."""
+    with descriptor.open("rb") as file:
+        listed = _EXTENT.findall(_decoded(_text(file.read(DESCRIPTOR_BYTES_MAX))))
+    ends = [int(first_sector or 0) + int(sectors) for sectors, _, extent, first_sector in listed if extent == name]
+    return max(ends, default=0) * SECTOR
 
 
 def write_descriptor(folder: Path, extents: Sequence[Extent]) -> Path:
@@ -112,21 +143,14 @@ def _extent_path(descriptor: Path, name: str) -> Path:
     return path
 
 
-def _require_length(extent: Extent) -> None:
+def _checked(extent: Extent) -> Extent:
     """qemu-img would fill a short extent with zeros, or shift those that follow."""
     if extent.is_sparse:
-        with extent.path.open("rb") as file:
-            is_whole = _sparse_sectors(extent.path, file.read(SECTOR)) == extent.sectors
+        header = sparse_vmdk.checked_header(extent.path)
+        is_whole = header.sectors == extent.sectors
+        extent = replace(extent, is_unclean=header.is_unclean)
     else:
         is_whole = extent.path.stat().st_size >= (extent.first_sector + extent.sectors) * SECTOR
     if not is_whole:
         raise BadImage(f"{extent.path} does not hold the {extent.sectors} sectors of its descriptor; copy it again")
-
-
-def _sparse_sectors(path: Path, head: bytes) -> int:
-    if not head.startswith(SPARSE_MAGIC) or len(head) < SECTOR:
-        raise BadImage(f"{path} lacks the header of a sparse VMDK; copy it again")
-    sectors = int.from_bytes(head[_CAPACITY], "little")
-    if not sectors:  # qemu-img would then open the extents of its embedded descriptor
-        raise BadImage(f"{path} has no data of its own, and refers to other files; clone the disk")
-    return sectors
+    return extent

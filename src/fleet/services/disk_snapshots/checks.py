@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_facts
+from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_new_facts
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
@@ -34,7 +34,7 @@ def _checked_gb(store: DiskSnapshotStore, snapshot: DiskSnapshot, disk: Disk) ->
     subject = f"the copy of disk {disk.name}"
     with store.upload_path(snapshot.uuid, snapshot.part_of(disk.name), content.sha256).open("rb") as file:
         try:
-            facts = read_facts(file, subject, content.size_bytes)
+            facts = read_new_facts(file, subject, content.size_bytes)
         except BadImage as error:
             problem, _, _remedy_for_images = str(error).partition(";")
             raise Conflict(problem, state="damaged") from None

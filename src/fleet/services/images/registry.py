@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.hypervisor.boot_sector import Readable
-from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_new_facts
+from fleet.hypervisor.image_file import BadImage, Facts, check_new_initrd, read_new_facts
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.arch import ARM64, effective_arch
@@ -121,7 +121,7 @@ def _import_file(
 
     def facts_of(file: Readable, size: int, *, head_only: bool = False) -> Facts:
         if is_initrd:
-            check_initrd(file, label, size)
+            check_new_initrd(file, label, size, head_only=head_only)
             return Facts(ImageFormat.KERNEL)
         return read_new_facts(file, label, size, head_only=head_only)
 

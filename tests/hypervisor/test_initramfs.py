@@ -1,0 +1,42 @@
+"""An initramfs in each packing, cut at each length."""
+
+import bz2
+import gzip
+import io
+import lzma
+import struct
+
+import pytest
+
+from fleet.hypervisor.image_file import BadImage, check_new_initrd
+from fleet.hypervisor.initramfs import is_truncated
+from fleet.trial.embedded_hosts.tiny import newc_archive
+
+ARCHIVE = newc_archive({"bin/init": (0o755, b"#!/bin/sh")})
+PACKED = {
+    "cpio": ARCHIVE.rstrip(b"\0") + b"\0",
+    "gzip": gzip.compress(ARCHIVE),
+    "bzip2": bz2.compress(ARCHIVE, 1),
+    "xz": lzma.compress(ARCHIVE, preset=0),
+    "lzma": lzma.compress(ARCHIVE, lzma.FORMAT_ALONE, preset=0),
+    # These two have one block that is stored as it is.
+    "zstd": b"\x28\xb5\x2f\xfd\0\0" + (len(ARCHIVE) << 3 | 1).to_bytes(3, "little") + ARCHIVE,
+    "lz4": struct.pack("<II3B", 0x184C2102, len(ARCHIVE) + 3, 0xF0, 255, len(ARCHIVE) - 270) + ARCHIVE,
+}
+MAGIC_BYTES_MAX = 9
+
+
+@pytest.mark.parametrize("packing", PACKED)
+def test_each_cut_shows_also_behind_an_early_archive(packing: str) -> None:
+    packed = PACKED[packing]
+    for early in (b"", ARCHIVE.ljust(512, b"\0")):
+        assert not is_truncated(early + packed)
+        assert not is_truncated(early + packed + bytes(7))
+        for length in range(MAGIC_BYTES_MAX, len(packed)):
+            assert is_truncated(early + packed[:length]), length
+
+
+def test_truncated_initramfs_is_refused_unless_only_its_head_is_known() -> None:
+    check_new_initrd(io.BytesIO(ARCHIVE[:200]), "x", len(ARCHIVE), head_only=True)
+    with pytest.raises(BadImage, match="is truncated"):
+        check_new_initrd(io.BytesIO(ARCHIVE[:200]), "x", 200)
