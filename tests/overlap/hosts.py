@@ -369,6 +369,7 @@ class Host(HostDisks):
             receive_file(source.disks[disk.name], draft, no_progress, never)  # it would call these by the real clock
             check_disk(draft, disk.size_gb)
             files[disk.name] = replace(read_file(draft), size_gb=disk.size_gb).after(self._entry("install"))
+        source.before_swap()
         raise_if_cancelled(cancelled)
         self.poll("copying")
         if replaces:

@@ -232,6 +232,7 @@ class DiskSource:
 
     disks: Mapping[str, IncomingFile]  # by name
     variables: IncomingFile | None = None
+    before_swap: Callable[[], None] = lambda: None  # runs when all drafts are ready; if it raises, nothing changes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ worker has left, also on another node that shares the pools (`guest_swaps.py`).
 
 | step | after a kill, the next call | the guest then has |
 |---|---|---|
-| receive, check and grow a draft of each disk, in its pool | removes the drafts, if it is a discard | the old disks |
+| receive, check, unpack and grow a draft of each disk, in its pool | removes them, if it is a discard | the old disks |
 | stage the intent and the drafts in each pool | removes them | the old disks |
 | remove the saved memory | likewise | the old disks |
 | commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
@@ -50,7 +50,7 @@ from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.guest_swaps import GuestSwaps
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
-from fleet.hypervisor.incoming_disk import check_disk, receive_file
+from fleet.hypervisor.incoming_disk import check_disk, receive_file, unpack_disk
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.progress import ProgressReport
@@ -135,15 +135,19 @@ class DiskInstall:
             drafts[self._folder / VARIABLES] = uefi.variables
             uefi = replace(uefi, variables=self._folder / VARIABLES)
 
-        def report(finished_disks: int, of_disk: ProgressReport) -> None:
-            percent = (finished_disks * 100 + (of_disk.percent or 0)) // len(self._disks)
-            progress(replace(of_disk, percent=percent))
+        def report(finished_steps: int, of_step: ProgressReport) -> None:
+            """Each disk has two steps: its download and its unpacking."""
+            percent = (finished_steps * 100 + (of_step.percent or 0)) // (2 * len(self._disks))
+            progress(replace(of_step, percent=percent))
 
         for number, disk in enumerate(self._disks):
             draft = drafts[self._path_of(disk)]
-            receive_file(self.source.disks[disk.name], draft, partial(report, number), cancelled)
-            if check_disk(draft, disk.size_gb) < disk.size_gb * GIB:
+            receive_file(self.source.disks[disk.name], draft, partial(report, 2 * number), cancelled)
+            disk_bytes = check_disk(draft, disk.size_gb)
+            unpack_disk(draft, disk.pool, self.reserved_bytes, partial(report, 2 * number + 1), cancelled)
+            if disk_bytes < disk.size_gb * GIB:
                 qemu_img.grow(draft, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
+        self.source.before_swap()
         raise_if_cancelled(cancelled)
         return _Received(drafts, uefi)
 

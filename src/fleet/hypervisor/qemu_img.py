@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.contract import refused
+from fleet.hypervisor.contract import HypervisorError, refused, unfit_request
 
 PROGRAM: Final = "qemu-img"
 # zstd is several times as fast as zlib, and every supported QEMU reads it.
@@ -32,7 +32,13 @@ def compress_file(source: Path, source_format: str, target: Path, watch: Watch) 
     _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
 
 
-def _run(arguments: Sequence[str], watch: Watch) -> None:
+def unpack(source: Path, target: Path, watch: Watch) -> None:
+    """Copy a qcow2 without compression. The caller must have checked that it names no other file."""
+    # A tenant can import clusters that do not unpack. That must not count against the node.
+    _run(["convert", "-p", "-f", "qcow2", "-O", "qcow2", str(source), str(target)], watch, failure=unfit_request)
+
+
+def _run(arguments: Sequence[str], watch: Watch, failure: Callable[[str], HypervisorError] = refused) -> None:
     try:
         process = subprocess.Popen(
             [PROGRAM, *arguments], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -45,7 +51,7 @@ def _run(arguments: Sequence[str], watch: Watch) -> None:
         finally:
             process.kill()
     if process.returncode:
-        raise refused(problem.strip() or f"qemu-img ended with status {process.returncode}")
+        raise failure(problem.strip() or f"qemu-img ended with status {process.returncode}")
 
 
 def _follow(process: subprocess.Popen[bytes], watch: Watch) -> str:

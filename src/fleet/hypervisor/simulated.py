@@ -159,6 +159,7 @@ class SimulatedHypervisor(Hypervisor):
             for disk in disks:
                 receive_file(source.disks[disk.name], draft, progress, cancelled)
                 check_disk(draft, disk.size_gb)
+            source.before_swap()
         finally:
             self.discard_copy(spec.uuid)
         with self._call("install_disk", delayed=False) as state:
