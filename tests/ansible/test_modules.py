@@ -112,6 +112,7 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
         "metadata": {"owner": {"team": "shop"}},
         "placement_rules": [rule],
         "restart": False,  # as YAML reads `no`
+        "shutdown_seconds": 120,
         "protected": True,
     }
     read_only = {"api_key_file": str(controller.home / "reader.key")}

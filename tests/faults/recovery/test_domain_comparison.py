@@ -269,7 +269,7 @@ def test_rebuild_prefers_running_copy_and_skips_ambiguous_domain(rig: Rig) -> No
 
 def test_rebuild_finds_the_resized_custom_resources_in_the_domain(rig: Rig) -> None:
     node_registry.update(rig.db, "n1", {"custom_resources": {"licence": 3}})
-    uuid = running(rig, custom_resources={"licence": 1}).uuid
+    uuid = running(rig, custom_resources={"licence": 1}, shutdown_seconds=900).uuid
     rig.carry_out(resize_instance(rig.context, uuid, {}, resources={"licence": 2}).operation_id)
     (domain,) = rig.driver("n1").domains()
     unknown = put(rig, "n2", replace(foreign("db"), owned=True, request=domain.request))
@@ -277,6 +277,7 @@ def test_rebuild_finds_the_resized_custom_resources_in_the_domain(rig: Rig) -> N
     list(domain_audit.rebuild(rig.context, domain_audit.audit(rig.context), "ann", dry_run=False))
 
     assert rig.instance(unknown.uuid).custom_resources == {"licence": 2}
+    assert rig.instance(unknown.uuid).shutdown_seconds == 900
     assert (supply_setup.used(rig.db), rig.differences()) == ({"n1": 2, "n2": 2}, [])
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from fleet.ledger.checks import rollback
 from fleet.ledger.nodes import maintenance_nodes
-from fleet.ledger.records import tasks
+from fleet.ledger.records import operations, tasks
 from fleet.model.errors import Conflict
 from fleet.model.node import Scheduling
 from fleet.model.task import TaskKind
@@ -101,6 +101,15 @@ def test_a_cancel_before_ready_undoes_everything(site: Outage, rounds: int) -> N
     steps.cancel(site.context, task.id)
     advance(site, 2)
     assert (*standing(site), site.instance(uuid).state) == ("skipped", "enabled", "running")
+
+
+def test_its_shutdown_timeout_overrides_that_of_the_guest(site: Outage) -> None:
+    uuid = running(site, "n1", shutdown_seconds=90)
+    task = start_n1(site, stop_unmovable=True, shutdown_seconds=600)
+    advance(site)
+    (stop,) = operations.listing(site.db, 1, instance=uuid)
+    assert (stop.kind, stop.shutdown_seconds) == ("stop", 600)
+    assert task.id in [blocker.uuid for blocker in rollback.blockers(site.db, "r0022")]
 
 
 def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str) -> None:

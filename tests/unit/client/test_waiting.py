@@ -41,6 +41,24 @@ def test_wait_outlasts_a_restart_of_the_api(client, api):
     assert create(client).wait().state == "running"
 
 
+def test_default_wait_grows_by_the_shutdowns_ahead_of_it(client, api, monkeypatch):
+    start = OPERATION | {"kind": "start", "created_at": "2026-01-02T00:00:00Z"}
+    stop = OPERATION | {"kind": "stop", "created_at": "2026-01-01T00:00:00Z", "shutdown_seconds": 600}
+    ended_before = stop | {"finished_at": "2026-01-01T00:01:00Z"}
+    behind = stop | {"created_at": "2026-01-03T00:00:00Z"}
+    api.answers = ok({"items": [behind, start, stop, ended_before], "next_cursor": None})
+    limits = []
+
+    def poll_once(_session, _path, timeout, _interval=None):
+        limits.append(timeout)
+        yield start
+
+    monkeypatch.setattr(waiting, "poll", poll_once)
+    with pytest.raises(WaitTimeout, match="after 15min"):
+        client.operations.wait("op")
+    assert limits == [300, 600]
+
+
 def test_wait_ends_at_any_other_refusal(client, api):
     api.answers = [(404, {"code": "not_found", "status": 404}, {})]
 
