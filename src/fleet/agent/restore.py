@@ -61,20 +61,17 @@ def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: Di
     attempt.renew_lease()
 
 
-def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Callable[[], None]) -> DiskSource:
-    """`before_end` runs before the driver gets the end of the last disk. Until then, it has changed nothing."""
+def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, prove_lease: Callable[[], None]) -> DiskSource:
+    """Until `prove_lease` has returned, the driver has changed nothing."""
     chosen = snapshot.chosen(attempt.leased.params.get(ONLY_DISKS))
     contents = {disk.name: snapshot.disk_contents[disk.name] for disk in chosen}
-    missing_bytes = sum(content.size_bytes for content in contents.values())
 
     def pieces_of(disk_name: str) -> Iterator[bytes]:
-        nonlocal missing_bytes
-        for piece in attempt.store.download(attempt.leased, snapshot.part_of(disk_name)):
-            missing_bytes -= len(piece)
-            if missing_bytes <= 0:
-                with transfer_errors():
-                    before_end()
-            yield piece
+        yield from attempt.store.download(attempt.leased, snapshot.part_of(disk_name))
+
+    def before_swap() -> None:
+        with transfer_errors():
+            prove_lease()
 
     disks = {
         name: IncomingFile(content.size_bytes, content.sha256, partial(pieces_of, name))
@@ -85,4 +82,4 @@ def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, before_end: Calla
         content = snapshot.contents[VARIABLES]
         download = partial(attempt.store.download, attempt.leased, VARIABLES)
         variables = IncomingFile(content.size_bytes, content.sha256, download)
-    return DiskSource(disks, variables)
+    return DiskSource(disks, variables, before_swap)

@@ -168,8 +168,8 @@ def test_file_without_length_needs_proof_that_it_is_whole(ctx: Context) -> None:
     with serving({"plain": raw(), "partitioned": disk}) as web:
         web.length = False
         web.cut_after = 2**20
-        for name in web.content:
-            assert "may be cut off" in refusal(ctx, file=Source(url=f"{web.url}/{name}"))
+        for name, problem in (("plain", "may be cut off"), ("partitioned", "is truncated")):
+            assert problem in refusal(ctx, file=Source(url=f"{web.url}/{name}"))
         web.cut_after = None
         registry.add(ctx, ADMIN, NewImage(name="by-range", file=Source(url=f"{web.url}/plain")), None)
         web.ranges = False
