@@ -28,6 +28,7 @@ from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.contract import Abilities, DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.simulated_faults import FaultPlan
 from fleet.ledger.capacity import disk_charges, release
 from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
@@ -340,7 +341,8 @@ def used(db: Database, ctx: Context) -> None:
 
 
 def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
-    hypervisor = SimulatedHypervisor(folder / "sleepy.json")
+    slow_guests = FaultPlan(delays={"shutdown": 80.0})
+    hypervisor = SimulatedHypervisor(folder / "sleepy.json", plan=slow_guests, sleep=lambda _seconds: None)
     worker = worker_of(ctx, lambda _node: hypervisor)
     made = created(ctx, {"sleep_after_idle_seconds": 1})
     carry_out(worker, made.operation_id)
@@ -352,6 +354,7 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
     carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
+    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.REBOOT).operation_id)
     awake = created(ctx)
     carry_out(worker, awake.operation_id)
     adding = change_disk(ctx, awake.uuid, None, AddDisk(Disk("data", 1)))
