@@ -18,7 +18,7 @@ from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
-from fleet.services.operations import snapshot_schedule, wait_queue
+from fleet.services.operations import delete, snapshot_schedule, wait_queue
 from fleet.services.recovery import fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
@@ -53,6 +53,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         PeriodicTask(lambda: fencing.restore_returned(context), seconds=3),
         PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
         PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
+        PeriodicTask(lambda: delete.record_finished(context), seconds=60),  # compat(0.3.0)
         PeriodicTask(wait_queue.WaitQueue(context).advance, wait_queue.POLL_SECONDS),
         PeriodicTask(lambda: snapshot_schedule.start_due(context), snapshot_schedule.POLL_SECONDS),
         PeriodicTask(auto_spawn.Spawner(context).advance, auto_spawn.POLL_SECONDS),

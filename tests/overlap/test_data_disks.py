@@ -171,6 +171,9 @@ def test_late_release_is_attached_again_by_a_new_worker(world):
     do(world, "run n1 watcher; run n1 a.repair_disks")
 
     assert not guest(world).detached
+    assert "mount it again" in ended(world, "remove_disk")[0]["error"]
+    [warning] = world.db.rows("SELECT payload ->> '$.disk' AS disk FROM events WHERE message LIKE '%mount it again'")
+    assert warning["disk"] == "data"
     assert final_disks(world) == BEFORE
 
 

@@ -14,9 +14,9 @@ from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.services.operations.begin import lease_and_begin
-from fleet.services.operations.disk_waits import wait_for_storage
 from fleet.services.operations.held_operation import current_kind
 from fleet.services.operations.kinds import KINDS
+from fleet.services.operations.storage_waits import wait_for_storage
 from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger
 

@@ -15,13 +15,14 @@ from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import migrate
 from fleet.services.operations.hardware_moves import STARTED
 from fleet.services.operations.migrate import MigrationJob
+from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.begin(migrate.begin)
+    job = attempt.begin(migrate.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         result = job
     else:
@@ -34,6 +35,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 
 def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     assert job.definition is not None
+    attempt.require_storage()
     attempt.fault("worker_before_hypervisor_receive")
     try:
         spec = job.definition.require()
@@ -62,8 +64,20 @@ def _require_cpu(attempt: OperationAttempt, job: MigrationJob) -> None:
         raise refused(f"the destination {lacking(missing)}")
 
 
+def _goes_on_offline(attempt: OperationAttempt, job: MigrationJob) -> bool:
+    """False: the storage is online. Raises StorageOffline if the migration can wait for it."""
+    try:
+        attempt.require_storage()
+    except StorageOffline:
+        if job.is_urgent:
+            return True
+        raise
+    return False
+
+
 def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
-    if job.sleeping:  # libvirt does not move saved memory
+    is_offline = _goes_on_offline(attempt, job)
+    if job.sleeping and not is_offline:  # libvirt does not move saved memory
         return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(migrate.abort, why))
     attempt.worker.free_slot()  # a copy can take hours, and has its own limit
     attempt.fault("worker_before_hypervisor_migrate")
@@ -75,9 +89,10 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         pools=frozenset(attempt.leased.pools),
         shared_pools=job.shared_pools,
         progress=attempt.progress,
-        cancelled=lambda: job.landing is None or attempt.cancelled(),
+        cancelled=lambda: is_offline or job.landing is None or attempt.cancelled(),
         uefi_code=job.uefi_code,
         hardware=job.hardware,
+        is_offline=is_offline,
     )
     try:
         if job.must_be_off and (domain := attempt.domain()) and domain.state is DomainState.RUNNING:
@@ -105,6 +120,7 @@ def _not_sent(attempt: OperationAttempt, job: MigrationJob, failure: HypervisorE
 
 
 def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
+    is_offline = _goes_on_offline(attempt, job)
     driver = attempt.driver
     uuid = attempt.instance_uuid
     try:
@@ -115,11 +131,13 @@ def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         return attempt.retry(error.detail)
     if state is None:
         return attempt.call(migrate.missing)
-    if job.equipment is not None:
+    if job.equipment is not None and not is_offline:
         with logged_errors(_log, "hardware.not_assigned", instance_id=uuid):  # its start tries again
             driver.assign(job.equipment.spec)
     with logged_errors(_log, "guests.not_confined", instance_id=uuid):  # the source may not know this node's CPUs
         driver.confine_guests()
+    if is_offline:
+        return attempt.settle(migrate.arrived, attempt.guest(), is_offline=True)
     with logged_errors(_log, "console.left_behind", instance_id=uuid):
         # A simulated guest has no log, and on shared storage the log is here already.
         if driver.abilities() is not None and driver.has_own_copy(uuid):

@@ -32,12 +32,14 @@ def run(attempt: OperationAttempt) -> WorkResult:
             resize.keep_restart(attempt, job.guest.equipment, job.unconfirmed)
         domain = attempt.domain()
         made_anew = [disk.name for disk in job.unconfirmed if domain and domain.disk_named(disk.name) is None]
+        detached = domain.detached_disks if domain else ()
         for disk in job.unconfirmed:
             attempt.driver.add_disk(uuid, disk)  # keeps a file that exists
             attempt.driver.grow_disk(uuid, disk.name, disk.size_gb)
-        attempt.driver.attach_disks(uuid)
+        without_port = attempt.driver.attach_disks(uuid)
     except HypervisorError as error:
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
         return attempt.call(repair_disks.failed, error.detail)
-    return attempt.settle(repair_disks.done, made_anew)
+    attached = [name for name in detached if name not in without_port]
+    return attempt.settle(repair_disks.done, made_anew, attached)

@@ -274,7 +274,9 @@ class Instances:
     def delete(self, instance: InstanceReference, *, delete_disks: bool = False) -> Accepted:
         """An adopted guest keeps its disks unless `delete_disks` is set."""
         answer = self._session.request("DELETE", instance_path(instance), query={"delete_disks": delete_disks or None})
-        return Accepted(self._session, answer, _name_of(instance))
+        waits_for_copy = isinstance(answer, dict) and answer.get("state") != "deleting"
+        timeout = DISK_WAIT_SECONDS if waits_for_copy else WAIT_SECONDS
+        return Accepted(self._session, answer, _name_of(instance), timeout)
 
     def wait_for_address(self, instance: InstanceReference, timeout: float = WAIT_SECONDS) -> Instance:
         """Return the instance once `known_addresses` has one."""

@@ -202,6 +202,7 @@ class MigrationSpec:
     cancelled: Cancelled = never
     uefi_code: str = ""  # of the destination; see `Abilities`
     hardware: Assignment = NO_HARDWARE  # on the destination
+    is_offline: bool = False  # a pool is offline and `cancelled` is true, so the driver aborts without using a file
 
 
 @dataclass(frozen=True, slots=True)

@@ -327,7 +327,8 @@ class LibvirtHypervisor(GuestCreation):
             moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
-        self._finish_restore(spec.uuid)
+        if not spec.is_offline:
+            self._finish_restore(spec.uuid)
         OutgoingMigration(
             link=self._link,
             spec=spec,

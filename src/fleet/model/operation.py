@@ -21,6 +21,7 @@ NEXT_START = "next_start"  # of a finished add of a disk: the running guest had 
 AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's resources may not be ready
 
 DISKS_BEFORE = "disks_before"  # a parameter of a restore during which data disks are unconfirmed
+AWAITED_COPIES: Final = "awaited_copies"  # a parameter: the snapshot and fork operations that must succeed first
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
 SHUTDOWN_SECONDS = "shutdown_seconds"  # a parameter of a graceful stop or reboot
 POWER_CUT = "power_cut"  # likewise, added when its worker gives up on the guest: the `CutCause`
@@ -74,6 +75,15 @@ class StoredOperation:
     @property
     def forced(self) -> bool:
         return self.kind in {OperationKind.STOP, OperationKind.REBOOT} and self.step == FORCED
+
+    @property
+    def is_forced_stop(self) -> bool:
+        return self.kind is OperationKind.STOP and self.forced
+
+    @property
+    def is_delete_behind_copy(self) -> bool:
+        """Its instance becomes `deleting` only when the copies have succeeded."""
+        return self.kind is OperationKind.DELETE and AWAITED_COPIES in self.params
 
     @property
     def shutdown_seconds(self) -> int:

@@ -99,7 +99,7 @@ class InstanceResource(FleetResource):
         if plan.replaced_by:
             if lost := data_disks.describe(data_disks.disks_of(prior["data_disks"]).values()):
                 summary = f"the replacement of instance {prior['name']} destroys all data on {lost}"
-                plan.warnings[summary] = f"To keep a copy: fleet snapshot create {prior['id']}"
+                plan.warnings[summary] = f"To keep a copy: fleet snapshot create {prior['id']} --wait"
             return plan
         if undecided:
             summary = f"only the apply will know {', '.join(undecided)} of instance {prior['name']}"

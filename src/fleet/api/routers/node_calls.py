@@ -15,11 +15,11 @@ from fleet.services.access.authentication import NODE_TOKEN_PREFIX
 from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
-from fleet.services.operations import backlog, begin, disk_waits, guests, node_report
+from fleet.services.operations import backlog, begin, guests, node_report, storage_waits
 from fleet.services.recovery import domain_comparison
 
 # Importing a module registers its calls. `begin` imports the modules of all kinds of operations.
-MODULES: Final = (backlog, begin, disk_waits, guests, node_report, domain_comparison, sample_calls, copies)
+MODULES: Final = (backlog, begin, storage_waits, guests, node_report, domain_comparison, sample_calls, copies)
 
 router = make_router("nodes", "/nodes")
 

@@ -483,7 +483,8 @@ def _change(
             errors[name] = error
     for name, response in accepted.items() if waiting.wait else ():
         try:
-            instance = wait_for(cli, name, response, waiting)
+            waits_for_copy = method == "DELETE" and response.get("state") != InstanceState.DELETING
+            instance = wait_for(cli, name, response, waiting.for_a_disk() if waits_for_copy else waiting)
             was_off = response.get("state") not in {InstanceState.RUNNING, PAUSED, SLEEPING}
             is_booting = action == "/reboot" or (action == "/start" and was_off)
             response["state"] = instance["state"]

@@ -109,6 +109,17 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0023",
+        name="a delete that waits for a copy",
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ('pending', 'running') AND o.kind = 'delete' AND INSTR(o.params, 'awaited_copies') > 0
+                AND i.state NOT IN ('deleting', 'deleted')
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="wait until its snapshot or fork has ended",
+    ),
+    _Feature(
+        since="r0023",
         name="an unfinished restore of single disks",
         users=Sql("""
             SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid

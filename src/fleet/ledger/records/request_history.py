@@ -12,8 +12,9 @@ PAGE_ROWS: Final = 1000
 # An instance without a charge holds nothing. Its last change is its delete, or the failure that released it.
 _ENDS_AT = """CASE WHEN NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uuid = i.uuid) THEN i.updated_at END
     AS ends_at"""
-_STOPS_AT = """(SELECT MIN(o.created_at) FROM operations o WHERE o.instance_uuid = i.uuid AND o.kind = 'delete')
-    AS stops_at"""
+# Only a delete behind a copy has parameters. It can fail and leave its guest running.
+_STOPS_AT = """(SELECT MIN(o.created_at) FROM operations o WHERE o.instance_uuid = i.uuid AND o.kind = 'delete'
+    AND (o.params IS NULL OR o.state = 'done')) AS stops_at"""
 _IS_REQUEST = "d.reason IN ('create', 'fork') AND d.created_at >= :since_us"
 ANY = Sql(f"SELECT 1 FROM decisions d WHERE {_IS_REQUEST} LIMIT 1")
 DECISIONS = Sql(f"""

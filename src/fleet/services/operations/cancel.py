@@ -31,6 +31,8 @@ NOT_TAKEN: Final = "its node did not begin it by its deadline"
 def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int | None = None) -> OperationView:
     """End an operation, or ask its worker to. Return it as it is then. `node_id` restricts the caller to that node."""
     rule = KINDS[operation.kind].cancel
+    if operation.is_delete_behind_copy:
+        raise Conflict("a delete cannot be cancelled; while it waits for a copy, protecting the instance makes it fail")
     if rule is Cancel.NEVER:
         raise Conflict(f"a {operation.kind} cannot be cancelled: its instance would stay in state deleting for ever")
     if STALE_MEMORY in operation.params:

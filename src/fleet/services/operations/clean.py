@@ -11,14 +11,14 @@ from typing import Any, Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import Plan
+from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import KEEP_DISKS, MigrationStep, StoredOperation, WorkResult
+from fleet.model.operation import KEEP_DISKS, LeasedOperation, MigrationStep, StoredOperation, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import displaced_disks
 from fleet.services.operations.displaced_disks import PUT_BACK, Displacement
@@ -30,6 +30,7 @@ OTHER: Final = "other_node_id"
 DOUBT_SECONDS: Final = 15.0
 PUT_BACK_SECONDS: Final = 5.0
 DISK_KEPT: Final = "old disk kept after an evacuation"
+FORK: Final = "fork"  # a parameter: the operation that has left an unfinished copy, whose charge stays until it is gone
 POOLS: Final = "pools"  # a parameter: the pools whose folders go. Without it, that is the default pool.
 
 
@@ -57,6 +58,23 @@ def _after_move(uuid: str, move: Reservation, node_id: int, step: str, **params:
         step=step,
         params=params or None,
     )
+
+
+def after_fork(uuid: str, fork: LeasedOperation) -> NewOperation:
+    """Return the operation that undoes a fork which has ended while its storage was offline."""
+    return NewOperation(
+        uuid=uuid,
+        kind=OperationKind.CLEAN,
+        instance_uuid=fork.instance_uuid,
+        namespace=fork.namespace,
+        node_id=fork.node_id,
+        params={FORK: fork.uuid, POOLS: [DEFAULT_POOL, *fork.pools]},
+    )
+
+
+def _undoes_fork(operation: HeldOperation) -> bool:
+    instance = operation.instance() if FORK in operation.leased.params else None
+    return instance is not None and instance.state is InstanceState.ERROR
 
 
 def pools_of(clean_up: StoredOperation) -> Collection[str]:
@@ -157,6 +175,8 @@ def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
     if holds_doubt(operation.db, operation.leased):
         return operation.wait("waits until it is known which node has the guest", DOUBT_SECONDS)
     if operations.charged_node(operation.db, uuid) == node_id:
+        if _undoes_fork(operation):
+            return Leftover(disk_in_use=False, pools_in_use=())
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
     return _leftover_on(operation.db, uuid, node_id)
 
@@ -179,5 +199,9 @@ def _begin_put_back(operation: HeldOperation) -> Displacement | WorkResult:
 def done(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
     """`kept_path` lists the folders that were set aside, with commas."""
     kept = kept_events(operation, DISK_KEPT, path=kept_path) if kept_path else ()
-    operation.commit(Plan(events=kept))
+    release = None
+    if _undoes_fork(operation):
+        operation.require_charge()
+        release = ReleaseCharges(operation.instance_uuid, {"operation": operation.leased.uuid})
+    operation.commit(Plan(charge=release, events=kept))
     return WorkResult.DONE

@@ -34,7 +34,7 @@ from fleet.model.errors import FencedOff, Forbidden
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
 from fleet.services.disk_snapshots import catalogue
-from fleet.services.operations import disk_waits, undo
+from fleet.services.operations import awaited_copies, disk_waits, stalls, undo
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -50,6 +50,7 @@ from fleet.services.operations.submit import TRIES_MAX, submit
 
 DEADLINE_SECONDS: Final = 600
 PROTECTED: Final = "its instance was protected meanwhile, so the disk stays"
+MOUNT_AGAIN: Final = "if the guest releases the disk, it gets it back as a new device and must mount it again"
 _DONE: Final = {
     OperationKind.ADD_DISK: "disk added",
     OperationKind.RESIZE_DISK: "disk resized",
@@ -101,7 +102,7 @@ def changing(operation: HeldOperation, seconds: LeaseSeconds) -> WorkResult | No
         instance = _instance(operation)
         is_recorded = leased.step == CHANGING_STEP and name in instance.unconfirmed_disks
         if not is_recorded and (obstacle := _obstacle(operation, instance)):
-            return _give_up(operation, obstacle)
+            return _give_up(operation, _after_release(operation, obstacle))
         if not operations.heartbeat(operation.db, leased, seconds, step=CHANGING_STEP):
             raise FencedOff
         # If a remove ends without a report, a repair or an evacuation may make the disk anew.
@@ -139,7 +140,15 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, needs_restart: bo
 def failed(operation: HeldOperation, error: Text, *, is_unchanged: bool = False) -> WorkResult:
     """`is_unchanged`: the node shows the disk as it was before the request."""
     ending = _interruption(operation) or Interruption(OperationState.FAILED, error)
-    return _give_up(operation, ending, is_unchanged=is_unchanged)
+    return _give_up(operation, _after_release(operation, ending), is_unchanged=is_unchanged)
+
+
+def _after_release(operation: HeldOperation, ending: Interruption) -> Interruption:
+    """The request to release a disk cannot be taken back, and a guest obeys it even if the disk is mounted."""
+    if operation.leased.kind is not OperationKind.REMOVE_DISK or _has_begun(operation):
+        return ending
+    keeps_running = _instance(operation).state is InstanceState.RUNNING and not stalls.precedes_forced_stop(operation)
+    return ending._replace(reason=f"{ending.reason}; {MOUNT_AGAIN}") if keeps_running else ending
 
 
 def end_as_read(operation: HeldOperation, end: Callable[[InstanceView], WorkResult]) -> WorkResult:
@@ -172,6 +181,8 @@ def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption 
         return Interruption(OperationState.FAILED, f"its instance is in state {instance.state}")
     if instance.protected and operation.leased.kind is OperationKind.REMOVE_DISK:
         return Interruption(OperationState.FAILED, PROTECTED)
+    if problem := awaited_copies.failure(operation.db, operation.leased):
+        return Interruption(OperationState.FAILED, problem)
     return None
 
 

@@ -1,34 +1,41 @@
-"""Deleting an instance: the request, and the reports of its node."""
+"""Deleting an instance: the request, and the reports of its node.
 
-from dataclasses import dataclass
+`deleting` gives up the instance's constraints and its other operations, and a fence completes the delete. So behind a
+snapshot or a fork, the instance keeps its state until that copy has succeeded (`awaited_copies.py`).
+"""
+
+from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan, ReleaseCharges
-from fleet.ledger.records import migration, operations
+from fleet.ledger.records import copies, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.disks import gb_by_pool
-from fleet.model.errors import Conflict, InstanceProtected
+from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
+from fleet.model.operation import AWAITED_COPIES, DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
 from fleet.services.base.context import Context
-from fleet.services.operations import orphaned_disks
+from fleet.services.operations import awaited_copies, orphaned_disks, snapshot_schedule, stalls
 from fleet.services.operations.cancel import ending_plan
 from fleet.services.operations.clean import kept_events
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
+    GONE,
     Details,
     HeldOperation,
     Text,
     operation_call,
     outlasts_delete,
 )
+from fleet.services.operations.power import POWERED
 from fleet.services.operations.submit import CONTENDED, HAS_GUEST, TRIES_MAX, AcceptedRequest, own_instance, submit
 
 EARLIER_LISTED_MAX: Final = 20
+WAITS_FOR_COPY: Final = "the delete waits for a snapshot or fork of the instance, and fails if that copy fails"
 DELETABLE: Final = HAS_GUEST | {InstanceState.ERROR, InstanceState.LOST}
 
 
@@ -59,11 +66,17 @@ def delete_instance(
             problem = f"instance {uuid} is {instance.state}; it cannot be deleted now"
             raise Conflict(problem, state=str(instance.state))
         operation = _new_delete(ctx, instance, instance.node_id, step)
-        # `on_node` detects a redirect that commits first; the new state prevents a later one.
+        if copies.hold_up_delete(db, uuid):
+            accepted = _queue_behind_copies(ctx, instance, operation, by)
+            if accepted is not None:
+                return accepted
+            continue
+        # `as_of_us` detects a redirect or a request for a copy that commits first; the new state prevents a later one.
         deleting = InstanceChange(
             uuid=uuid,
             states=DELETABLE,
             on_node=instance.node_id,
+            as_of_us=instance.updated_at_us,
             revision=instance.revision,
             to_state=InstanceState.DELETING,
         )
@@ -72,6 +85,30 @@ def delete_instance(
         if submit(ctx, plan, "api_after_delete_commit_before_wake"):
             return AcceptedRequest(uuid, InstanceState.DELETING, operation.uuid)
     raise Conflict(CONTENDED)
+
+
+def _queue_behind_copies(ctx: Context, instance: InstanceView, delete: NewOperation, by: str) -> AcceptedRequest | None:
+    """None: the instance has changed since it was read."""
+    uuid = instance.uuid
+    queue = operations.unfinished(ctx.database, uuid)
+    if earlier := awaited_copies.waiting_delete(queue):  # a repeated request must not get past a failed copy
+        return AcceptedRequest(uuid, instance.shown_state, earlier.uuid, (WAITS_FOR_COPY,))
+    delete = replace(delete, params={AWAITED_COPIES: copies.requested_of(ctx.database, uuid)})
+    as_read = InstanceChange(uuid=uuid, as_of_us=instance.updated_at_us, revision=instance.revision)
+    event = Event("instance", uuid, "instance delete requested", {"operation": delete.uuid}, by=by)
+    plan = Plan(changes=(as_read,), operation=delete, events=(event,), fault="api_before_delete_commit")
+    if not submit(ctx, plan, "api_after_delete_commit_before_wake"):
+        return None
+    snapshot_schedule.cancel_among(ctx, queue, by)
+    return AcceptedRequest(uuid, instance.shown_state, delete.uuid, (WAITS_FOR_COPY,))
+
+
+def record_finished(ctx: Context) -> None:
+    """compat(0.3.0): its code carries out a delete behind a copy, but leaves the state of the instance as it was."""
+    for uuid in copies.deleted_unrecorded(ctx.database):
+        deleting = InstanceChange(uuid=uuid, states=POWERED, to_state=InstanceState.DELETING)
+        deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED)
+        submit(ctx, Plan(changes=(deleting, deleted)))
 
 
 def require_unprotected(instance: InstanceView) -> None:
@@ -136,6 +173,8 @@ class DeleteJob:
 @operation_call("delete.begin", OperationKind.DELETE)
 def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
     """None: the job for a guest without data disks. compat(0.2.0): its workers know no other."""
+    if operation.leased.is_delete_behind_copy and (held_up := _await_copies(operation)):
+        return held_up
     charged_node = operation.leased.charged_node_id
     if operation.leased.others:
         # The other operations end first, because they could still create a domain.
@@ -151,6 +190,35 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     instance = operation.instance()
     return DeleteJob(list(gb_by_pool(instance.disks))) if instance and instance.data_disks else None
+
+
+def _await_copies(operation: HeldOperation) -> WorkResult | None:
+    """None: the copies have succeeded, and the instance is `deleting`."""
+    db = operation.db
+    leased = operation.leased
+    instance = operation.instance()
+    if instance is None or instance.state in GONE:
+        return None
+    open_copy = awaited_copies.still_open(db, leased)
+    problem = "its instance was protected meanwhile" if instance.protected else awaited_copies.failure(db, leased)
+    if problem is not None:
+        # Clients of `/sf` see no operations, only this error.
+        noted = InstanceChange(uuid=instance.uuid, states=POWERED, error=f"its delete failed: {problem}", optional=True)
+        return operation.end(OperationState.FAILED, problem, Plan(changes=(noted,)))
+    if open_copy is not None:
+        stalls.wake_forced_stops(operation.ctx, instance.uuid)
+        why = f"waits for a {open_copy.kind} of it"
+        return operation.wait_while(lambda: awaited_copies.still_open(db, leased) is not None, why)
+    if operations.held(db, leased.uuid, leased.number) is None:  # a later fence makes the next plan outdated
+        raise FencedOff
+    deleting = InstanceChange(
+        uuid=instance.uuid,
+        states=DELETABLE,
+        as_of_us=instance.updated_at_us,
+        revision=instance.revision,
+        to_state=InstanceState.DELETING,
+    )
+    return None if submit(operation.ctx, Plan(changes=(deleting,))) else operation.wait("the instance keeps changing")
 
 
 def _others(operation: HeldOperation) -> list[OperationView]:

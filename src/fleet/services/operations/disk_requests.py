@@ -27,6 +27,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
+from fleet.services.operations import awaited_copies
 from fleet.services.operations.data_disks import DEADLINE_SECONDS
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.power import POWERED
@@ -277,6 +278,7 @@ def _queue_operation(
     instance = checked.instance
     assert checked.kind is not None
     assert instance.node_id is not None
+    awaited = {} if checked.grows else awaited_copies.as_params(ctx.database, instance.uuid)
     operation = NewOperation(
         uuid=ctx.new_uuid(),
         kind=checked.kind,
@@ -284,7 +286,7 @@ def _queue_operation(
         namespace=instance.namespace,
         node_id=instance.node_id,
         known=[earlier.uuid for earlier in checked.queue],
-        params=asdict(checked.change),
+        params=asdict(checked.change) | awaited,
         deadline_seconds=deadline_behind(checked.queue, DEADLINE_SECONDS),
     )
     answer = checked.answer(operation.uuid)

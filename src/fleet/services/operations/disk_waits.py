@@ -6,7 +6,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WAITS_FOR_LOCK, WAITS_FOR_STORAGE, WorkResult, disk_wait
+from fleet.model.operation import WAITS_FOR_LOCK, WorkResult, disk_wait
 from fleet.services.operations.held_operation import HeldOperation, Text, operation_call
 
 RETRY_SECONDS: Final = 5.0
@@ -20,14 +20,7 @@ def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
         stored = operations.get(operation.db, operation.leased.uuid)
         if stored is not None and now_us(operation.db) - stored.created_at >= START_WAIT_SECONDS_MAX * 1_000_000:
             return None
-    return _wait(operation, WAITS_FOR_LOCK, problem)
-
-
-@operation_call("operation.wait_for_storage", *OperationKind)
-def wait_for_storage(operation: HeldOperation, problem: Text) -> WorkResult:
-    """Tenants read the error, so `SUBJECT at PATH CAUSE` keeps only its subject. The node's events have the rest."""
-    subject, _, path_and_cause = problem.partition(" at ")
-    return _wait(operation, WAITS_FOR_STORAGE, f"{subject} is offline" if path_and_cause else problem)
+    return wait(operation, WAITS_FOR_LOCK, problem)
 
 
 def current_wait(operation: HeldOperation) -> str:
@@ -36,7 +29,7 @@ def current_wait(operation: HeldOperation) -> str:
     return "" if stored is None else disk_wait(stored.error)
 
 
-def _wait(operation: HeldOperation, cause: str, problem: str) -> WorkResult:
+def wait(operation: HeldOperation, cause: str, problem: str) -> WorkResult:
     """Only the first of many tries records an event."""
     why = f"{cause}: {problem}"
     is_new = not current_wait(operation).startswith(cause)

@@ -28,7 +28,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import history
-from fleet.services.operations import hardware_moves
+from fleet.services.operations import awaited_copies, hardware_moves
 from fleet.services.operations.held_operation import (
     Definition,
     HeldOperation,
@@ -105,6 +105,8 @@ def fork(
         for _ in range(TRIES_MAX):
             queue = operations.unfinished(ctx.database, source_uuid)
             source = subject(ctx, source_uuid).instance
+            if delete := awaited_copies.waiting_delete(queue):
+                raise Conflict("the instance has an unfinished delete, so it cannot be forked", operation=delete.uuid)
             if source.unconfirmed_disks:  # their operation may have ended, or begun, between two of these reads
                 require_confirmed(source, [*queue, *operations.unfinished(ctx.database, source_uuid)])
             try:

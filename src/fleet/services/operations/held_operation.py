@@ -272,8 +272,8 @@ class HeldOperation:
 
     def wake_next(self) -> None:
         """Read the queue after the commit: an operation that was requested during this call may be waiting already."""
-        if self.leased.kind is OperationKind.DELETE:  # it has ended the others first
-            return
+        if self.leased.kind is OperationKind.DELETE and not self.leased.is_delete_behind_copy:
+            return  # it has ended the others first
         uuids = [self.instance_uuid]
         if self.leased.kind is OperationKind.FORK:
             uuids.append(self.leased.params["source"])

@@ -63,7 +63,7 @@ _DISK_CHANGE: Final = Kind(
 
 KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.CREATE: Kind(module="create", cancel=Cancel.ANY_TIME, undo=undo.create, waits_behind=_NOTHING),
-    # It is always accepted, and ends the operations before it.
+    # It is always accepted, and ends the operations before it once its `awaited_copies` have succeeded.
     OperationKind.DELETE: Kind(
         module="delete",
         cancel=Cancel.NEVER,  # the instance would stay in state `deleting`
@@ -158,6 +158,8 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
 def require_place_in_queue(kind: OperationKind, queue: Sequence[OperationView], *, forced: bool = False) -> None:
     """Raise unless an operation may join an instance's queue. Its plan must fail if the queue grows meanwhile."""
     for earlier in queue:
+        if forced and kind is OperationKind.STOP and earlier.is_delete_behind_copy:  # the guest may run for hours yet
+            continue
         freezes_charge = kind is OperationKind.MIGRATE and DISKS_BEFORE in earlier.params  # as behind a disk change
         if freezes_charge or earlier.kind not in KINDS[kind].waits_behind:
             raise Conflict(f"the instance has an unfinished {earlier.kind}; wait for it", operation=earlier.uuid)

@@ -70,7 +70,7 @@ from fleet.model.task import PARALLEL, Move, Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
-from fleet.services.operations import addresses, clean, hardware_moves
+from fleet.services.operations import addresses, clean, hardware_moves, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     CANCELLED,
@@ -229,6 +229,7 @@ class MigrationJob(MoveJob):
     hardware: Assignment = NO_HARDWARE  # for COPY: what the guest gets on the destination
     must_be_off: bool = False  # for COPY: it is carried without its hardware
     equipment: Equipment | None = None  # on this node: to wake the guest for COPY, or for SETTLE if it is stopped
+    is_urgent: bool = False  # a cancel, a delete or a forced stop waits for its end, so it must not wait for a storage
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,6 +280,9 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         sleeping=instance.sleeping,
         shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
+        is_urgent=leased.step == MigrationStep.CANCEL
+        or instance.state is InstanceState.DELETING
+        or stalls.precedes_forced_stop(operation),
     )
     if step is MigrationStep.SETTLE:
         # A resize assigns the hardware together with the new size.
@@ -312,10 +316,11 @@ def _preparation(
         return operation.scope.call(abort, leased, CANCELLED, cancelled=True)
     if problem := offline_pool_problem(db, instance.node, instance.disks):
         return operation.scope.call(abort, leased, problem)
-    if is_blocked:
-        return operation.wait_while(operation.is_blocked)
-    if clean.is_in_the_way(db, reservation):
-        return operation.wait()
+    if is_blocked or clean.is_in_the_way(db, reservation):
+        is_stalled = stalls.has_stalled_fork if is_blocked else stalls.has_stalled_clean_up
+        if job.is_urgent and is_stalled(db, instance.uuid):
+            return operation.scope.call(abort, leased, stalls.FORCED_STOP, cancelled=True)
+        return operation.wait_while(operation.is_blocked) if is_blocked else operation.wait()
     if leased.attempts > leased.attempts_max:
         return operation.scope.call(abort, leased, f"{leased.attempts_max} attempts ended without an answer")
     if missing := _missing_features(db, instance, leased.node or ""):
@@ -395,8 +400,10 @@ def console(operation: HeldOperation) -> ConsoleLog:
 
 
 @operation_call("migrate.arrived", OperationKind.MIGRATE)
-def arrived(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
+def arrived(operation: HeldOperation, guest: GuestInfo | None, *, is_offline: bool = False) -> WorkResult:
+    """`is_offline`: the destination's storage may never return, so the source sets its older disks aside."""
     reservation = _require_step(operation, MigrationStep.SETTLE)
+    clean_up = clean.keeping_disk if is_offline else clean.deleting_files
     leased = operation.leased
     instance = operation.instance()
     assert instance is not None
@@ -406,7 +413,7 @@ def arrived(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
     plan = Plan(
         charge=SettleMove(instance.uuid),
         changes=(replace(arrival(instance, leased, reservation), guest=facts_of(guest)),),
-        operation=clean.deleting_files(operation.ctx.new_uuid(), reservation, reservation.source),
+        operation=clean_up(operation.ctx.new_uuid(), reservation, reservation.source),
         events=tuple(events),
     )
     if not leased.resizes:
@@ -440,7 +447,8 @@ def abort(operation: HeldOperation, why: Text, *, cancelled: bool = False, occup
     reservation = _require_step(operation, MigrationStep.PREPARE, MigrationStep.COPY)
     ending = Interruption(OperationState.FAILED, why)
     if cancelled:
-        ending = operation.interruption() or Interruption(OperationState.CANCELLED, why)
+        reason = stalls.FORCED_STOP if stalls.precedes_forced_stop(operation) else why
+        ending = operation.interruption() or Interruption(OperationState.CANCELLED, reason)
     plan = abort_move(reservation, ending.reason, Leftovers.UNTOUCHED if occupied else Leftovers.DELETED)
     operation.commit(plan, ending.state, error=ending.reason)
     operation.ctx.fault("worker_after_migration_given_up")

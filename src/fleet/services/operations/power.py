@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
+from itertools import takewhile
 from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
@@ -22,6 +24,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
+from fleet.services.operations import stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -193,7 +196,7 @@ def _overtaken(queue: Sequence[OperationView], kind: OperationKind, *, force: bo
         why = f"a {kind} was asked for"
         return [Ending(earlier.uuid, why, optional=True) for earlier in queue if RESTART in earlier.params]
     is_stop = kind is OperationKind.STOP
-    why = "a forced stop was asked for" if is_stop else "a hard reboot was asked for"
+    why = stalls.FORCED_STOP if is_stop else "a hard reboot was asked for"
     changes: list[Ending | CancelRequest] = []
     for earlier in queue:
         if earlier.kind is OperationKind.SNAPSHOT:
@@ -223,14 +226,15 @@ class PowerJob:
 
 @operation_call("power.begin", *RESULTS)
 def begin(operation: HeldOperation) -> PowerJob | WorkResult:
-    is_blocked = operation.is_blocked()
+    must_wait = partial(_must_forced_stop_wait, operation) if operation.leased.is_forced_stop else operation.is_blocked
+    is_blocked = must_wait()
     instance = operation.instance()  # read second, to see the result of an operation that has just ended
     if instance is None or instance.state in GONE:
         return operation.end(OperationState.CANCELLED, BEING_DELETED)
     if operation.leased.cancel_requested_at is not None:
         return operation.end(OperationState.CANCELLED, CANCELLED)
     if is_blocked:
-        return operation.wait_while(operation.is_blocked)
+        return operation.wait_while(must_wait)
     if RESTART in operation.leased.params and instance.restart is RestartPolicy.NO:
         return operation.end(OperationState.CANCELLED, "its instance no longer has the restart policy on-failure")
     # An earlier attempt may have cut the power, and then the guest must come up however late it is.
@@ -238,7 +242,9 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     if may_expire and (interruption := operation.interruption()):
         return operation.end(interruption.state, interruption.reason)
     if instance.state not in POWERED or instance.node_id is None:
-        return operation.end(OperationState.FAILED, f"its instance is in state {instance.state}")
+        is_stalled = instance.state is InstanceState.CREATING
+        advice = "; it waits for its node's storage, so stop it later, or delete it" if is_stalled else ""
+        return operation.end(OperationState.FAILED, f"its instance is in state {instance.state}{advice}")
     if instance.node_id != operation.leased.node_id:
         return operation.hand_over(instance.node_id)
     sizes = instance.sizes if instance.next_size else None
@@ -264,6 +270,24 @@ def cutting(operation: HeldOperation, cause: CutCause, seconds: LeaseSeconds) ->
     event = operation.event("guest did not shut down, so its power was cut", "warning", **payload)
     marked = NewParams(leased.uuid, {**leased.params, POWER_CUT: cause})
     apply(operation.db, [Plan(changes=(marked,), events=(event,))])
+
+
+def _must_forced_stop_wait(operation: HeldOperation) -> bool:
+    """A stalled operation ends itself for a forced stop, unless it has no running guest. The stop then passes it."""
+    before = takewhile(lambda queued: queued.uuid != operation.leased.uuid, operation.unfinished())
+    ahead = [earlier for earlier in before if not earlier.is_delete_behind_copy]
+    if not ahead:
+        return False
+    first = ahead[0]
+    if not stalls.is_stalled(operation.db, first):
+        return True
+    # The stop's request has missed those that a worker held at that moment.
+    missed = [earlier for earlier in ahead if earlier.kind in RESULTS]
+    if missed:
+        submit(operation.ctx, Plan(changes=tuple(_overtaken(missed, OperationKind.STOP, force=True))))
+        return True
+    has_no_process = first.kind in {OperationKind.CREATE, OperationKind.FORK, OperationKind.RESTORE}
+    return not (has_no_process or first.refits)
 
 
 @operation_call("power.done", *RESULTS)

@@ -32,6 +32,7 @@ from fleet.services.operations.submit import submit
 # A guest can eject its disk again and again, and a repair can keep failing.
 REPAIRS_MAX: Final = 3
 WINDOW_SECONDS: Final = 600
+ATTACHED_AGAIN: Final = "disk attached as a new device, mount it again"
 
 
 @node_call("disks.request_repair")
@@ -87,8 +88,8 @@ def begin(operation: HeldOperation) -> RepairJob | WorkResult:
 
 
 @operation_call("disk_repair.done", OperationKind.REPAIR_DISKS)
-def done(operation: HeldOperation, made_anew: list[str]) -> WorkResult:
-    """`made_anew` names the disks that the domain did not have."""
+def done(operation: HeldOperation, made_anew: list[str], attached: list[str] | None = None) -> WorkResult:
+    """`made_anew` names the disks that the domain lacked, and `attached` the disks that the guest has got back."""
     repaired = operation.leased.params["unconfirmed"]
     events = [operation.event("disks repaired", disks=repaired)]
     events += [operation.event("missing disk added", "warning", disk=name) for name in repaired if name in made_anew]
@@ -96,7 +97,9 @@ def done(operation: HeldOperation, made_anew: list[str]) -> WorkResult:
     def settle(instance: InstanceView) -> WorkResult:
         unconfirmed = {*instance.unconfirmed_disks}.difference(repaired)
         plan = disk_charges.plan_for(operation.db, instance, instance.data_disks, unconfirmed)
-        return operation.settle(replace(plan, events=tuple(events)))
+        returned = [disk.name for disk in instance.data_disks if disk.name in (attached or ())]
+        warnings = [operation.event(ATTACHED_AGAIN, "warning", disk=name) for name in returned]
+        return operation.settle(replace(plan, events=(*events, *warnings)))
 
     return end_as_read(operation, settle)
 

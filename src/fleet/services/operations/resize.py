@@ -23,7 +23,7 @@ from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.node import NodeAbilities
-from fleet.model.operation import OperationView, WorkResult
+from fleet.model.operation import Interruption, OperationView, WorkResult
 from fleet.model.request import CPUS_MAX, PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size, applies, larger, live_size, smaller
@@ -32,7 +32,7 @@ from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.features import require_feature
-from fleet.services.operations import guests, hardware_moves, migrate, power
+from fleet.services.operations import guests, hardware_moves, migrate, power, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -394,6 +394,9 @@ def begin(operation: HeldOperation) -> ResizeJob | WorkResult:
     if interruption := operation.interruption():
         problem = interruption.reason
     elif operation.is_blocked():
+        may_give_way = not operation.leased.refits and stalls.precedes_forced_stop(operation)
+        if may_give_way and stalls.has_stalled_fork(operation.db, instance.uuid):
+            return end_unreported(operation, Interruption(OperationState.CANCELLED, stalls.FORCED_STOP))
         return operation.wait_while(operation.is_blocked)
     elif larger(instance.size, target) != instance.size:
         problem = "an earlier attempt failed and released the new size"
@@ -425,12 +428,16 @@ def done(operation: HeldOperation, as_of_us: int, sizes: GuestSizes, error: Text
 
 @operation_call("resize.failed", *KINDS)
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
-    """End a resize whose domain cannot be read. The larger charge stays."""
     _target(operation)
+    return end_unreported(operation, Interruption(OperationState.FAILED, error))
+
+
+def end_unreported(operation: HeldOperation, ending: Interruption) -> WorkResult:
+    """End a resize whose domain cannot be read. The larger charge stays until the guest watcher has read it."""
     instance = operation.instance()
     next_size = unreported_sizes(instance, operation.unfinished()) if instance else None
     kept = InstanceChange(uuid=operation.instance_uuid, next_size=next_size, optional=True)
-    return operation.end(OperationState.FAILED, error, Plan(changes=(kept,)))
+    return operation.end(*ending, Plan(changes=(kept,)))
 
 
 def unreported_sizes(instance: InstanceView, ended: Sequence[OperationView]) -> dict[str, Any] | None:

@@ -40,7 +40,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.disk_snapshots import catalogue, history
-from fleet.services.operations import undo
+from fleet.services.operations import awaited_copies, undo
 from fleet.services.operations.data_disks import end_as_read
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -132,6 +132,7 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
     if instance.unconfirmed_disks or choice.needs_room:
         sizes_gb = {disk.name: disk.size_gb for disk in instance.data_disks}
         params[DISKS_BEFORE] = {"sizes_gb": sizes_gb, "unconfirmed": instance.unconfirmed_disks}
+    params |= awaited_copies.as_params(ctx.database, instance.uuid)
     copied_gb = sum(disk.size_gb for disk in snapshot.chosen(choice.named))
     operation = NewOperation(
         uuid=ctx.new_uuid(),
@@ -218,6 +219,8 @@ def begin(operation: HeldOperation) -> RestoreJob | WorkResult:
         return RestoreJob(Definition(None, f"{leased.attempts_max} attempts ended without an answer"))
     if is_blocked:
         return operation.wait_while(operation.is_blocked)
+    if problem := awaited_copies.failure(operation.db, leased):
+        return operation.scope.call(failed, leased, problem, None, is_in_doubt=leased.step == REPLACING_STEP)
     if instance.state is not InstanceState.STOPPED:
         return RestoreJob(Definition(None, f"its instance is in state {instance.state}"))
     size = instance.sizes.current._asdict()

@@ -63,7 +63,7 @@ def abort_move(
 
 def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
     """Return the plan for a fork that has left nothing on its node."""
-    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(_never_created(uuid, why),))
+    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(never_created(uuid, why),))
 
 
 def disk_as_before(db: Database, instance: InstanceView, operation: StoredOperation) -> Plan:
@@ -89,7 +89,7 @@ def nothing(db: Database, operation: OperationView, why: str) -> Plan | None:
 
 def create(db: Database, operation: OperationView, why: str) -> Plan | None:
     """The charge stays until the node proves that it has no such domain."""
-    return Plan(changes=(_never_created(operation.instance_uuid, why),))
+    return Plan(changes=(never_created(operation.instance_uuid, why),))
 
 
 def unless_begun(db: Database, operation: OperationView, why: str) -> Plan | None:
@@ -138,7 +138,7 @@ def evacuate(db: Database, operation: OperationView, why: str) -> Plan | None:
     return abort_move(reservation, why, Leftovers.UNTOUCHED)
 
 
-def _never_created(uuid: str, why: str) -> InstanceChange:
+def never_created(uuid: str, why: str) -> InstanceChange:
     return InstanceChange(
         uuid=uuid, states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=why, optional=True
     )

@@ -19,7 +19,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.model.disk_fates import Fate
-from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
+from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
 from fleet.model.node import NodeState
 from fleet.model.operation import (
     AFTER_RESTART,
@@ -89,6 +89,9 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         return Plan(charge=release, changes=(deleted, *endings, *behind))
     if instance.state is InstanceState.LOST or operations.charged_node(ctx.database, uuid) is None:
         return None
+    # These deletes still wait for a copy, which the fence ends.
+    why = f"the disks are untouched, because {FENCED} while it waited for a snapshot or fork"
+    endings += [replace(_ending(delete), state=OperationState.FAILED, reason=why) for delete in deletes]
     if has_no_guest(instance, queue) and not may_have_domain(ctx.database, uuid):
         failed = replace(as_read, to_state=InstanceState.ERROR, error=instance.error or FENCED)
         return Plan(charge=release, changes=(failed, *endings))

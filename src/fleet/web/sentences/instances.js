@@ -176,6 +176,8 @@ export const INSTANCES = {
   "disk removed": ({ disk: name, size_gb: gib }) => `The disk${named(name)}${ofSize(gib)} was removed with its data`,
   "disk repair requested": ({ cause }) => `The disks need a repair${phrase(", because ")(cause)}`,
   "disks repaired": ({ disks = [] }) => `The disks were repaired${because(listed(disks))}`,
+  "disk attached as a new device, mount it again": ({ disk: name }) =>
+    `The guest got the disk${named(name)} back as a new device, and must mount it again`,
   "missing disk added": ({ disk: name }) => `The missing disk${named(name)} was added again, and may be blank`,
   "disks were not deleted": () => "Some disks of the instance were left on its node",
 

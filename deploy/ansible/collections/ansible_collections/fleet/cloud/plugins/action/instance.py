@@ -9,6 +9,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks,
 from ansible_collections.fleet.cloud.plugins.plugin_utils.action import FleetAction
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import (
     BEING_CREATED,
+    after_delete,
     settled,
     try_create,
     try_resize,
@@ -46,10 +47,8 @@ def _converge(run: ModuleRun) -> Instance | None:
             _delete(run, instance)
         return instance if run.is_check else None
 
-    if instance is not None and instance.state == "deleting":
-        if not run.is_check:
-            settled(run, instance)
-        instance = None
+    if instance is not None:
+        instance = after_delete(run, instance)
     if instance is None:
         return _create(run)
     return _change(run, instance)
@@ -82,6 +81,7 @@ def _delete(run: ModuleRun, instance: Instance) -> None:
     if not run.is_check:
         with suppress(NotFound):  # another playbook was faster
             deleting = run.client.instances.delete(instance)  # this joins a delete that has begun
+            run.warn(*deleting.warnings)
     if instance.state != "deleting":
         run.record({"name": instance.name, "uuid": instance.uuid, "state": instance.state}, {"state": "absent"})
     if deleting is not None and run.options["wait"]:

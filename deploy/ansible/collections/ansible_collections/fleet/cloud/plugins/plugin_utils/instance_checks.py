@@ -5,11 +5,12 @@ from typing import Any, Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
-from fleet.client import ApiError, Explanation, Instance, NotFound
-from fleet.client.waiting import poll
+from fleet.client import ApiError, Explanation, Instance, NotFound, WaitFailed
+from fleet.client.waiting import for_operation, poll
 
 BEING_CREATED: Final = frozenset({"pending", "creating"})
 CHANGING: Final = BEING_CREATED | {"deleting"}
+LATEST_OPERATIONS: Final = 10  # only forced stops and clean-ups can follow an open delete
 
 
 def settled(run: ModuleRun, instance: Instance) -> Instance:
@@ -23,6 +24,26 @@ def settled(run: ModuleRun, instance: Instance) -> Instance:
             return instance
     message = f"instance {instance.name} is still {instance.state} after {seconds} s"
     raise CannotApply(message, f"fleet instance events {instance.uuid}")
+
+
+def after_delete(run: ModuleRun, instance: Instance) -> Instance | None:
+    """Wait for a delete that another run has started. Return the instance if there is none, or if it fails."""
+    if instance.state == "deleting":
+        if run.is_check:
+            return None
+        instance = settled(run, instance)
+        return None if instance.state == "deleted" else instance
+    # While a delete waits for a snapshot or a fork, the instance keeps its state.
+    for operation in run.client.get("/operations", instance=instance.uuid, limit=LATEST_OPERATIONS)["items"]:
+        if operation["kind"] == "delete" and not operation["finished_at"]:
+            try:
+                if not run.is_check:
+                    for_operation(run.client, operation["uuid"], run.options["wait_seconds"])
+            except WaitFailed as failure:
+                run.warn(str(failure))
+                return run.client.instances.get(instance)
+            return None
+    return instance
 
 
 def require_fit(run: ModuleRun, explanation: Explanation, *hints: str) -> None:

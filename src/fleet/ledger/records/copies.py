@@ -1,0 +1,43 @@
+"""The open snapshots and forks of an instance, and the deletes that have waited for them."""
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
+from fleet.model.operation import AWAITED_COPIES, SCHEDULED
+
+_OPEN = "SELECT uuid FROM operations WHERE state IN ('pending', 'running')"
+_FORKS = f"""{_OPEN} AND node_id = (SELECT node_id FROM instances WHERE uuid = :source)
+    AND kind = 'fork' AND INSTR(params, :source) > 0"""
+FORKS = Sql(_FORKS)
+_REQUESTED = f"""
+    {_OPEN} AND instance_uuid = :source AND kind = 'snapshot' AND step <> '{SCHEDULED}' AND cancel_requested_at IS NULL
+    UNION ALL {_FORKS} AND cancel_requested_at IS NULL
+"""
+REQUESTED = Sql(_REQUESTED)
+HOLDING_UP = Sql(f"{_REQUESTED} UNION ALL {_OPEN} AND instance_uuid = :source AND kind = 'delete'")
+DELETED_UNRECORDED = Sql(f"""
+    SELECT i.uuid FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid
+    WHERE i.state IN ('running', 'stopped') AND c.id IS NULL AND (SELECT COUNT(*) FROM operations o
+        WHERE o.instance_uuid = i.uuid AND o.kind = 'delete' AND o.state = 'done'
+            AND INSTR(o.params, '{AWAITED_COPIES}') > 0) > 0
+    LIMIT 100
+""")
+
+
+def forks_of(db: Database, source: str) -> list[str]:
+    """Return the uuids of the operations."""
+    return FORKS.scalars(db, source=source)
+
+
+def requested_of(db: Database, source: str) -> list[str]:
+    """Return the uuids of the operations that a user has asked for, and has not cancelled."""
+    return REQUESTED.scalars(db, source=source)
+
+
+def hold_up_delete(db: Database, source: str) -> bool:
+    """Whether a requested copy is open, or a delete that has not read its result yet. Every delete asks this."""
+    return bool(HOLDING_UP.scalars(db, source=source))
+
+
+def deleted_unrecorded(db: Database) -> list[str]:
+    """compat(0.3.0): return the instances that kept their state although their delete is done."""
+    return DELETED_UNRECORDED.scalars(db)
