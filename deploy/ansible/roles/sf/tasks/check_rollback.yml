@@ -33,3 +33,17 @@
   failed_when: sf_fallbacks.rc == 0
   changed_when: false
   check_mode: false
+
+# compat(0.3.0): it passes a list to the agent, which may switch only the first plug and report the host as off.
+- name: Require that no device in /etc/sf/fence.json has a list of plugs
+  vars:
+    sf_formats: "{{ sf_revisions.results | map(attribute='files') | map('sf_ledger_format') }}"
+  ansible.builtin.command:
+    argv: [grep, -Eqs, '"(plug|port)": "[^"]*,|"plug.separator":', /etc/sf/fence.json]
+  delegate_to: "{{ item }}"
+  loop: "{{ groups.control | intersect(ansible_play_hosts) }}"
+  when: sf_formats[1] != '' and sf_formats[1] < 'r0023' and sf_formats[0] >= 'r0023'
+  register: sf_plug_lists
+  failed_when: sf_plug_lists.rc == 0
+  changed_when: false
+  check_mode: false
