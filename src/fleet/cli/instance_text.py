@@ -12,6 +12,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
 from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
+from fleet.model.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
 NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`
@@ -74,7 +75,8 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
         return
     cli.output.text()
     if is_booting:
-        watch = f"fleet instance console {instance['name']} --follow"
+        full_name = qualified(instance["namespace"], instance["name"])
+        watch = f"fleet instance console {full_name} --follow"
         cli.output.text(f"The guest is booting, and refuses ssh until it is up. Watch it: {watch}")
     if not forwarded and addresses[0].startswith(NAT_PREFIX):
         cli.output.text("Its address is behind its node's NAT. From other machines, add `-J USER@NODE`.")
@@ -84,5 +86,6 @@ def print_login(cli: CliContext, instance: Mapping[str, Any], *, is_booting: boo
 def print_keyless_login(cli: CliContext, instance: Mapping[str, Any]) -> None:
     """Only a real guest reports a machine type."""
     if instance["state"] == "running" and instance.get("machine"):
-        attach = f"fleet instance console {instance['name']} --attach"
+        full_name = qualified(instance["namespace"], instance["name"])
+        attach = f"fleet instance console {full_name} --attach"
         cli.output.text(f"\nThe guest is booting. It was given no SSH key; its serial console: {attach}")

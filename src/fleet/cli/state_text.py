@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
+from fleet.model.names import qualified
+
 PAUSE_ADVICE: Final = {
     "io_error": "Its node cannot write its disk, which is usually full. When there is room, resume it: {start}",
     "suspended": "The guest has suspended itself to memory. Wake it: {start}",
@@ -29,7 +31,9 @@ def state_advice(instance: Mapping[str, Any]) -> str | None:
         return "Its node has stopped reporting. The state is the last known one, and commands wait for the node."
     if instance.get("pause_reason"):
         advice = PAUSE_ADVICE.get(instance["pause_reason"], "Resume it: {start}")
-        return advice.format(start=f"fleet instance start {instance['name']}")
+        full_name = qualified(instance["namespace"], instance["name"])
+        return advice.format(start=f"fleet instance start {full_name}")
     if instance.get("panicked"):
-        return f"Its kernel has panicked. Unless it reboots by itself: fleet instance reboot {instance['name']} --hard"
+        full_name = qualified(instance["namespace"], instance["name"])
+        return f"Its kernel has panicked. Unless it reboots by itself: fleet instance reboot {full_name} --hard"
     return None

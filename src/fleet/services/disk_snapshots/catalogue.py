@@ -12,6 +12,7 @@ from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
+from fleet.model.names import qualified
 from fleet.model.request import InstanceRequest
 from fleet.model.spelling import suggestion
 from fleet.services.base.context import Context
@@ -45,7 +46,8 @@ def require_ready(snapshot: DiskSnapshot) -> None:
     cancel = f"fleet operation cancel {snapshot.operation_uuid}"
     if snapshot.is_imported:
         activity = "imported"
-        cancel = f"fleet snapshot delete {snapshot.name}"
+        full_name = qualified(snapshot.namespace, snapshot.name)
+        cancel = f"fleet snapshot delete {full_name}"
     problem = f"snapshot {snapshot.name} is still being {activity}"
     raise Conflict(f"{problem}; wait for that, or stop it with `{cancel}`", state=str(snapshot.state))
 

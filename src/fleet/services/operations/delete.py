@@ -17,6 +17,7 @@ from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.disks import gb_by_pool
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
+from fleet.model.names import qualified
 from fleet.model.operation import AWAITED_COPIES, DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
 from fleet.services.base.context import Context
 from fleet.services.operations import awaited_copies, orphaned_disks, snapshot_schedule, stalls
@@ -113,7 +114,8 @@ def record_finished(ctx: Context) -> None:
 
 def require_unprotected(instance: InstanceView) -> None:
     if instance.protected:
-        remedy = f"`fleet instance update {instance.name} --unprotect` allows the delete"
+        full_name = qualified(instance.namespace, instance.name)
+        remedy = f"`fleet instance update {full_name} --unprotect` allows the delete"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
 
 

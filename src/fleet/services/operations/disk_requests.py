@@ -21,6 +21,7 @@ from fleet.model.errors import Conflict, InstanceProtected, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import OperationKind, OperationState, Origin
+from fleet.model.names import qualified
 from fleet.model.operation import NEXT_START, OperationView, deadline_behind
 from fleet.model.spelling import suggestion
 from fleet.queue.jobs import WakeUp
@@ -218,7 +219,8 @@ def _updated(instance: InstanceView, wanted: UpdateDisk) -> DiskChange:
 def _removed(instance: InstanceView, name: str) -> DiskChange:
     present = _data_disk(instance, name)
     if instance.protected:
-        remedy = f"`fleet instance update {instance.name} --unprotect` allows the removal of a disk"
+        full_name = qualified(instance.namespace, instance.name)
+        remedy = f"`fleet instance update {full_name} --unprotect` allows the removal of a disk"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
     if instance.pause_reason:
         raise Conflict("the instance is paused, so its guest cannot release a disk; start or stop it first")
@@ -243,7 +245,8 @@ def _repeated(instance: InstanceView, earlier: OperationView, wanted: DiskReques
 
 def _data_disk(instance: InstanceView, name: str) -> Disk:
     if name == ROOT:
-        remedy = f"`fleet instance resize {instance.name} --disk SIZE` grows it"
+        full_name = qualified(instance.namespace, instance.name)
+        remedy = f"`fleet instance resize {full_name} --disk SIZE` grows it"
         raise invalid("name", f"the root disk is in every snapshot, and goes only with its instance; {remedy}")
     disks = {disk.name: disk for disk in instance.data_disks}
     if name not in disks:

@@ -27,6 +27,7 @@ from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.names import qualified
 from fleet.model.operation import (
     DISKS_BEFORE,
     ONLY_DISKS,
@@ -163,12 +164,14 @@ def _require_growth_possible(db: Database, instance: InstanceView, queue: Sequen
 
 def _require_replaceable(instance: InstanceView) -> None:
     if instance.protected:
-        remedy = f"`fleet instance update {instance.name} --unprotect` allows the restore"
+        full_name = qualified(instance.namespace, instance.name)
+        remedy = f"`fleet instance update {full_name} --unprotect` allows the restore"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
     if instance.state is not InstanceState.STOPPED:
         problem = f"the instance is in state {instance.shown_state}; only a stopped one can be restored"
         if instance.state is InstanceState.RUNNING:
-            problem += f": `fleet instance stop {instance.name} --wait`"
+            full_name = qualified(instance.namespace, instance.name)
+            problem += f": `fleet instance stop {full_name} --wait`"
         elif instance.state is InstanceState.LOST:
             problem += f"; the admin can give it a snapshot with `fleet node evacuate --snapshot {instance.name}=NAME`"
         raise Conflict(problem, state=str(instance.shown_state))
