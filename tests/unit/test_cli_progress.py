@@ -75,7 +75,7 @@ def test_evacuation_reports_a_stall_and_a_lost_instance(fleet: Fleet) -> None:
 def test_resize_without_wait_says_whether_it_is_done(fleet: Fleet, operation: Any, text: str) -> None:
     answer = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "migrates": False, "pending_resize": None, "applies": "live"}
 
-    assert text in fleet("instance resize web --memory 64M", GUEST | answer, operation)
+    assert text in fleet("--as shop instance resize web --memory 64M", GUEST | answer, operation)
 
 
 def test_fence_waits_for_the_result(fleet: Fleet) -> None:
