@@ -1,7 +1,9 @@
 """Archives of a real MariaDB, written and loaded with its own programs."""
 
 import errno
+import io
 import os
+import shutil
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -113,3 +115,14 @@ def test_read_only_server_is_not_dumped(own_mariadb, tmp_path):
             cursor.execute("SET GLOBAL read_only = ON")
         with (tmp_path / "dump").open("wb") as file, pytest.raises(FleetError, match="is read-only"):
             dump.write(database, file)
+
+
+@pytest.mark.parametrize("opening", [b"/*!", b"/*M!"])
+def test_a_client_without_the_sandbox_mode_loads_a_dump(ledger, tmp_path, monkeypatch, opening):
+    old_client = tmp_path / "mariadb"
+    old_client.write_text(f'#!/bin/sh\nsed "s/.*999999.- enable.*/unknown command;/" | {shutil.which("mariadb")} "$@"')
+    old_client.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    first_line = opening + b"999999\\- enable the sandbox mode */ \n"
+    dump.load(ledger, io.BytesIO(first_line + b"CREATE TABLE namespaces AS SELECT 'loaded' AS name;\n"))
+    assert namespace_names(ledger) == {"loaded"}

@@ -1,5 +1,6 @@
 """Dumps and loads the database with MariaDB's own programs, on the server of `DATABASE_URL` that accepts writes."""
 
+import re
 import shutil
 import subprocess
 import tempfile
@@ -17,6 +18,8 @@ from fleet.model.errors import FleetError
 READ_ONLY = Sql("SELECT @@global.read_only")
 # The account of `fleet ctl` may neither lock tables nor read triggers and tablespaces.
 DUMP_OPTIONS: Final = ("--single-transaction", "--hex-blob", "--skip-add-locks", "--skip-triggers", "--no-tablespaces")
+# A dump's first line since MariaDB 10.11.8. Some clients reject it, and binary mode forbids more than it does.
+SANDBOX_COMMAND: Final = re.compile(rb"/\*M?!999999\\- enable the sandbox mode \*/")
 
 
 def write(db: Database, target: IO[bytes]) -> None:
@@ -36,6 +39,7 @@ def load(db: Database, source: IO[bytes]) -> None:
         with process.stdin as statements:
             for table in tables:
                 statements.write(f"DROP TABLE {table};\n".encode())
+            statements.write(SANDBOX_COMMAND.sub(b"", source.readline()))
             shutil.copyfileobj(source, statements)
 
 
