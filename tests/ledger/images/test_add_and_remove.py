@@ -46,7 +46,7 @@ def upload(ctx: Context) -> Put:
 
 def stored(ctx: Context) -> set[str]:
     folder = Path(ctx.settings.blobs_path) / "images"
-    return {path.name for path in folder.iterdir() if path.name != ".uploads-lock"} if folder.exists() else set()
+    return {path.name for path in folder.glob("*") if not path.name.startswith((".uploads-lock", ".new-"))}
 
 
 def refusal(ctx: Context, **wanted: object) -> str:
@@ -222,14 +222,32 @@ def test_removal_deletes_files_that_no_other_image_has(ctx: Context, upload: Put
         registry.remove(ctx, ADMIN, "b")
 
 
-def test_unregistered_upload_is_deleted_after_one_day(ctx: Context, upload: Put) -> None:
-    upload(raw())
+def test_files_outlast_an_empty_ledger_and_a_refused_addition(ctx: Context, upload: Put) -> None:
+    source = upload(qcow2())
+    registry.add(ctx, ADMIN, NewImage(name="a", file=source), None)
+    ctx.database.unit(lambda conn: conn.exec_driver_sql("DELETE FROM images"))
+    path = image_store.ImageStore(ctx.settings.blobs_path).path(source.sha256)
+    draft = path.with_name(".upload-1")
+    draft.touch()
+    for old in (path, draft):
+        os.utime(old, (time.time() - 90_000,) * 2)
+
     registry.delete_unneeded(ctx)
-    assert stored(ctx) == {digest(raw())}
-    path = Path(ctx.settings.blobs_path) / "images" / digest(raw())
-    os.utime(path, (time.time() - 90_000,) * 2)
+    assert "only a Linux kernel has an initramfs" in refusal(ctx, file=source, initrd=source)
+
+    assert stored(ctx) == {source.sha256}
+    assert registry.unknown_files(ctx) == [path]
+
+
+@pytest.mark.parametrize(("age_seconds", "stays"), [(60, False), (-60, True)])
+def test_a_removal_covers_only_earlier_copies_on_other_hosts(ctx: Context, upload: Put, age_seconds, stays) -> None:
+    registry.add(ctx, ADMIN, NewImage(name="a", file=upload(qcow2())), None)
+    registry.remove(ctx, ADMIN, "a")
+    copy = image_store.ImageStore(ctx.settings.blobs_path).path(digest(qcow2()))
+    copy.write_bytes(qcow2())
+    os.utime(copy, (time.time() - age_seconds,) * 2)
     registry.delete_unneeded(ctx)
-    assert stored(ctx) == set()
+    assert copy.exists() is stays
 
 
 def test_taken_name_and_full_disk_are_conflicts(ctx: Context, upload: Put, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -124,7 +124,7 @@ def _answer(ctx: Context, caller: Caller, image: Image) -> ImageAnswer:
 
 
 async def clean_periodically(ctx: Context) -> None:
-    """Delete the files that no image or instance needs any more."""
+    """Delete temporary files, and the files of removed images that no instance needs any more."""
     while True:
         await asyncio.sleep(CLEAN_SECONDS)
         try:
@@ -183,7 +183,7 @@ def remove_image(ctx: ContextDep, caller: AdminDep, name: Name) -> ImageAnswer:
     openapi_extra={"requestBody": {"required": True, **_FILE}},
 )
 async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha256: DigestPath) -> FileAnswer:
-    """Upload a file, which `POST /images` must name within a day. An upload can be repeated.
+    """Upload a file for `POST /images`. Until then it is a leftover. An upload can be repeated.
 
     The file of an image that was added by URL becomes the API's copy at once.
     """

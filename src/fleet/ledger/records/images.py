@@ -1,5 +1,6 @@
 """Registered images. A removed image frees its name at once, but keeps its row while an instance or snapshot has it."""
 
+import json
 from dataclasses import asdict, replace
 
 from sqlalchemy import Connection
@@ -27,7 +28,8 @@ SAME_FILES = Sql("""
     SELECT id FROM images WHERE sha256 = :sha256 AND initrd_sha256 = :initrd_sha256 AND firmware = :firmware
     ORDER BY removed_at IS NOT NULL
 """)
-HIDE = Sql("UPDATE images SET name = :name, removed_at = {now} WHERE id = :id")
+# Nobody has removed this image, so its time is older than any file (`removal_times_us`).
+HIDE = Sql("UPDATE images SET name = :name, removed_at = 0 WHERE id = :id")
 REMOVE = Sql("UPDATE images SET removed_at = {now} WHERE id = :id AND removed_at IS NULL")
 _HAS_INSTANCE = "EXISTS (SELECT 1 FROM instances i WHERE i.image_id = images.id AND i.state <> 'deleted')"
 # A snapshot keeps the row of its image. It has the whole disk, so it needs the files only of a kernel.
@@ -40,6 +42,12 @@ UNUSED = Sql(f"""
 DELETE = Sql("DELETE FROM images WHERE id IN :ids")
 STORED = Sql(f"""
     SELECT sha256 FROM images WHERE {_NEEDS_FILES} UNION SELECT initrd_sha256 FROM images WHERE initrd_sha256 <> ''
+""")
+# The row goes with the first control host's files. The others learn of the removal from its event.
+REMOVED = Sql("SELECT sha256, initrd_sha256, removed_at FROM images WHERE removed_at IS NOT NULL")
+REMOVAL_EVENTS = Sql("""
+    SELECT at, payload FROM events WHERE object_type = 'cluster' AND object_id = 'images' AND message = 'image removed'
+    ORDER BY id DESC LIMIT 1000
 """)
 FROM_URLS = Sql(f"""
     SELECT sha256, size_bytes FROM images WHERE url <> '' AND {_NEEDS_FILES}
@@ -126,6 +134,17 @@ def stored_digests(db: Database) -> frozenset[str]:
     return frozenset(STORED.scalars(db))
 
 
+def removal_times_us(db: Database) -> dict[str, int]:
+    """Return when an image with each file was last removed, by digest."""
+    removals = [dict(row) for row in REMOVED.all(db)]
+    removals += [json.loads(row["payload"]) | {"removed_at": row["at"]} for row in REMOVAL_EVENTS.all(db)]
+    times_us = {}
+    for removal in sorted(removals, key=lambda removal: removal["removed_at"]):
+        for sha256 in filter(None, (removal["sha256"], removal.get("initrd_sha256"))):
+            times_us[sha256] = removal["removed_at"]
+    return times_us
+
+
 def url_file_sizes(db: Database) -> dict[str, int]:
     """Return the files that were added by URL: their sizes in bytes, by digest."""
     return {row["sha256"]: row["size_bytes"] for row in FROM_URLS.all(db)}
@@ -141,4 +160,6 @@ def from_kept(row: Record) -> Image:
 
 def _record(conn: Connection, message: str, image: Image, by: str) -> None:
     payload = {"image": image.name, "id": image.id, "sha256": image.file.sha256}
+    if image.initrd is not None:
+        payload["initrd_sha256"] = image.initrd.sha256
     events.record(conn, "cluster", "images", message, payload, by=by)

@@ -4,16 +4,18 @@ import errno
 import fcntl
 import hashlib
 import os
+import re
 import secrets
 import shutil
 import stat
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from fleet.hypervisor.durable_files import rename_durably
+from fleet.hypervisor.file_presence import files_in
 from fleet.hypervisor.image_file import GIB, BadImage
 from fleet.hypervisor.shared_folders import fresh
 from fleet.model.errors import Conflict
@@ -22,10 +24,12 @@ PIECE_BYTES: Final = 1024 * 1024
 FILE_BYTES_MAX: Final = 1024 * GIB
 FREE_BYTES_MIN: Final = GIB
 SYNCED_BYTES: Final = 64 * 1024 * 1024
-UNCLAIMED_SECONDS: Final = 86_400  # the lifetime of an upload that no image uses
+TEMPORARY_SECONDS: Final = 86_400
 LOCK_FILE: Final = ".uploads-lock"
 LOCK_SECONDS_MAX: Final = 20
 _DRAFT: Final = ".upload-"
+_NEWCOMER: Final = ".new-"
+_SHA256: Final = re.compile("[0-9a-f]{64}")
 
 
 class ImageStore:
@@ -54,8 +58,8 @@ class ImageStore:
             yield
 
     def renew(self, sha256: str) -> bool:
-        """Restart the lifetime of an upload. False: the store lacks the file, or has a damaged one."""
-        with self.locked():  # a clean-up may just have found it too old
+        """Count a file as uploaded now. False: the store lacks the file, or has a damaged one."""
+        with self.locked():  # a clean-up may just have found it older than the removal of its image
             try:
                 os.utime(self.path(sha256))
                 file = self.path(sha256).open("rb")
@@ -64,16 +68,21 @@ class ImageStore:
         with file:
             return hashlib.file_digest(file, "sha256").hexdigest() == sha256
 
-    def delete_unneeded(self, needed: Collection[str], at_once: Collection[str] = ()) -> None:
-        """Delete files that are not `needed` and are a day old, or are named in `at_once`."""
+    def files(self) -> list[Path]:
+        return [path for path in files_in(self.folder) if _SHA256.fullmatch(path.name)]
+
+    def newcomer_mark(self, sha256: str) -> Path:
+        """While this file exists, no image has had the stored file, in any ledger."""
+        return self.folder / f"{_NEWCOMER}{sha256}"
+
+    def delete_temporary(self) -> None:
         # Use the file system's clock, which may be that of another host.
         lock = self.folder / LOCK_FILE
         lock.touch()
-        long_ago = lock.stat().st_mtime - UNCLAIMED_SECONDS
+        long_ago = lock.stat().st_mtime - TEMPORARY_SECONDS
         for path in self.folder.iterdir():
-            is_file = len(path.name) == 64 or path.name.startswith(_DRAFT)  # 64: a SHA-256 in hex
             with suppress(FileNotFoundError):
-                if is_file and path.name not in needed and (path.name in at_once or path.stat().st_mtime < long_ago):
+                if path.name.startswith((_DRAFT, _NEWCOMER)) and path.stat().st_mtime < long_ago:
                     path.unlink()
 
 
@@ -115,6 +124,8 @@ class Draft:
         if wanted_sha256 not in {"", sha256}:
             raise BadImage(f"the file has the SHA-256 {sha256}, not {wanted_sha256}; it was changed in transit")
         self._sync()
+        if not self._store.path(sha256).exists():
+            self._store.newcomer_mark(sha256).touch()
         rename_durably(self._path, self._store.path(sha256))
         return sha256
 

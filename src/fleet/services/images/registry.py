@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -62,7 +62,7 @@ def get(ctx: Context, name: str) -> Image:
 
 
 def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | None) -> Image:
-    """Register an image, which reads all of its files. A refusal deletes the files that it stored."""
+    """Register an image, which reads all of its files. A refusal deletes the files that no image has ever had."""
     require_admin(caller)
     return once(ctx.database, retry_key, lambda keyed: _add(ctx, wanted, keyed, by=caller.by), replay=images.from_kept)
 
@@ -95,12 +95,14 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             # A concurrent addition of the same file may have failed and deleted it.
             kept = zip(sources, image.files, strict=False)
             _require_files(store, {field: kept_file.sha256 for field, kept_file in kept if not kept_file.url})
+            for image_file in image.files:
+                store.newcomer_mark(image_file.sha256).unlink(missing_ok=True)
             return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:
         # Keep the stored files if the client only has to upload the others.
         if "not_uploaded" not in refusal.extra:
             with suppress(DatabaseUnavailable):
-                delete_unneeded(ctx, stored)
+                delete_unneeded(ctx, [sha256 for sha256 in stored if store.newcomer_mark(sha256).exists()])
         raise
 
 
@@ -197,9 +199,38 @@ def remove(ctx: Context, caller: Caller, name: str) -> Image:
 
 
 def delete_unneeded(ctx: Context, at_once: Collection[str] = ()) -> None:
-    """Forget removed images that no instance uses, and delete unused files; see `ImageStore.delete_unneeded`."""
+    """Delete temporary files, and the unused files of removed images or in `at_once`. Forget those images.
+
+    Any other file stays, because the ledger may have been restored or lost; see `unknown_files`.
+    """
     store = ImageStore(ctx.settings.blobs_path)
+    removals_us = images.removal_times_us(ctx.database)
     images.delete_unused(ctx.database)
-    if store.folder.is_dir():
-        with store.locked():
-            store.delete_unneeded(images.stored_digests(ctx.database), at_once)
+    if not store.folder.is_dir():
+        return
+    with store.locked():
+        store.delete_temporary()
+        needed = images.stored_digests(ctx.database)
+        for path in store.files():
+            mark = store.newcomer_mark(path.name)
+            if path.name in needed:
+                mark.unlink(missing_ok=True)
+            elif path.name in at_once or (_is_removed(path, removals_us) and not mark.exists()):
+                path.unlink(missing_ok=True)
+                mark.unlink(missing_ok=True)
+
+
+def unknown_files(ctx: Context) -> list[Path]:
+    """Return this host's files that no image needs, and whose removal is not recorded."""
+    paths = ImageStore(ctx.settings.blobs_path).files()
+    needed = images.stored_digests(ctx.database)
+    removals_us = images.removal_times_us(ctx.database)
+    return [path for path in paths if path.name not in needed and not _is_removed(path, removals_us)]
+
+
+def _is_removed(path: Path, removals_us: Mapping[str, int]) -> bool:
+    """A file that was stored again after the removal belongs to a later image."""
+    try:
+        return path.stat().st_mtime_ns // 1000 < removals_us.get(path.name, 0)
+    except FileNotFoundError:
+        return True

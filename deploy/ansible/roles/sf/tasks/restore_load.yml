@@ -12,21 +12,6 @@
   vars:
     sf_packages: "{{ sf_backup_packages }}"
 
-# fleet deletes image files that the ledger does not know. Hard links need no space. NFS may not let root in.
-- name: Keep the image files
-  ansible.builtin.command:
-    cmd: runuser -u sf -- sh -eu
-    stdin: |
-      cd {{ sf_blobs_path | quote }}
-      mkdir -p images.before-restore
-      for file in images/*; do
-        [ -f "$file" ] || continue
-        kept=images.before-restore/${file#*/}
-        [ "$file" -ef "$kept" ] || ln -f "$file" "$kept" || cp "$file" "$kept"
-      done
-  throttle: 1  # the hosts may share the folder
-  changed_when: true
-
 - name: Load the backup on one host
   when: inventory_hostname == groups.control[0]
   block:

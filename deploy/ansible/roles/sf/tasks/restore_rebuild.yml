@@ -16,7 +16,7 @@
   ansible.builtin.pause:
     prompt: |-
       If the notes name missing images, add them now, under their old names and with their --firmware.
-      The files that this host had are in {{ sf_blobs_path }}/images.before-restore.
+      `fleet storage leftovers` lists their files in {{ sf_blobs_path }}/images.
       Type yes to apply the rebuild
   register: sf_rebuild_answer
   when: not sf_restore_rebuild | bool
