@@ -10,8 +10,9 @@ from uuid import uuid4
 import pytest
 
 from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progress
+from fleet.hypervisor.disk_marks import mark_key
 from fleet.ledger.records import operations
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState
 from fleet.model.operation import WorkResult
 from fleet.services.operations.delete import delete_instance
@@ -61,6 +62,25 @@ def test_shared_disk_survives_round_trip_until_delete(rig: Rig, uris: dict[str, 
 
     assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
     assert list((rig.folder / "guests").iterdir()) == []
+
+
+def test_no_other_host_removes_a_disk_that_qemu_has_locked(rig: Rig, uris: dict[str, str]) -> None:
+    uuid = guest_on_n1(rig, uris)
+    own = rig.drivers("n1")
+    other = rig.drivers("n2")
+    data = Disk(name="data", size_gb=1)
+    own.add_disk(uuid, data)
+
+    with pytest.raises(HypervisorError, match=r"has locked disk\.raw"):
+        other.delete(uuid)
+    with pytest.raises(HypervisorError, match=r"has locked data\.data\.qcow2"):
+        other.delete_disk(uuid, data)
+
+    assert len(disks(rig)) == 1
+    assert [disk.name for disk in own.stored_data_disks(uuid, [DEFAULT_POOL])] == ["data"]
+    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: []}
+    other.mark_folders(uuid, [DEFAULT_POOL])
+    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: [mark_key(other.migration_uri)]}
 
 
 def test_evacuation_waits_for_the_lock_and_keeps_the_disk_at_its_deadline(rig: Outage, uris: dict[str, str]) -> None:

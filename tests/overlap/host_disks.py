@@ -2,8 +2,10 @@
 
 from dataclasses import replace
 
-from fleet.hypervisor.contract import Hypervisor, never, raise_if_cancelled, refused
+from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError, never, raise_if_cancelled, refused
+from fleet.hypervisor.disk_marks import mark_key
 from fleet.hypervisor.disk_rules import asleep, disk_in_use
+from fleet.model import disks as listed
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
 from tests.overlap.disks import Disk
@@ -86,6 +88,7 @@ class HostDisks(Hypervisor):
             guest.spec = replace(guest.spec, data_disks=others)
             guest.detached -= {disk.name}
         self.poll("unlinking")
+        self._require_unlocked(uuid, disk.pool, disk.name)
         pool = self.pools[disk.pool]
         pool.files(uuid).pop(disk.name, None)
         if disk.pool != DEFAULT_POOL and not pool.files(uuid):
@@ -111,10 +114,43 @@ class HostDisks(Hypervisor):
 
     def put_back_disks(self, uuid, disks, suffix):
         for disk in disks:
+            if self.file(f"{uuid}.{suffix}", disk):
+                self._require_unlocked(uuid, disk.pool, disk.name)
             self.pools[disk.pool].put_back_disk(uuid, disk.name, suffix)
 
     def has_own_copy(self, uuid, pool=DEFAULT_POOL):
         return self.pools[pool].has_own_copy(uuid)
+
+    def foreign_marks(self, uuid, pools):
+        marks = {}
+        for pool, folder in self._shared_folders(uuid, pools).items():
+            names = folder.domain_marks | ({folder.mark[1]} if folder.mark else set())
+            marks[pool] = [mark_key(uri) for uri, host in self.peers.items() if host.name in names - {self.name}]
+        return marks
+
+    def mark_folders(self, uuid, pools):
+        for folder in self._shared_folders(uuid, pools).values():
+            folder.domain_marks.add(self.name)
+
+    def stored_data_disks(self, uuid, pools):
+        files = [(pool, name) for pool in pools for name in self.pools[pool].files(uuid) if name != ROOT]
+        return [listed.Disk(name=name, size_gb=0, pool=pool) for pool, name in files]
+
+    def _shared_folders(self, uuid, pools):
+        shared = [pool for pool in pools if self.pools[pool].storage and self.pools[pool].files(uuid)]
+        return {pool: self.pools[pool].folders[uuid] for pool in shared}
+
+    def _require_unlocked(self, uuid, pool, name=None) -> None:
+        """Only the locks of running hosts count here."""
+        folder = self._shared_folders(uuid, [pool]).get(pool)
+        for host in self.peers.values():
+            guest = host.guests.get(uuid)
+            if folder is None or host is self or guest is None or not guest.is_active:
+                continue
+            used = {disk.name for disk in guest.spec.disks if host.pools[disk.pool].folders.get(uuid) is folder}
+            locked = (used - guest.detached) & folder.files.keys()
+            if locked and name in {None, *locked}:
+                raise HypervisorError(Fault.DISK_LOCKED, "a guest uses the disk", transient=True, by_request=True)
 
     def _is_attached(self, uuid, name) -> bool:
         guest = self.guests.get(uuid)

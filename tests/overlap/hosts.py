@@ -124,6 +124,8 @@ class Guest:
             hypervisor_name=self.spec.name,
             request={**self.spec.request, "namespace": self.spec.namespace},
             revision=self.spec.revision,
+            protected=self.spec.protected,
+            disk_ids=self.spec.disk_ids,
             hardware=self.spec.hardware,
         )
 
@@ -372,6 +374,8 @@ class Host(HostDisks):
         source.before_swap()
         raise_if_cancelled(cancelled)
         self.poll("copying")
+        for disk in disks:
+            self._require_unlocked(uuid, disk.pool, disk.name)
         if replaces:
             guest = self._existing(uuid)
             if guest.is_active:
@@ -503,6 +507,8 @@ class Host(HostDisks):
         self.guests.pop(uuid, None)
         self.discard_copy(uuid)
         if not keep_disks:
+            for pool in pools:
+                self._require_unlocked(uuid, pool)
             for pool in pools:
                 self.pools[pool].folders.pop(uuid, None)
 

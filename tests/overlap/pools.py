@@ -14,7 +14,8 @@ BULK = "bulk"
 class Folder:
     files: dict[str, Disk] = field(default_factory=dict)  # by the disk's name
     own_disk: bool = False  # the root disk comes from a snapshot, and has no base
-    mark: tuple[str, str] | None = None  # "copy" or "shared", and the node that wrote it
+    mark: tuple[str, str] | None = None  # "copy", "shared" or "domain", and the node that wrote it
+    domain_marks: set[str] = field(default_factory=set)  # the nodes that have marked it as used by their domain
     lock: tuple[str, float] | None = None  # a dead host, and until when the shared storage keeps its lock on the disk
     taken: set[str] = field(default_factory=set)  # the disks that were set aside into this folder, if they had a file
 
@@ -59,7 +60,7 @@ class Pool:
 
     def mark_creating(self, uuid: str) -> None:
         if self.storage:
-            self._mark(uuid, "copy" if self._is_free(uuid) else None)
+            self._mark(uuid, "copy" if self._is_free(uuid) else "domain")
 
     def mark_receiving(self, uuid: str, names: Iterable[str], *, shared: bool) -> None:
         if shared and not all(name in self.files(uuid) for name in names):
@@ -73,7 +74,7 @@ class Pool:
         if shared:
             if mark != ("shared", destination):
                 raise refused("the nodes do not share the guest's folder")
-        elif mark is not None and mark[1] == destination:
+        elif mark in {("copy", destination), ("shared", destination)}:
             self._mark(uuid, None)
             raise refused("both nodes share the guest's folder")
         else:
@@ -84,6 +85,7 @@ class Pool:
 
     def _mark(self, uuid: str, kind: str | None) -> None:
         self.folder(uuid).mark = (kind, self.host) if kind else None
+        self.folder(uuid).domain_marks.clear()
 
 
 def _move(name: str, source: Folder, target: Folder) -> None:

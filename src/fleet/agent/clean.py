@@ -1,5 +1,6 @@
 """Removing what a move left on a node without the guest."""
 
+from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
@@ -28,6 +29,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
 
 def put_back(attempt: OperationAttempt, displacement: Displacement) -> None:
     attempt.worker.require_storage()
+    pools = {disk.pool for disk in (*displacement.set_aside, *displacement.added)}
+    has_domain = safeguard.require_current(attempt)
+    safeguard.require_sole_user(attempt, pools, has_domain=has_domain)
     attempt.renew_lease()  # without it, another evacuation may have started the guest
     attempt.driver.put_back_disks(attempt.instance_uuid, displacement.set_aside, displacement.suffix)
     for disk in displacement.added:
@@ -41,13 +45,20 @@ def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
     uuid = attempt.instance_uuid
     unused = leftover.unused(clean.pools_of(leased))
     kept_paths = []
+    has_domain = safeguard.require_current(attempt)
     _require_storage(attempt)
     # The domain goes with the first call, so that it does not wait for a further pool that is offline.
     for pool in dict.fromkeys([DEFAULT_POOL, *unused]):
         stays = pool not in unused or leased.step == KEEP_DISKS
         may_be_shared = leased.step == MigrationStep.LEFTOVER and not driver.has_own_copy(uuid, pool)
-        driver.delete(uuid, keep_disks=stays or may_be_shared, pools=(pool,))
-        if pool in unused and leased.params.get("set_aside"):
+        deletes = not stays and not may_be_shared
+        sets_aside = pool in unused and leased.params.get("set_aside")
+        if deletes or sets_aside:
+            safeguard.require_sole_user(attempt, [pool], has_domain=has_domain)
+        if deletes and leftover.data_disks is not None:
+            safeguard.keep_unlisted(attempt, [pool], leftover.data_disks)
+        driver.delete(uuid, keep_disks=not deletes, pools=(pool,))
+        if sets_aside:
             kept_paths.append(driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}", pool))
     return [path for path in kept_paths if path]
 

@@ -3,7 +3,7 @@
 A create with an unknown outcome keeps its charge and its node until that node proves whether the domain exists.
 """
 
-from fleet.agent import restore
+from fleet.agent import restore, safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
@@ -38,6 +38,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.require_storage()
     attempt.fault("worker_before_hypervisor_create")
     try:
+        _require_unused(attempt, spec)
         attempt.fetch_image(spec)
         restore.install_for_create(attempt, spec, job.definition.snapshot)
         attempt.driver.create(spec, attempt.progress)
@@ -66,14 +67,24 @@ def run(attempt: OperationAttempt) -> WorkResult:
         with logged_errors(_log, "domain.left_over", instance_id=spec.uuid, node=leased.node):
             leftover = attempt.control.call(clean.leftover, leased.node_id, spec.uuid)
             if leftover:
-                attempt.driver.delete(spec.uuid, pools=leftover.unused(spec.pools))
+                unused = leftover.unused(spec.pools)
+                marks = attempt.driver.foreign_marks(spec.uuid, unused)
+                attempt.driver.delete(spec.uuid, pools=[pool for pool in unused if not marks.get(pool)])
         raise
+
+
+def _require_unused(attempt: OperationAttempt, spec: DomainSpec) -> None:
+    """A restored ledger can repeat the create of a guest that has moved since."""
+    marks = attempt.driver.foreign_marks(spec.uuid, spec.pools)
+    if marks and attempt.driver.read_record(spec.uuid) is None:
+        safeguard.require_sole_user(attempt, spec.pools, has_domain=False)
 
 
 def _remove_disks(attempt: OperationAttempt, spec: DomainSpec) -> bool:
     """Remove the disks that an attempt has made from a snapshot, for a domain that does not exist."""
     attempt.renew_lease()
     with logged_errors(_log, "disk.left_over", instance_id=attempt.instance_uuid, node=attempt.leased.node):
+        _require_unused(attempt, spec)
         attempt.driver.delete(spec.uuid, pools=spec.pools)
         return True
     return False

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from fleet.agent import resize, sleep, update
+from fleet.agent import resize, safeguard, sleep, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import Fault, HypervisorError, never, refused
 from fleet.model.disk_change import DiskChange
@@ -29,6 +29,7 @@ def _carry_out(attempt: OperationAttempt, job: DiskJob, change: DiskChange) -> W
     kind = attempt.leased.kind
     has_begun = attempt.leased.step == CHANGING_STEP
     try:
+        safeguard.require_safe(attempt)
         _prepare(attempt, job, change.disk)
         ended = attempt.call(data_disks.changing, attempt.lease_seconds)
         if ended is not None:
@@ -83,6 +84,7 @@ def _take_back(attempt: OperationAttempt, change: DiskChange) -> bool:
             return size_gb in {0, change.previous_size_gb}  # no change takes the file of a disk that is still defined
         may_hold_data = attempt.leased.step == CHANGING_STEP and _is_defined(attempt, change.disk)
         if not may_hold_data:
+            safeguard.require_safe(attempt)
             attempt.renew_lease()
             attempt.driver.delete_disk(uuid, change.disk)  # refused if the guest has it
             return True

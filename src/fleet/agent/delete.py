@@ -1,5 +1,6 @@
 """Deleting a guest and its disks."""
 
+from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
@@ -17,12 +18,18 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(delete.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
-    _require_storage(attempt)
-    pools = job.pools if job else [DEFAULT_POOL]
-    attempt.fault("worker_before_hypervisor_delete")
+    job = job or delete.DeleteJob([DEFAULT_POOL], data_disks=[])
     try:
+        has_domain = safeguard.require_current(attempt)
+        _require_storage(attempt)
+        safeguard.require_sole_user(attempt, job.pools, has_domain=has_domain)
+        attempt.fault("worker_before_hypervisor_delete")
         kept = attempt.driver.delete_adopted_disks(uuid) if leased.step == DELETE_DISKS else {}
-        attempt.driver.delete(uuid, keep_disks=leased.step == KEEP_DISKS or bool(kept), pools=pools)
+        keeps_disks = leased.step == KEEP_DISKS or bool(kept)
+        if not keeps_disks and job.data_disks is not None:
+            paths = safeguard.keep_unlisted(attempt, job.pools, job.data_disks)
+            kept = dict.fromkeys(paths, "the ledger does not list it")
+        attempt.driver.delete(uuid, keep_disks=keeps_disks, pools=job.pools)
     except HypervisorError as error:
         if error.transient or attempt.may_retry:
             return attempt.retry(error.detail)

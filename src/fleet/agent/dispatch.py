@@ -10,6 +10,7 @@ from typing import Final
 from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.preflight import measure_room
+from fleet.agent.safeguard import WorkStopped
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
@@ -71,5 +72,7 @@ def carry_out(worker: WorkerContext, operation_uuid: str) -> WorkResult:
 def _run(attempt: OperationAttempt) -> WorkResult:
     try:
         return _HANDLERS[current_kind(attempt.leased)](attempt)
+    except WorkStopped as stopped:
+        return stopped.result
     except StorageOffline as offline:
         return attempt.call(wait_for_storage, str(offline))

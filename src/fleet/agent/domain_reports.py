@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -14,6 +15,7 @@ from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.services.recovery import found_disks
 from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
+from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger, logged_errors
 
 INTERVAL_SECONDS: Final = 180.0
@@ -78,6 +80,9 @@ class Comparison:
         suspected = {}
         if domains or node.is_charged:
             suspected = self.control.call(compare_domains, node.node_id, domains)
+        for domain in domains:
+            if domain.uuid in suspected:
+                self._announce(node, domain)
         if suspected or node.reported:
             self.control.call(confirm_differences, node.node_id, listing(), suspected)
         if domains and self.writes_records:
@@ -87,3 +92,13 @@ class Comparison:
             for guest in known:
                 if guest.uuid in by_uuid:
                     repair_disks.request_if_needed(self.control, guest, by_uuid[guest.uuid])
+
+    def _announce(self, node: ComparedNode, domain: Domain) -> None:
+        """Tell the storage and the ledger of a domain that differs. A correction would outdate its record."""
+        driver = self.drivers(node.name)
+        with logged_errors(_log, "domain.not_marked", instance_id=domain.uuid), suppress(StorageOffline):
+            driver.mark_folders(domain.uuid, domain.pools)
+        with logged_errors(_log, "record.not_offered", instance_id=domain.uuid):
+            record = driver.read_record(domain.uuid) if domain.revision else None
+            if record is not None:
+                self.control.call(guests.offer_record, domain.uuid, record)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from fleet.agent import clean, resize, restore, update
+from fleet.agent import clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
@@ -31,6 +31,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
     kept_paths: Mapping[str, str] = {}
     try:
         spec = job.definition.require()
+        if job.displacement or job.definition.snapshot:
+            safeguard.require_safe(attempt)
         if not has_begun:
             _prepare(attempt, job, spec)
             attempt.call(held_operation.mark_creating, attempt.lease_seconds)

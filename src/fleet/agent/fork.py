@@ -1,5 +1,6 @@
 """The steps of a fork: copy the source's disks, then start a guest on the copy. A fork never changes its node."""
 
+from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
@@ -13,6 +14,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return definition
     try:
         spec = definition.require()
+        safeguard.require_safe(attempt)
         attempt.fault("worker_before_hypervisor_copy_disk")
         attempt.worker.free_slot()
         # Every attempt makes this call: a failed create removes the disk, and the next one would write an empty disk.
@@ -28,13 +30,16 @@ def run(attempt: OperationAttempt) -> WorkResult:
             return attempt.retry(error.detail)
         return _undo(attempt, error.detail)
     attempt.fault("worker_after_hypervisor_fork")
-    return attempt.settle(fork.done, attempt.guest())
+    result = attempt.settle(fork.done, attempt.guest())
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
+    return result
 
 
 def _undo(attempt: OperationAttempt, why: str) -> WorkResult:
     """Remove the copy. The charge stays until the node has done that."""
-    attempt.renew_lease()
     try:
+        safeguard.require_safe(attempt)
+        attempt.renew_lease()
         attempt.driver.delete(attempt.instance_uuid, pools=(DEFAULT_POOL, *attempt.leased.pools))
     except HypervisorError as error:
         return attempt.retry(f"{why}; the copy is not removed yet: {error.detail}")

@@ -68,6 +68,8 @@ def _domains(driver: Hypervisor, question: Message) -> Message:
     if question["adopt"]:
         driver.adopt(**question["adopt"])
     domains = measured_domains(driver) if question.get("disks") else driver.domains()
+    if "only" in question:
+        domains = [domain for domain in domains if domain.uuid == question["only"]]
     if not question.get("requests", True):
         domains = [replace(domain, request={}) for domain in domains]
     if "after" not in question:

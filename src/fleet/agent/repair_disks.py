@@ -1,6 +1,6 @@
 """Making a guest's data disks match the ledger again (`services/operations/repair_disks.py`)."""
 
-from fleet.agent import resize, sleep
+from fleet.agent import resize, safeguard, sleep
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.domain import Domain, DomainState
@@ -28,6 +28,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     if job.guest.sleeping:
         return sleep.restore_first(attempt, job.guest.equipment, lambda why: attempt.call(repair_disks.failed, why))
     try:
+        safeguard.require_safe(attempt)
         if job.guest.running:
             resize.keep_restart(attempt, job.guest.equipment, job.unconfirmed)
         domain = attempt.domain()

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never, refused
@@ -21,7 +22,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         return job
     is_in_doubt = attempt.leased.step == REPLACING_STEP
     try:
+        has_domain = safeguard.require_current(attempt)
         spec = job.definition.require()
+        safeguard.require_sole_user(attempt, spec.pools, has_domain=has_domain)
         assert job.definition.snapshot is not None
         if ONLY_DISKS in attempt.leased.params and not job.is_partial:
             raise refused("a control host cannot restore single disks; upgrade all control hosts")
@@ -41,7 +44,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
             is_in_doubt = True
         return attempt.call(restore.failed, error.detail, attempt.guest(), is_in_doubt=is_in_doubt)
     attempt.fault("worker_after_hypervisor_replace_disk")
-    return attempt.settle(restore.done, attempt.guest())
+    result = attempt.settle(restore.done, attempt.guest())
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
+    return result
 
 
 def _mark_replacing(attempt: OperationAttempt) -> None:

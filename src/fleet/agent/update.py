@@ -5,21 +5,24 @@ This is no operation. The domain shows the revision that it has, and the worker 
 | when                               | who notices                                                   |
 |------------------------------------|---------------------------------------------------------------|
 | after an update                    | a wake-up that names the instance                             |
-| after a migration or an evacuation | its last step                                                 |
-| after a restore or a failed write  | the guest watcher; the comparison, if a worker has many nodes |
+| after a move, a fork or a restore  | its last step                                                 |
+| after a lost or failed write       | the guest watcher; the comparison, if a worker has many nodes |
+
+After a restore of the database, the domain can have the newer record. The ledger then takes it.
 """
 
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
-from fleet.model.domain import Domain
+from fleet.model.domain import Domain, DomainRecord
 from fleet.model.guest import Guest
+from fleet.model.newer_record import is_later
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.telemetry import get_logger, logged_errors
 
-WRITES_MAX: Final = 4
+WRITES_MAX: Final = 5
 
 _log = get_logger(__name__)
 
@@ -28,19 +31,31 @@ def write_record(control: ControlPlane, drivers: Callable[[str], Hypervisor], uu
     """Do nothing unless the uuid names a guest of this worker. False: the hypervisor is busy."""
     with logged_errors(_log, "record.not_written", "record.broke", instance_id=uuid):
         written = None
+        offered = None
         # The ledger is read again after each write, which may have overwritten a newer one of another thread.
         for _ in range(WRITES_MAX):
             wanted = control.call(guests.record, uuid)
             if wanted is None or wanted == written:
                 break
             try:
-                drivers(wanted.node).write_record(uuid, wanted.record)
+                driver = drivers(wanted.node)
+                present = driver.read_record(uuid) if wanted.takes_newer else None
+                if present is not None and present != offered and _may_be_newer(present, wanted.record):
+                    if not control.call(guests.offer_record, uuid, present):
+                        break
+                    offered = present
+                    continue
+                driver.write_record(uuid, wanted.record)
             except HypervisorError as error:
                 if error.fault is Fault.TIMED_OUT:
                     return False
                 raise
             written = wanted
     return True
+
+
+def _may_be_newer(present: DomainRecord, wanted: DomainRecord) -> bool:
+    return is_later(present, wanted.revision or 0) or (present.protected and not wanted.protected)
 
 
 def write_outdated(

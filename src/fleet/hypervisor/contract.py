@@ -7,6 +7,7 @@ A method that waits for a guest, a download or a copy takes `cancelled`, and ask
 while it waits. After True it stops waiting and raises `Fault.CANCELLED`, unless its docstring says otherwise.
 
 A method that needs a further storage pool raises StorageOffline while that is offline, before it changes a file.
+A method that removes or replaces a disk on shared storage raises DISK_LOCKED while another process has a lock on it.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -439,6 +440,22 @@ class Hypervisor(Protocol):
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         """Mark a foreign domain as fleet's without interrupting its guest."""
+
+    def read_record(self, uuid: str) -> DomainRecord | None:
+        """None: there is no such domain."""
+        return next((domain.record for domain in self.domains() if domain.uuid == uuid), None)
+
+    def foreign_marks(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
+        """For each shared pool with disks of the guest, return the `mark_key` of other nodes that may use them."""
+        return {}
+
+    def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
+        """Show the other nodes of these pools, through `foreign_marks`, that this node has the domain."""
+        return
+
+    def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
+        """Return the data disks that have a file in the guest's folders, defined or not. Their sizes are 0."""
+        return ()
 
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         """Replace the domain's record without disturbing its guest. A missing domain is no error."""

@@ -48,6 +48,10 @@ def all_disk_files(folder: Path) -> list[Path]:
     return [*files_of(folder, ROOT), *files_of(folder, "*")]
 
 
+def data_disk_names(folder: Path) -> list[str]:
+    return sorted(path.stem.removeprefix("data.") for path in files_of(folder, "*"))
+
+
 def make_folder(folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     if stat.S_IMODE(folder.stat().st_mode) != _FOLDER_MODE:

@@ -171,6 +171,8 @@ class DiskInstall:
             },
             obsolete={name: modified_ns(self._folder / name) for name in obsolete},
         )
+        for disk in self._disks:
+            self.folders.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
         swap.stage(intent, received.drafts)
         if domain is not None and domain.hasManagedSaveImage():
             domain.managedSaveRemove()

@@ -1,6 +1,7 @@
 """The marks in a guest's folder that detect shared storage."""
 
 import hashlib
+import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,7 @@ from fleet.model.disks import DEFAULT_POOL
 
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
+_DOMAIN: Final = "domain"
 _NOT_SHARED: Final = "both nodes have the same {} but do not share {}; check the mount of {}"
 
 
@@ -23,6 +25,8 @@ class DiskMarks:
     The destination of a migration writes a mark and the source looks for it. A clean-up deletes a folder only if it has
     the node's own `copy` mark, so a wrong `NODE_STORAGE` fails the migration and never destroys the disk. Marks are
     empty files, because a guest must be able to leave a full file system.
+
+    Any mark also says that its node may have the domain, whatever the ledger says (`agent/safeguard.py`).
     """
 
     folder: Path
@@ -33,8 +37,17 @@ class DiskMarks:
         return _mark_name(_COPY, self.node) in self._files()
 
     def creating(self) -> None:
-        """Prepare a create on shared storage. A disk that another node began may be in use, and so loses its mark."""
-        self._set(_COPY if self._is_free() else None)
+        """Prepare a create on shared storage. A disk that another node began may be in use, and so is no `copy`."""
+        self._set(_COPY if self._is_free() else _DOMAIN)
+
+    def add_domain(self) -> None:
+        if self.has_disk():
+            (self.folder / _mark_name(_DOMAIN, self.node)).touch()
+
+    def foreign_keys(self) -> list[str]:
+        own_names = {_mark_name(kind, self.node) for kind in (_COPY, _SHARED, _DOMAIN)}
+        names = [name for name in self._files() - own_names if name.endswith(".mark")]
+        return sorted({name.removesuffix(".mark").partition("-")[2] for name in names})
 
     def disown(self) -> None:
         """The folder is about to get a disk that is no copy."""
@@ -72,12 +85,12 @@ class DiskMarks:
         mount = "INSTANCES_PATH" if self.pool == DEFAULT_POOL else self.folder.parent
         return refused(_NOT_SHARED.format(self._setting, self.folder, mount))
 
-    def _has_disk(self) -> bool:
+    def has_disk(self) -> bool:
         with file_errors("the guest's folder cannot be used"):
             return bool(all_disk_files(self.folder))
 
     def _is_free(self) -> bool:
-        return not self._has_disk() or self.is_own_copy()
+        return not self.has_disk() or self.is_own_copy()
 
     def _files(self) -> set[str]:
         # Listing makes an NFS client ask its server; the look-up of one name may be answered from its cache.
@@ -96,4 +109,10 @@ class DiskMarks:
 
 
 def _mark_name(kind: str, node: str) -> str:
-    return f"{kind}-{hashlib.sha256(node.encode()).hexdigest()[:16]}.mark"
+    if kind == _DOMAIN and not node:  # nodes without a migration URI still evacuate to each other
+        node = socket.gethostname()
+    return f"{kind}-{mark_key(node)}.mark"
+
+
+def mark_key(migration_uri: str) -> str:
+    return hashlib.sha256(migration_uri.encode()).hexdigest()[:16]

@@ -2,7 +2,7 @@
 
 import shutil
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -19,7 +19,7 @@ from fleet.hypervisor.contract import (
     raise_if_cancelled,
     unfit_request,
 )
-from fleet.hypervisor.disk_files import all_disk_files, data_path, files_of
+from fleet.hypervisor.disk_files import all_disk_files, data_disk_names, data_path, files_of
 from fleet.hypervisor.disk_rules import disk_in_use, require_data_disk
 from fleet.hypervisor.file_presence import is_present
 from fleet.hypervisor.guest_copies import GuestCopies
@@ -78,6 +78,7 @@ class GuestDisks(GuestCopies):
         folder = self._folders.online(uuid, [disk.pool])[disk.pool]
         self._finish_restore(uuid, [disk.pool])
         self._change_disks(uuid, partial(disk_changes.undefine, self._link.libvirt, name=disk.name))
+        self._folders.require_unlocked(uuid, [disk.pool], disk.name)
         with file_errors(f"disk {disk.name} cannot be removed", transient=True):
             for path in files_of(folder, disk.name):
                 path.unlink(missing_ok=True)
@@ -115,8 +116,20 @@ class GuestDisks(GuestCopies):
             for disk in disks:
                 aside = AsideFolder(folders[disk.pool], suffix)
                 if files_of(aside.path, disk.name):
+                    self._folders.require_unlocked(uuid, [disk.pool], disk.name)
                     self._folders.marks(uuid, disk.pool).disown()
                 aside.give_back(disk.name)
+
+    def foreign_marks(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
+        by_pool = {pool: self._folders.marks(uuid, pool) for pool in self._folders.shared(uuid, pools)}
+        return {pool: marks.foreign_keys() for pool, marks in by_pool.items() if marks.has_disk()}
+
+    def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
+        disks = []
+        with file_errors("the guest's folder cannot be used", transient=True):
+            for pool, folder in self._folders.online(uuid, pools).items():
+                disks += [Disk(name=name, size_gb=0, pool=pool) for name in data_disk_names(folder)]
+        return disks
 
     def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
         self._folders.online(uuid, [pool])

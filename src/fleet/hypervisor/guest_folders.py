@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from uuid import UUID
 
-from fleet.hypervisor import shared_files
+from fleet.hypervisor import disk_locks, shared_files
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused
-from fleet.hypervisor.disk_files import files_of, remove_outdated_disks
+from fleet.hypervisor.disk_files import all_disk_files, files_of, remove_outdated_disks
 from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.disk_swap import swaps_in
 from fleet.hypervisor.host import Host
@@ -32,6 +32,16 @@ class GuestFolders:
             self.pools.require_online(pool)
         return folders
 
+    def shared(self, uuid: str, pools: Iterable[str]) -> dict[str, Path]:
+        """Like `online`, for the pools on shared storage."""
+        return self.online(uuid, filter(self.pools.is_shared, pools))
+
+    def require_unlocked(self, uuid: str, pools: Iterable[str], name: str | None = None) -> None:
+        """Raise DISK_LOCKED if a guest, on any host, uses this disk on shared storage. Without a name: any disk."""
+        with file_errors("the guest's folder cannot be used", transient=True):
+            for folder in self.shared(uuid, pools).values():
+                disk_locks.require_unlocked(all_disk_files(folder) if name is None else files_of(folder, name))
+
     def marks(self, uuid: str, pool: str = DEFAULT_POOL) -> DiskMarks:
         return DiskMarks(self.of(uuid, pool), self.node, pool)
 
@@ -51,6 +61,7 @@ class GuestFolders:
         """Remove the folders that hold no data, and that no other node may use."""
         for pool in set(spec.pools) - {disk.pool for disk in spec.disks_with_data}:
             if not self.pools.is_shared(pool) or self.marks(spec.uuid, pool).is_own_copy():
+                self.require_unlocked(spec.uuid, [pool])
                 shutil.rmtree(self.of(spec.uuid, pool), ignore_errors=True)
 
     def begin_receive(self, spec: DomainSpec, shared_pools: frozenset[str]) -> dict[str, Path]:
@@ -61,6 +72,7 @@ class GuestFolders:
             names = [disk.name for disk in confirmed if disk.pool == pool]
             self.marks(spec.uuid, pool).receiving(names, shared=pool in shared_pools)
         unshared = {pool: folder for pool, folder in folders.items() if pool not in shared_pools}
+        self.require_unlocked(spec.uuid, unshared)
         with file_errors("the guest's folder cannot be used"):
             for swap in swaps_in(unshared):  # from an earlier stay of the guest
                 swap.remove()

@@ -250,6 +250,14 @@ class LibvirtHypervisor(GuestCreation):
         self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
         self._link.changed(uuid)
 
+    def read_record(self, uuid: str) -> DomainRecord | None:
+        definition = self._link.on_domain(uuid, self._link.definition)
+        return None if definition is None else definition.domain.record
+
+    def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
+        for pool in self._folders.shared(uuid, pools):
+            self._read_files(self._folders.marks(uuid, pool).add_domain)
+
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         # A resize rewrites the same metadata, and a save or a migration copies it. Their lane has one call per domain.
         self._link.on_domain(uuid, partial(write_record, self._libvirt, record=record), GUEST_SECONDS, lane=Lane.JOB)
@@ -288,6 +296,7 @@ class LibvirtHypervisor(GuestCreation):
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
             self.discard_copy(uuid)
             self._abandon_fork(uuid, folders.keys())
+            self._folders.require_unlocked(uuid, folders)
             for folder in folders.values():
                 with suppress(FileNotFoundError):
                     shutil.rmtree(folder)

@@ -351,6 +351,10 @@ class SimulatedHypervisor(Hypervisor):
                     disk_occupied_mb=self._occupied_mb(domain.disks),
                 )
 
+    def read_record(self, uuid: str) -> DomainRecord | None:
+        domain = read_state(self.path).domains.get(uuid)
+        return None if domain is None else domain.record
+
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         with self._locked() as state:
             domain = state.domains.get(uuid)

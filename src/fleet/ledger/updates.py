@@ -20,7 +20,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
 from fleet.ledger.capacity.vicinity import Change
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Batch, Sql, to_json
+from fleet.ledger.db.statements import Batch, Source, Sql, to_json
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.plan_rows import HOLD_NAMESPACE
@@ -29,9 +29,11 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Busy, Charge
 from fleet.model.affinity import DEPRECATED_EVENT, parse_affinity
+from fleet.model.domain import DomainRecord
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
+from fleet.model.newer_record import DESTRUCTIVE_KINDS, is_later, request_with
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
@@ -39,6 +41,7 @@ from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
 FORCED = "instance updated against its own constraints"
+RECORD_TAKEN = "record taken from the domain"
 
 LOCK = Sql("SELECT revision FROM instances WHERE uuid = :uuid {for_update}")
 WRITE = Sql(f"""
@@ -49,6 +52,12 @@ WRITE = Sql(f"""
 # A process reads a node's guests again only when its generation has changed (`nodes/guest_rows.py`).
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id IN :nodes")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
+SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
+PROTECTION_CHANGED_AT = Sql(f"""
+    SELECT at FROM events WHERE object_type = 'instance' AND object_id = :uuid
+        AND message IN ('{UPDATED}', '{RECORD_TAKEN}') AND JSON_EXTRACT(payload, '$.after.protected') IS NOT NULL
+    ORDER BY id DESC LIMIT 1
+""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +93,7 @@ def update(
             result = _checked(conn, result, held[0].node_id, with_rules=with_rules)
         if wanted.dry_run or not result.changed or (result.breaks_constraints and not wanted.force):
             return result
-        _write(conn, result, by)
+        _write(conn, result, _events(result, by))
         RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
         db.fault("api_before_update_commit")
         written = instances.get(conn, uuid)
@@ -100,6 +109,48 @@ def update(
         outcome = rollback.outcome
         assert isinstance(outcome, Busy | Outdated)
         return outcome
+
+
+def is_behind(source: Source, instance: InstanceView, record: DomainRecord) -> bool:
+    """Whether the domain records something that the ledger has lost."""
+    if is_later(record, instance.revision):
+        return True
+    if instance.protected or not record.protected:
+        return False
+    # Any change after a restore gives the ledger the later revision. But only a user ends a protection.
+    changed_at = PROTECTION_CHANGED_AT.scalar(source, uuid=instance.uuid)
+    return changed_at is None or is_later(record, changed_at)
+
+
+def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
+    """Catch up with a domain's record. False: the ledger may still be behind, so the record must not be overwritten.
+
+    No constraint is checked, because these updates were accepted once.
+    """
+
+    def work(conn: Connection) -> bool:
+        before, held = _lock(conn, uuid, None)
+        if not is_behind(conn, before, record):
+            return True
+        if any(operation.kind in DESTRUCTIVE_KINDS for operation in operations.unfinished(conn, uuid)):
+            return False  # its worker recognizes outdated work by the old revision
+        takes_all = is_later(record, before.revision)
+        after = replace(before, protected=record.protected)
+        if takes_all:
+            after = replace(after, name=record.name, request=request_with(before.request, record))
+        result = UpdateResult(before=before, after=after, changed=_differing(before, after))
+        _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning")])
+        if takes_all:
+            disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
+            # Not the present time, because another copy of the domain may be newer still.
+            SET_RECORDED.run(conn, uuid=uuid, revision=record.revision, disk_ids=disk_ids)
+        RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
+        return True
+
+    try:
+        return db.unit(work)
+    except (Rollback, Conflict, NoSuch):  # it is being moved or deleted
+        return False
 
 
 def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceView, list[Charge]]:
@@ -145,10 +196,14 @@ def _changed(before: InstanceView, wanted: InstanceUpdate) -> UpdateResult:
         request=wanted.applied_to(before.request),
         protected=wanted.protected if "protected" in wanted.model_fields_set else before.protected,
     )
+    changed = _differing(before, after)
+    return UpdateResult(before=before, after=after if changed else before, changed=changed)
+
+
+def _differing(before: InstanceView, after: InstanceView) -> list[str]:
     old = _values(before)
     as_text = partial(json.dumps, sort_keys=True)  # to Python, 1 equals True
-    changed = [name for name, value in _values(after).items() if as_text(value) != as_text(old[name])]
-    return UpdateResult(before=before, after=after if changed else before, changed=changed)
+    return [name for name, value in _values(after).items() if as_text(value) != as_text(old[name])]
 
 
 def _values(instance: InstanceView) -> Mapping[str, Any]:
@@ -192,7 +247,7 @@ def _own_breaks(
     return broken + [name for name in violations if name not in kept]
 
 
-def _write(conn: Connection, result: UpdateResult, by: str) -> None:
+def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) -> None:
     after = result.after
     batch = Batch(conn)
     WRITE.into(batch, uuid=after.uuid, name=after.name, request=to_json(after.request), protected=after.protected)
@@ -203,24 +258,28 @@ def _write(conn: Connection, result: UpdateResult, by: str) -> None:
     if any(name in result.changed for name in SCHEDULE_FIELDS):
         every_seconds = after.request.get("snapshot_every_seconds", 0)
         snapshot_schedules.change(batch, after.uuid, every_seconds, after.request.get("snapshot_keep", 0))
-    for event in _events(result, by):
+    for event in new_events:
         events.record(batch, *event[:5], by=event.by)
     batch.send()
     if not {"placement_rules", "affinity"}.isdisjoint(result.changed):
         watches.relist(conn, [after.uuid])
 
 
-def _events(result: UpdateResult, by: str) -> list[Event]:
-    uuid = result.after.uuid
+def _payload(result: UpdateResult) -> dict[str, Any]:
     old = _values(result.before)
     new = _values(result.after)
     shown = [name for name in result.changed if name != "metadata"]  # it can be large, and is the user's own business
-    payload = {
+    return {
         "changed": result.changed,
         "before": {name: old[name] for name in shown},
         "after": {name: new[name] for name in shown},
     }
-    found = [Event("instance", uuid, UPDATED, payload, by=by)]
+
+
+def _events(result: UpdateResult, by: str) -> list[Event]:
+    uuid = result.after.uuid
+    new = _values(result.after)
+    found = [Event("instance", uuid, UPDATED, _payload(result), by=by)]
     if "affinity" in result.changed and new["affinity"]:
         affinity = parse_affinity(new["affinity"])
         if affinity.deprecated:

@@ -115,6 +115,17 @@ class Domain:
         return tuple(gb_by_pool(self.disks))
 
     @property
+    def record(self) -> DomainRecord:
+        return DomainRecord(
+            name=self.name,
+            request=self.request,
+            revision=self.revision,
+            protected=self.protected,
+            user_data_sha256=self.user_data_sha256,
+            disk_ids=self.disk_ids,
+        )
+
+    @property
     def restarts(self) -> bool:
         """Whether its record has the policy `on-failure`."""
         return bool(self.request.get("restart") == RestartPolicy.ON_FAILURE)

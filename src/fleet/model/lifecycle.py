@@ -70,6 +70,9 @@ LEGAL_INSTANCE = {
     InstanceState.STOPPED: _FROM_ANY | {InstanceState.RUNNING},
     InstanceState.ERROR: _FROM_ANY | {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED},
     InstanceState.LOST: _FROM_ANY | {InstanceState.CREATING, InstanceState.RUNNING, InstanceState.STOPPED},
-    InstanceState.DELETING: frozenset({InstanceState.DELETED}),
+    # A worker can refuse an outdated delete.
+    InstanceState.DELETING: frozenset(
+        {InstanceState.DELETED, InstanceState.RUNNING, InstanceState.STOPPED, InstanceState.ERROR}
+    ),
     InstanceState.DELETED: frozenset(),
 }

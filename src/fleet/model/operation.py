@@ -140,6 +140,7 @@ class LeasedOperation(StoredOperation):
     charged_node_id: int | None
     others: int  # the number of the instance's other unfinished operations
     pools: tuple[str, ...] = ()  # the further storage pools in which the instance is charged on this node
+    revision: int | None = None  # of the instance; compat(0.3.0): its API sends none
 
 
 class OperationGroup(NamedTuple):

@@ -233,7 +233,8 @@ def test_files_outlast_an_empty_ledger_and_a_refused_addition(ctx: Context, uplo
         os.utime(old, (time.time() - 90_000,) * 2)
 
     registry.delete_unneeded(ctx)
-    assert "only a Linux kernel has an initramfs" in refusal(ctx, file=source, initrd=source)
+    with pytest.raises(InvalidRequest, match="only a Linux kernel"):
+        registry.add(ctx, ADMIN, NewImage(name="a", file=source, initrd=source), None)
 
     assert stored(ctx) == {source.sha256}
     assert registry.unknown_files(ctx) == [path]

@@ -16,10 +16,20 @@ from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations import backlog, begin, guests, node_report, storage_waits
-from fleet.services.recovery import domain_comparison
+from fleet.services.recovery import domain_comparison, safeguard
 
 # Importing a module registers its calls. `begin` imports the modules of all kinds of operations.
-MODULES: Final = (backlog, begin, storage_waits, guests, node_report, domain_comparison, sample_calls, copies)
+MODULES: Final = (
+    backlog,
+    begin,
+    storage_waits,
+    guests,
+    node_report,
+    domain_comparison,
+    safeguard,
+    sample_calls,
+    copies,
+)
 
 router = make_router("nodes", "/nodes")
 

@@ -67,10 +67,10 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, watches_listed, guest,
-                           shakenfist_request, descent, disk_ids, created_at, updated_at)
+                           shakenfist_request, descent, disk_ids, revision, created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, 1, :guest, :shakenfist_request,
-            :descent, :disk_ids, {now}, {now})
+            :descent, :disk_ids, :revision, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -93,9 +93,10 @@ _WITH_PIN = f"""CASE WHEN {_PIN_MOVES}
 CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping, pause_reason = :pause_reason,
         panicked = :panicked,]
-        [revision = CASE WHEN {_PIN_MOVES} THEN {NEXT_REVISION} ELSE revision END, request = {_WITH_PIN},
+        [revision = CASE WHEN node_id <> :node_id THEN {NEXT_REVISION} ELSE revision END, request = {_WITH_PIN},
         node_id = :node_id,]
         [request = {{merge_patch}}(request, :disks_patch), revision = {NEXT_REVISION},]
+        [revision = CASE WHEN :revises = 1 THEN {NEXT_REVISION} ELSE revision END,]
         [unconfirmed_disks = :unconfirmed_disks,]
         [disk_ids = :disk_ids, revision = {NEXT_REVISION},]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
@@ -138,7 +139,7 @@ class InstanceView:
     pause_reason: str | None = None  # a `PauseReason`: it is stored as running, but its guest is paused
     panicked: bool = False  # it runs, but its kernel has panicked and has not rebooted since
     node_state: str | None = field(default=None, compare=False)
-    revision: int = 0  # grows with each change of its name, request or protection
+    revision: int = 0  # grows with each change of its name, request, protection or node, and with a restore
     protected: bool = False
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
     unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
@@ -262,6 +263,7 @@ class NewInstance:
     shakenfist_request: Mapping[str, Any] | None = None  # see `shakenfist_requests.py`
     descent: Descent = ()  # of its disk; empty: unknown
     disk_ids: DiskIds | None = None
+    revision: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -291,6 +293,7 @@ class InstanceChange:
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
+    revises: bool | None = None  # raise the revision, so that the domain refuses a replay of this work
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 
@@ -358,7 +361,7 @@ def guests(db: Database, node: str) -> list[Guest]:
 def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, decision_id: str | None) -> None:
     request = new.request
     values = {name: getattr(request, name) for name in ("name", "cpus", "memory_mb", "disk_gb", "image")}
-    values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin")}
+    values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin", "revision")}
     values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
     values["guest"] = to_json(new.guest) if new.guest else None
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None

@@ -39,6 +39,7 @@ _VIEW = f"""{_COLUMNS}, o.state, lease_owner, lease_number, lease_expires_at, ne
 _LEASED = f"""{_COLUMNS}, lease_owner AS owner, lease_number AS number,
     n.state AS node_state, n.scheduling AS node_scheduling, cancel_requested_at,
     (SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary') AS charged_node_id,
+    (SELECT i.revision FROM instances i WHERE i.uuid = o.instance_uuid) AS revision,
     (SELECT COUNT(*) FROM operations p
         WHERE p.instance_uuid = o.instance_uuid AND p.uuid <> o.uuid AND p.finished_at IS NULL) AS others"""
 _HOLDINGS = """(SELECT c.holdings FROM charges c
@@ -327,7 +328,7 @@ def held(db: Database, uuid: str, number: int) -> LeasedOperation | None:
 
 def _leased_of(row: Record) -> LeasedOperation:
     pools = (pool_of(holding.name) for holding in holdings_of(row["holdings"]))
-    return from_row(LeasedOperation, row, pools=tuple(filter(None, pools)))
+    return from_row(LeasedOperation, row, pools=tuple(filter(None, pools)), revision=row["revision"] or 0)
 
 
 def heartbeat(

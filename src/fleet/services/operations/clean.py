@@ -31,6 +31,7 @@ DOUBT_SECONDS: Final = 15.0
 PUT_BACK_SECONDS: Final = 5.0
 DISK_KEPT: Final = "old disk kept after an evacuation"
 FORK: Final = "fork"  # a parameter: the operation that has left an unfinished copy, whose charge stays until it is gone
+AUDITED: Final = "audited"  # a parameter: an operator has seen the domain, and asked for its removal
 POOLS: Final = "pools"  # a parameter: the pools whose folders go. Without it, that is the default pool.
 
 
@@ -144,6 +145,7 @@ def kept_events(operation: HeldOperation, message: str, **paths: object) -> tupl
 class Leftover:
     disk_in_use: bool  # compat(0.2.0): it knows only this, which is about the default pool
     pools_in_use: tuple[str, ...] | None = None  # the node's shared pools in which the guest has disks
+    data_disks: tuple[str, ...] | None = None  # the files of any others are set aside; None: all go
 
     def unused(self, pools: Iterable[str]) -> tuple[str, ...]:
         if self.pools_in_use is None:
@@ -162,6 +164,8 @@ def leftover(scope: NodeScope, node_id: int, uuid: Id) -> Leftover | None:
     scope.require(node_id)
     if any(charge.node_id == node_id for charge in charges.of_instance(scope.db, uuid)):
         return None
+    if instances.get(scope.db, uuid) is None:  # the ledger was restored or lost
+        return None
     return _leftover_on(scope.db, uuid, node_id)
 
 
@@ -178,7 +182,11 @@ def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
         if _undoes_fork(operation):
             return Leftover(disk_in_use=False, pools_in_use=())
         return operation.end(OperationState.CANCELLED, "the instance is on this node")
-    return _leftover_on(operation.db, uuid, node_id)
+    found = _leftover_on(operation.db, uuid, node_id)
+    instance = operation.instance()
+    if instance is None or AUDITED in operation.leased.params:
+        return found
+    return replace(found, data_disks=tuple(disk.name for disk in instance.data_disks))
 
 
 def _begin_put_back(operation: HeldOperation) -> Displacement | WorkResult:

@@ -170,6 +170,7 @@ def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -
 @dataclass(frozen=True, slots=True)
 class DeleteJob:
     pools: list[str]  # a repeat finds no definition that names them
+    data_disks: list[str] | None = None  # compat(0.3.0): its API sends none
 
 
 @operation_call("delete.begin", OperationKind.DELETE)
@@ -191,7 +192,9 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
     if operation.awaits_fork():
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     instance = operation.instance()
-    return DeleteJob(list(gb_by_pool(instance.disks))) if instance and instance.data_disks else None
+    if instance is None or not instance.data_disks:
+        return None
+    return DeleteJob(list(gb_by_pool(instance.disks)), [disk.name for disk in instance.data_disks])
 
 
 def _await_copies(operation: HeldOperation) -> WorkResult | None:

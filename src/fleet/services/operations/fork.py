@@ -278,6 +278,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         to_state=InstanceState.RUNNING,
         guest=facts_of(guest),
         descent=history.after_fork(operation.db, leased.instance_uuid, source) if source else None,
+        revises=True,
     )
     copy = operation.instance()
     if source and copy and source.disk_ids != copy.disk_ids:

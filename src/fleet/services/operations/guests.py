@@ -6,6 +6,7 @@ from typing import Final
 
 from fleet.config import ConfigError
 from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.ledger import updates
 from fleet.ledger.apply import apply
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
@@ -39,6 +40,7 @@ FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
 class WantedRecord:
     node: str
     record: DomainRecord
+    takes_newer: bool = False  # compat(0.3.0): its API lacks `offer_record`
 
 
 def on_node(scope: NodeScope, node_id: int, uuid: str) -> InstanceView | None:
@@ -78,7 +80,16 @@ def record(scope: NodeScope, uuid: Id) -> WantedRecord | None:
         return None
     if instance.external or instance.state not in power.POWERED or migration.reservation(scope.db, uuid):
         return None
-    return WantedRecord(instance.node, record_of(instance))
+    return WantedRecord(instance.node, record_of(instance), takes_newer=True)
+
+
+@node_call("guests.offer_record")
+def offer_record(scope: NodeScope, uuid: Id, record: DomainRecord) -> bool:
+    """Give the ledger a domain's record, if that is newer. False: the domain must keep it."""
+    instance = instances.get(scope.db, uuid)
+    if instance is None or instance.node_id is None or instance.external or not scope.allows(instance.node_id):
+        return False
+    return not updates.is_behind(scope.db, instance, record) or updates.take_record(scope.db, uuid, record)
 
 
 @node_call("guests.facts")

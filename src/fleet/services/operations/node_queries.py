@@ -96,6 +96,12 @@ def ask_domains(ctx: NodeAccess, node_id: int, node: str) -> list[Domain]:
     return ask_node(ctx, node_id, {"node": node, "adopt": None, "requests": False}, _DomainsAnswer).domains
 
 
+def ask_domain(ctx: NodeAccess, node_id: int, node: str, uuid: str) -> Domain | None:
+    """Return one domain with its request. compat(0.3.0): its workers ignore `only`, and list all."""
+    answer = ask_node(ctx, node_id, {"node": node, "adopt": None, "only": uuid}, _DomainsAnswer)
+    return next((domain for domain in answer.domains if domain.uuid == uuid), None)
+
+
 def ask_whole_domains(
     ctx: NodeAccess, node_id: int, node: str, *, adopt: Mapping[str, str] | None = None
 ) -> list[Domain]:

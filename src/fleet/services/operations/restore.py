@@ -263,7 +263,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
         if ids != instance.disk_ids:
             replaced = replace(replaced, disk_ids=ids)
     event = operation.event("instance restored", "warning", **about)
-    plan = Plan(changes=(change, replaced), disk_snapshot=LeavingRotation(instance.uuid), events=(event,))
+    plan = Plan(
+        changes=(change, replace(replaced, revises=True)), disk_snapshot=LeavingRotation(instance.uuid), events=(event,)
+    )
     return operation.settle(plan)
 
 

@@ -24,6 +24,7 @@ from fleet.model.gpu_report import Unit
 from fleet.model.guest_address import valid_macs
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, Origin
+from fleet.model.newer_record import REVISION_MAX
 from fleet.model.request import PlacementRequest, is_name
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
@@ -133,6 +134,7 @@ def record_instance(
             state=state_of(domain),
             origin=origin,
             protected=domain.protected,
+            revision=min(domain.revision, REVISION_MAX) + 1 if domain.revision else 0,  # the name may be new
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),

@@ -3,12 +3,14 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
+from fleet.ledger import updates
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.plan import Plan
+from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
@@ -21,7 +23,7 @@ from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
-from fleet.services.operations.clean import POOLS
+from fleet.services.operations.clean import AUDITED, POOLS
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.operations.submit import submit
 from fleet.services.recovery import adopt, domain_comparison
@@ -79,6 +81,7 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
 
 def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Charge a domain to its node, as a new instance if the ledger has none."""
+    found = _after_taking_record(ctx, found)
     entry = found.entry
     domain = found.domain
     assert domain is not None
@@ -93,6 +96,21 @@ def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     notify(ctx, found.node.node_id)
 
 
+def _after_taking_record(ctx: NodeAccess, found: DomainDifference) -> DomainDifference:
+    """A correction raises the revision, after which the worker would overwrite a newer record."""
+    db = ctx.database
+    instance = instances.get(db, found.uuid)
+    if instance is None or found.entry is None or found.domain is None:
+        return found
+    if instance.updated_at_us != found.entry.updated_at_us or not updates.is_behind(db, instance, found.domain.record):
+        return found
+    updates.take_record(db, found.uuid, found.domain.record)
+    entry = observed_domains.entries(db, found.node.node_id, [found.uuid])[found.uuid]
+    if entry.is_exempt:
+        raise Conflict(CHANGED)
+    return replace(found, entry=entry)
+
+
 def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Release a charge without a domain, also one that the workers never release."""
     assert found.entry is not None
@@ -102,6 +120,7 @@ def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
 
 def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     """Make the ledger follow the domain's disks or hardware, which stay as they are."""
+    found = _after_taking_record(ctx, found)
     if found.kind is DifferenceKind.DATA_DISKS:
         _correct_data_disks(ctx, found, by)
         return
@@ -140,6 +159,9 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
     # A copy on another node may use the same disks.
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
     step = KEEP_DISKS if keeps_disks else ""
+    params: dict[str, Any] = {AUDITED: True}
+    if domain.data_disks and not keeps_disks:
+        params[POOLS] = list(domain.pools)
     clean = NewOperation(
         uuid=ctx.new_uuid(),
         kind=OperationKind.CLEAN,
@@ -147,7 +169,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
         namespace=adopt.namespace_of(domain),
         node_id=found.node.node_id,
         step=step,
-        params={POOLS: list(domain.pools)} if domain.data_disks and not keeps_disks else None,
+        params=params,
     )
     payload = {"instance": found.uuid, "name": found.name, "operation": clean.uuid}
     plan = Plan(
@@ -186,7 +208,7 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     if found.entry is None:
                         adopt.record_instance(ctx, nodes.get(ctx.database, found.node.name), domain, namespace, by)
                     elif _has_other_disks(found):
-                        _correct_data_disks(ctx, found, by)
+                        _correct_data_disks(ctx, _after_taking_record(ctx, found), by)
                     else:
                         adopt_domain(ctx, found, by)
                 except (Conflict, NotFound, ValueError) as error:

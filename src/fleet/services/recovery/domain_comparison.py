@@ -191,6 +191,10 @@ def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, 
         change = replace(change, to_state=InstanceState.DELETED)
     elif entry.state is not InstanceState.ERROR:
         error = f"its domain is gone from node {node.name}"
+        for other in observed_domains.nodes(ctx.database):
+            if other.reported.get(entry.uuid) == DifferenceKind.CHARGED_ELSEWHERE:
+                remedy = "the admin can record that with `fleet ctl rebuild-ledger`"
+                error = f"its domain is not on node {node.name}, but node {other.name} reports it; {remedy}"
         change = replace(change, to_state=InstanceState.ERROR, error=error, guest={})
     events = _events(node, entry.uuid, ABSENT, {"node": node.name}, by)
     return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))

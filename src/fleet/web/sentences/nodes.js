@@ -109,6 +109,8 @@ export const NODES = {
     `The guest${named(name)}${on(node)} ${DIFFERENCES[difference] ?? "differs from what fleet has recorded"}`,
   "domain found on a node": ({ node = "a node", previous_node: recorded = node }) =>
     `The guest was found on ${node}${recorded === node ? "" : `, not on ${recorded}`}, and now counts there`,
+  "record taken from the domain": () => "The guest had newer settings than the database, which has taken them",
+  "outdated work refused": ({ error }) => `An operation was refused${because(error)}`,
   "domain delete requested": ({ name }) => `The deletion of the leftover guest${named(name)} was requested`,
   "instance placement recorded from ground truth": () =>
     "The instance now counts on the node where its guest was found",

@@ -1,0 +1,75 @@
+"""What a worker checks before it removes or replaces a disk. The ledger may have been restored from a backup.
+
+| witness                      | the worker asks `services/recovery/safeguard.py` if               |
+|------------------------------|-------------------------------------------------------------------|
+| the domain's record          | it has a later revision than the ledger, or is protected          |
+| the marks in a shared folder | another node has marked the folder, or this node lacks the domain |
+| QEMU's lock                  | never: the driver refuses by itself                               |
+
+Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
+"""
+
+from collections.abc import Collection
+
+from fleet.agent.attempt import OperationAttempt
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.lifecycle import OperationKind
+from fleet.model.newer_record import is_later
+from fleet.model.operation import WorkResult
+from fleet.services.recovery import safeguard
+
+
+class WorkStopped(Exception):
+    """The operation has failed or waits. This passes its handler, whose undoing would remove disks too."""
+
+    def __init__(self, result: WorkResult) -> None:
+        super().__init__(result)
+        self.result = result
+
+
+def require_safe(attempt: OperationAttempt) -> None:
+    has_domain = require_current(attempt)
+    require_sole_user(attempt, (DEFAULT_POOL, *attempt.leased.pools), has_domain=has_domain)
+
+
+def require_current(attempt: OperationAttempt) -> bool:
+    """Stop work that is older than the domain's record. Return whether the node has the domain."""
+    leased = attempt.leased
+    record = attempt.driver.read_record(attempt.instance_uuid)
+    if record is None or leased.revision is None:
+        return record is not None
+    # A clean-up seldom finds a domain, and must be sure that the guest is elsewhere.
+    if is_later(record, leased.revision) or record.protected or leased.kind is OperationKind.CLEAN:
+        domain = attempt.domain()
+        if domain is not None:
+            _stop_if(attempt.call(safeguard.check_record, domain))
+    return True
+
+
+def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_domain: bool) -> None:
+    """Stop work on the guest's folders in these pools if another node has its domain."""
+    leased = attempt.leased
+    if leased.revision is None:
+        return
+    marks = attempt.driver.foreign_marks(attempt.instance_uuid, pools)
+    # A delete that has overtaken a create expects no domain, and neither does its repeat.
+    expects_domain = leased.kind is OperationKind.DELETE and leased.number == 1 and not leased.others
+    is_in_doubt = any(marks.values()) if has_domain else bool(marks) or expects_domain
+    if is_in_doubt:
+        _stop_if(attempt.call(safeguard.check_other_nodes, marks, has_domain=has_domain))
+
+
+def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Collection[str]) -> list[str]:
+    """Before a guest's folders go, set aside the data disks that the ledger does not list. Return their paths."""
+    uuid = attempt.instance_uuid
+    unlisted = [disk for disk in attempt.driver.stored_data_disks(uuid, pools) if disk.name not in listed]
+    if not unlisted:
+        return []
+    attempt.driver.delete(uuid, keep_disks=True)
+    paths = attempt.driver.set_aside_disks(uuid, unlisted, f"unlisted-{attempt.leased.uuid[-8:]}")
+    return list(paths.values())
+
+
+def _stop_if(result: WorkResult | None) -> None:
+    if result is not None:
+        raise WorkStopped(result)

@@ -1,0 +1,57 @@
+"""A domain's record can be newer than the ledger, if that was restored from a backup."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from fleet.model.disk_change import DISK_KINDS
+from fleet.model.domain import DomainRecord
+from fleet.model.input_errors import invalid
+from fleet.model.lifecycle import OperationKind
+from fleet.model.request import parse_stored_request
+from fleet.model.update import InstanceUpdate
+
+DESTRUCTIVE_KINDS: Final = frozenset(
+    {
+        OperationKind.DELETE,
+        OperationKind.CLEAN,
+        OperationKind.RESTORE,
+        OperationKind.EVACUATE,
+        OperationKind.FORK,
+        *DISK_KINDS,
+    }
+)
+"""These can remove or replace a disk of an existing domain, if only when they are undone."""
+
+REVISION_MAX: Final = 2**62
+_UPDATED_FIELDS: Final = InstanceUpdate.model_fields.keys() - {"name", "protected", "force", "dry_run"}
+_CHARGED_DISK_FIELDS: Final = frozenset({"name", "pool", "size_gb"})
+
+
+def is_later(record: DomainRecord, revision: int) -> bool:
+    """A revision is a time of the database, so it also compares with the time of a request."""
+    return record.revision is not None and record.revision > revision
+
+
+def request_with(stored: Mapping[str, Any], record: DomainRecord) -> dict[str, Any]:
+    """Return a stored request with the updates in the record. What is charged stays, for the comparison of domains.
+
+    Raises InvalidRequest, because the record comes from a node.
+    """
+    if is_later(record, REVISION_MAX):
+        raise invalid("revision", "is no time")
+    request = {name: value for name, value in stored.items() if name not in _UPDATED_FIELDS}
+    request |= {name: value for name, value in record.request.items() if name in _UPDATED_FIELDS}
+    request["name"] = record.name
+    recorded_disks = record.request.get("data_disks") or []
+    checked = parse_stored_request({**request, "data_disks": recorded_disks})
+    request["tags"] = checked.tags  # even if empty, as after an update
+    if stored.get("data_disks"):
+        by_name = {disk["name"]: disk for disk in recorded_disks}
+        request["data_disks"] = [_with_options(disk, by_name.get(disk["name"], disk)) for disk in stored["data_disks"]]
+    return request
+
+
+def _with_options(stored: Mapping[str, Any], recorded: Mapping[str, Any]) -> dict[str, Any]:
+    charged = {name: value for name, value in stored.items() if name in _CHARGED_DISK_FIELDS}
+    options = {name: value for name, value in recorded.items() if name not in _CHARGED_DISK_FIELDS}
+    return charged | options

@@ -1,0 +1,193 @@
+"""Work from a ledger that is behind its nodes. The dump is loaded by hand, so its open operations run again."""
+
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from fleet.ledger.records import instances, operations
+from fleet.model.errors import InstanceProtected, InvalidRequest
+from fleet.services.base.calls import NodeScope
+from fleet.services.operations import guests
+from fleet.services.recovery import domain_audit
+from tests.overlap.runs import simulated_world, take
+
+LOCAL = "node n1; create a; run n1 a.create; node n2"
+SHARED = "node n1 3 nfs; create a; run n1 a.create; node n2 3 nfs"
+TO_N2 = "migrate a n2; run n2 a.migrate; run n1 a.migrate; run n2 a.migrate"
+TO_N1 = "migrate a n1; run n1 a.migrate; run n2 a.migrate; run n1 a.migrate"
+STOPPED_ON_N2 = f"{TO_N2}; run n1 a.clean; power a stop; run n2 a.stop"
+PROTECT = "update a protect; run n1 a.record"
+DELETE = "delete a; run n1 a.delete"
+
+
+@pytest.fixture
+def world():
+    with simulated_world() as world:
+        yield world
+
+
+def do(world, script):
+    for line in script.split(";"):
+        take(world, line)
+
+
+def lose(world, script):
+    """Take these steps, and then give the ledger its earlier content."""
+    with closing(sqlite3.connect(":memory:")) as backup:
+        world.db._sqlite.backup(backup)
+        do(world, script)
+        backup.backup(world.db._sqlite)
+    world.invariants.check = lambda: None  # from here on, each test says what must hold
+    for node in world.nodes.values():
+        node.kill_worker()
+        node.start_worker()
+        node.wake_ups.clear()
+    wake_all(world)
+
+
+def wake_all(world):
+    world.wait(20)
+    for operation in world.operations("pending", "running"):
+        world.node_with(operation["node_id"]).wake_ups[operation["uuid"]] = None
+
+
+def instance(world, name="a"):
+    return instances.get(world.db, world.uuids[name])
+
+
+def last_operation(world, name="a"):
+    return operations.listing(world.db, 1, instance=world.uuids[name])[0]
+
+
+def contents(world):
+    """Each node's domains, and the history of each file."""
+    hosts = [node.host for node in world.nodes.values()]
+    return [(set(host.guests), {name: dict(folder.files) for name, folder in host.folders.items()}) for host in hosts]
+
+
+def assert_refused(world, script, cause, name="a"):
+    before = contents(world)
+    do(world, script)
+    assert contents(world) == before
+    assert last_operation(world, name).state == "failed"
+    assert cause in last_operation(world, name).error
+
+
+def test_the_ledger_takes_lost_updates(world):
+    do(world, LOCAL)
+    lose(world, f"update a tag; update a rename; {PROTECT}")
+    do(world, "run n1 watcher")
+    taken = instance(world)
+    assert (taken.name, taken.tags, taken.protected) == ("a-renamed", {"noisy": ""}, True)
+
+
+@pytest.mark.parametrize("earlier", ["wait 1", "update a tag"])
+def test_a_delete_meets_a_lost_protection(world, earlier):
+    do(world, f"{LOCAL}; update a protect; update a unprotect")
+    lose(world, PROTECT)
+    assert_refused(world, f"{earlier}; {DELETE}", "newer than the ledger")
+    assert instance(world).state == "running"
+    with pytest.raises(InstanceProtected):
+        do(world, "delete a")
+    do(world, f"update a unprotect; {DELETE}")  # the domain still says `protected`
+    assert instance(world).state == "deleted"
+
+
+def test_a_refused_delete_finds_the_guest_on_its_storage(world):
+    do(world, SHARED)
+    lose(world, STOPPED_ON_N2)
+    do(world, f"kill_worker n2; {DELETE}")
+    assert "waits for an answer from node n2" in last_operation(world).error
+    wake_all(world)
+    assert_refused(world, "start_worker n2; run n1 a.delete", "node n2 has the guest's domain")
+    assert (instance(world).state, instance(world).node) == ("stopped", "n2")
+    do(world, "delete a; run n2 a.delete")
+    assert contents(world) == [(set(), {})] * 2
+
+
+def test_a_guest_with_local_disks_waits_for_the_rebuild(world):
+    do(world, LOCAL)
+    lose(world, f"{STOPPED_ON_N2}; update a protect; run n2 a.record")
+    do(world, "run n2 comparison; run n1 comparison; run n1 comparison")
+    assert "node n2 reports it" in instance(world).error
+    assert_refused(world, DELETE, "rebuild-ledger")
+    assert instance(world).node == "n1"
+    list(domain_audit.rebuild(world.ctx, domain_audit.audit(world.ctx, "n2"), "admin", dry_run=False))
+    assert (instance(world).node, instance(world).protected) == ("n2", True)
+
+
+def test_a_second_definition_that_its_node_reports_keeps_the_disk(world):
+    do(world, f"{SHARED}; power a stop; run n1 a.stop")
+    world.invariants.check = lambda: None
+    uuid = world.uuids["a"]
+    world.nodes["n2"].host.guests[uuid] = replace(world.nodes["n1"].host.guests[uuid])
+    assert_refused(world, f"run n2 comparison; {DELETE}", "node n2 has the guest's domain")
+
+
+@pytest.mark.parametrize("until", ["", "guests.record"])
+def test_a_clean_up_spares_a_guest_that_has_come_back(world, until):
+    do(world, f"{LOCAL}; {TO_N2}")
+    lose(world, f"run n1 a.clean; {TO_N1} {until}; run n2 a.clean")
+    assert_refused(world, "run n1 a.clean", "newer than the ledger")
+
+
+def test_a_restore_runs_once_and_a_new_request_works(world):
+    do(world, f"{LOCAL}; snapshot a stopped; run n1 a.stop; run n1 a.snapshot; restore a a")
+    lose(world, "run n1 a.restore; power a start; run n1 a.start; power a stop; run n1 a.stop")
+    assert_refused(world, "run n1 watcher; run n1 a.restore", "newer than the ledger")
+    do(world, "restore a a; run n1 a.restore")
+    assert last_operation(world).state == "done"
+
+
+def test_a_removal_spares_a_later_disk_of_that_name(world):
+    add = "add_disk a data; run n1 a.add_disk"
+    do(world, f"{LOCAL}; {add}; remove_disk a data")
+    lose(world, f"run n1 a.remove_disk; {add}")
+    assert_refused(world, "run n1 a.remove_disk", "newer than the ledger")
+    assert instance(world).disk_ids == world.nodes["n1"].host.guests[world.uuids["a"]].spec.disk_ids
+
+
+def test_an_overdue_fork_is_not_undone_after_its_success(world):
+    do(world, f"{LOCAL}; fork a b")
+    lose(world, "run n1 b.fork; wait 100000")
+    assert_refused(world, "run n1 b.fork", "newer than the ledger", "b")
+    do(world, "run n1 comparison")
+    assert instance(world, "b").state == "running"
+
+
+def test_a_create_leaves_the_disk_of_its_moved_guest_alone(world):
+    do(world, "node n1 3 nfs; create a; node n2 3 nfs")
+    lose(world, f"run n1 a.create; {STOPPED_ON_N2}")
+    assert_refused(world, "run n1 a.create", "node n2 has the guest's domain")
+    assert (instance(world).state, instance(world).node) == ("stopped", "n2")
+
+
+def test_a_delete_sets_an_unlisted_disk_aside(world):
+    do(world, LOCAL)
+    lose(world, "add_disk a data; run n1 a.add_disk")
+    do(world, f"run n1 watcher; {DELETE}")
+    ((name, folder),) = world.nodes["n1"].host.folders.items()
+    assert name.startswith(f"{world.uuids['a']}.unlisted-")
+    assert set(folder.files) == {"data"}
+
+
+def test_only_its_own_node_gives_an_instance_a_record_and_only_a_valid_record(world):
+    do(world, LOCAL)
+    before = instance(world)
+    record = replace(world.nodes["n1"].host.read_record(before.uuid), revision=1, name="other")
+    own, other = (NodeScope(world.db, world.ctx, node.name, node.node_id) for node in world.nodes.values())
+    assert not other.call(guests.offer_record, before.uuid, record)
+    with pytest.raises(InvalidRequest):
+        own.call(guests.offer_record, before.uuid, replace(record, request={"tags": 1}))
+    assert instance(world) == before
+
+
+def test_ordinary_work_on_shared_storage_makes_no_further_call(world):
+    calls = []
+    world.invariants.check = lambda: None
+    world.before = calls.append
+    do(world, f"{SHARED}; {STOPPED_ON_N2}; delete a; run n2 a.delete")
+    assert instance(world).state == "deleted"
+    assert not [call for call in calls if call.startswith("safeguard.")]
