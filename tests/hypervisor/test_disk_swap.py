@@ -281,6 +281,19 @@ def test_mix_that_another_program_has_used_needs_a_new_restore(site: Site) -> No
     assert (site.contents(), site.leftovers()) == (NEW, [])
 
 
+def test_purge_ends_only_a_restore_that_cannot_be_completed(site: Site) -> None:
+    site.fail_after_commit()
+    mix = site.contents()
+    (staging,) = [entry for entry in site.driver.pool_entries("default").entries if "/restore-" in entry.name]
+    with pytest.raises(HypervisorError, match="next start completes"):
+        site.driver.purge_entry("default", staging.name, staging.footprint.stamp, "")
+
+    os.utime(site.folder / "bulk" / UUID / "data.logs.qcow2", (1, 1))
+    site.driver.purge_entry("default", staging.name, staging.footprint.stamp, "")
+    site.driver.start(UUID)
+    assert (site.contents(), site.leftovers()) == (mix, [])
+
+
 def test_guest_that_migrates_back_is_not_restored(site: Site) -> None:
     site.fail_after_commit()
     remove_domains(site.connection)

@@ -8,6 +8,7 @@ from fleet.hypervisor.disk_rules import asleep, disk_in_use
 from fleet.model import disks as listed
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.leftovers import PoolPage
 from tests.overlap.disks import Disk
 
 
@@ -117,6 +118,32 @@ class HostDisks(Hypervisor):
             if self.file(f"{uuid}.{suffix}", disk):
                 self._require_unlocked(uuid, disk.pool, disk.name)
             self.pools[disk.pool].put_back_disk(uuid, disk.name, suffix)
+
+    def set_aside_dropped(self, uuid, disk, suffix):
+        if disk.pool not in self.pools or self.file(uuid, disk) is None:
+            return None
+        self.pools[disk.pool].set_aside_disk(uuid, disk.name, suffix)
+        return f"{uuid}.{suffix}"
+
+    def disown_copy(self, uuid, pool):
+        if self.has_own_copy(uuid, pool) and not self.pools[pool].storage:
+            self.pools[pool].folder(uuid).mark = None
+
+    def pool_entries(self, pool, start=""):
+        return PoolPage(pool, tuple(entry for name, entry in self.pools[pool].entries().items() if name >= start))
+
+    def entry_user(self, pool, name):
+        entry = self.pools[pool].entries().get(name)
+        guest = self.guests.get(name.partition("/")[0])
+        if entry and guest and any(disk.pool == pool and disk.name in entry.disks for disk in guest.spec.disks):
+            return f"domain {guest.spec.name} uses it"
+        return None
+
+    def purge_entry(self, pool, name, stamp, leftover_id):
+        if user := self.entry_user(pool, name):
+            raise refused(user)
+        self.pools[pool].purge(name, stamp)
+        return True
 
     def has_own_copy(self, uuid, pool=DEFAULT_POOL):
         return self.pools[pool].has_own_copy(uuid)

@@ -264,6 +264,7 @@ class Host(HostDisks):
                 Feature.CUSTOM_RESOURCES,
                 Feature.HARDWARE,
                 Feature.DATA_DISKS,
+                Feature.LEFTOVERS,
             ),
             updates=True,
         )
@@ -520,8 +521,7 @@ class Host(HostDisks):
             self.pools[pool].mark_receiving(spec.uuid, names, shared=pool in shared_pools)
         for pool in set(spec.pools) - shared_pools:
             folder = self.pools[pool].folder(spec.uuid)
-            may_stay = folder.disk and not (spec.own_disk or folder.own_disk)  # only an overlay of the image
-            folder.files = {ROOT: folder.disk} if may_stay else {}
+            self.pools[pool].clear_disks(spec.uuid)
             folder.own_disk = spec.own_disk
         for disk in spec.disks:
             if disk.pool not in shared_pools:

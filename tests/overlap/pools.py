@@ -2,9 +2,11 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import count
 
 from fleet.hypervisor.contract import refused
 from fleet.model.disks import ROOT
+from fleet.model.leftovers import Footprint, PoolEntry
 from tests.overlap.disks import Disk
 
 BULK = "bulk"
@@ -54,6 +56,37 @@ class Pool:
         if name in aside.files:
             self._mark(uuid, None)
             _move(name, aside, self.folders[uuid])
+
+    def clear_disks(self, uuid: str) -> None:
+        suffix = next(f"outdated-{number}" for number in count() if f"{uuid}.outdated-{number}" not in self.folders)
+        for name, file in list(self.files(uuid).items()):
+            if not file.history[-1].startswith("blank"):
+                self.set_aside_disk(uuid, name, suffix)
+        self.files(uuid).clear()
+
+    def entries(self) -> dict[str, PoolEntry]:
+        found = []
+        for name, folder in sorted(self.folders.items()):
+            found.append(self._entry(name, folder.files, folder.mark))
+            data_disks = [] if "." in name else sorted(folder.files.keys() - {ROOT})
+            found += [self._entry(f"{name}/data.{disk}.qcow2", {disk: folder.files[disk]}) for disk in data_disks]
+        return {entry.name: entry for entry in found}
+
+    def purge(self, name: str, stamp: str) -> None:
+        entry = self.entries().get(name)
+        if entry is None:
+            return
+        if entry.footprint.stamp != stamp:
+            raise refused("its files have changed since they were listed")
+        if entry.is_nested:
+            del self.files(entry.instance_uuid)[entry.disks[0]]
+        else:
+            del self.folders[name]
+
+    def _entry(self, name: str, files: dict[str, Disk], mark: tuple[str, str] | None = None) -> PoolEntry:
+        size_bytes = sum(file.size_gb for file in files.values()) * 2**30
+        stamp = repr((self.storage or self.host, files, mark))
+        return PoolEntry(name, tuple(sorted(files)), Footprint(size_bytes, 0, stamp))
 
     def has_own_copy(self, uuid: str) -> bool:
         return uuid in self.folders and self.folders[uuid].mark == ("copy", self.host)

@@ -4,6 +4,7 @@ from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.leftovers import AsideReason
 from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.operations import clean
 from fleet.services.operations.displaced_disks import Displacement
@@ -59,7 +60,9 @@ def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
             safeguard.keep_unlisted(attempt, [pool], leftover.data_disks)
         driver.delete(uuid, keep_disks=not deletes, pools=(pool,))
         if sets_aside:
-            kept_paths.append(driver.set_aside(uuid, f"evacuated-{leased.uuid[-8:]}", pool))
+            kept_paths.append(driver.set_aside(uuid, AsideReason.EVACUATED.suffix(leased.uuid), pool))
+        elif pool in unused and leased.step == KEEP_DISKS:
+            driver.disown_copy(uuid, pool)
     return [path for path in kept_paths if path]
 
 

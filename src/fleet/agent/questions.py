@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 from uuid import UUID
 
+from fleet.agent import leftovers
 from fleet.agent.attach import Consoles
 from fleet.agent.domain_reports import measured_domains
 from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
@@ -33,6 +34,8 @@ def answer_question(
     if ("load" in question or "node_load" in question) and blobs_path is not None:
         return _load(blobs_path, question)
     try:
+        if "leftovers" in question:
+            return leftovers.answer(drivers(question["node"]), question)
         if "console" in question:
             return _console(drivers(own_node), question)
         if "variables" in question:

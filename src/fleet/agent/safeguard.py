@@ -13,6 +13,7 @@ from collections.abc import Collection
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
 from fleet.model.newer_record import is_later
 from fleet.model.operation import WorkResult
@@ -66,7 +67,7 @@ def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Col
     if not unlisted:
         return []
     attempt.driver.delete(uuid, keep_disks=True)
-    paths = attempt.driver.set_aside_disks(uuid, unlisted, f"unlisted-{attempt.leased.uuid[-8:]}")
+    paths = attempt.driver.set_aside_disks(uuid, unlisted, AsideReason.UNLISTED.suffix(attempt.leased.uuid))
     return list(paths.values())
 
 

@@ -4,6 +4,7 @@ from typing import Any
 
 from fleet.client.images import Images
 from fleet.client.instances import Instances, Operations
+from fleet.client.leftovers import Leftovers
 from fleet.client.maintenance import Maintenances
 from fleet.client.namespaces import Claims, Keys, Namespaces
 from fleet.client.nodes import Nodes, Tasks
@@ -35,6 +36,10 @@ class Client(Session):
     @property
     def snapshots(self) -> Snapshots:
         return Snapshots(self)
+
+    @property
+    def leftovers(self) -> Leftovers:
+        return Leftovers(self)
 
     @property
     def nodes(self) -> Nodes:

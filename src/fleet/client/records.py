@@ -398,3 +398,32 @@ class Claim(Record):
     updated_at: datetime
     namespace_deleted_at: datetime | None
     warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Leftover(Record):
+    id: str
+    origin: str
+    size_bytes: int
+    changed_at: datetime
+    age_seconds: int
+    path: str
+    pool: str | None
+    storage: str | None
+    nodes: list[str]
+    instance_uuid: str | None
+    instance_name: str | None
+    namespace: str | None
+    disks: list[str]
+    in_use: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class PurgedLeftover(Leftover):
+    finished: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class LeftoverList(Record):
+    items: list[Leftover]
+    unanswered: dict[str, str]

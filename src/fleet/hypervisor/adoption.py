@@ -56,7 +56,7 @@ def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
     definition = read_definition(domain.XMLDesc(0))
     if domain.isActive():
         destroy(lib, domain)
-    users = FileUsers(lib, domain, definition.disk_sources)
+    users = FileUsers(lib, domain.connect(), domain.UUID(), definition.disk_sources)
     kept = {}
     for disk in definition.disk_sources:
         if Path(disk) not in definition.files:

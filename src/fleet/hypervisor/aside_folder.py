@@ -1,14 +1,16 @@
-"""The folder POOL/UUID.SUFFIX, which keeps the disks that an evacuation has replaced. fleet never deletes them."""
+"""The folder POOL/UUID.SUFFIX, which keeps disks that no guest uses any more. Only a purge deletes them."""
 
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from fleet.hypervisor.disk_files import files_of
+from fleet.hypervisor.disk_files import OVERLAY, files_of
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.firmware import VARIABLES
+from fleet.hypervisor.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
 from fleet.model.disks import ROOT
+from fleet.model.leftovers import ENTRY_NAME
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +53,22 @@ class AsideFolder:
     def _receipt(self, name: str) -> Path:
         """While this file exists, whatever the guest's folder has of the disk is a replacement."""
         return self.path / f".{name}.taken"
+
+
+def bases_of_aside_disks(pool: Path) -> set[Path] | None:
+    """Return the backing files of the root disks that were set aside. None: libvirt has closed a disk to this user."""
+    bases: set[Path] = set()
+    for folder in files_in(pool, "*.*"):
+        if not ENTRY_NAME.fullmatch(folder.name):
+            continue
+        try:
+            with (folder / OVERLAY).open("rb") as overlay:
+                bases.update(Path(link.name) for link in read_links(overlay.read(HEADER_BYTES_MAX), "qcow2"))
+        except (FileNotFoundError, NotADirectoryError, UnknownLinks):
+            continue
+        except PermissionError:
+            return None
+    return bases
 
 
 def _parts(folder: Path, name: str) -> list[Path]:

@@ -25,6 +25,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
+from fleet.model.leftovers import PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
@@ -466,7 +467,10 @@ class Hypervisor(Protocol):
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
     ) -> None:
-        """Prepare the image and files for an incoming migration; REFUSED if `shared_pools` is wrong."""
+        """Prepare the image and files for an incoming migration; REFUSED if `shared_pools` is wrong.
+
+        Disks with data from an earlier stay of the guest are set aside.
+        """
 
     def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
         """Whether a migration proved that no other node uses the domain's folder. True permits its deletion."""
@@ -506,7 +510,7 @@ class Hypervisor(Protocol):
         return False
 
     def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
-        """Rename the folder of a deleted domain, so that fleet never reuses or deletes it. Return its new path."""
+        """Rename the folder of a deleted domain, so that only a purge removes it. Return its new path."""
         return None
 
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
@@ -519,6 +523,26 @@ class Hypervisor(Protocol):
     def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
         """Undo `set_aside_disks`, on any node of that storage. A disk that returns deletes its replacement."""
         return
+
+    def disown_copy(self, uuid: str, pool: str) -> None:
+        """Make `has_own_copy` false for a local folder that is kept on purpose, so that no later move removes it."""
+        return
+
+    def set_aside_dropped(self, uuid: str, disk: Disk, suffix: str) -> str | None:
+        """Set aside a data disk that the domain lacks, and return its new path, if any. REFUSED if it is in use."""
+        return None
+
+    def pool_entries(self, pool: str, start: str = "") -> PoolPage:
+        """List what fleet has put into a pool, with or without an owner, from the name `start` on."""
+        return PoolPage()
+
+    def entry_user(self, pool: str, name: str) -> str | None:
+        """Say which domain of this node, or whose lock, holds a file of the entry."""
+        return None
+
+    def purge_entry(self, pool: str, name: str, stamp: str, leftover_id: str) -> bool:
+        """Delete an entry; REFUSED if it has a user or another stamp. False: the deletion goes on in the background."""
+        raise refused("a simulated node has no files")
 
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""

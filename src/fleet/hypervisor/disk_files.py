@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
-from fleet.hypervisor.contract import file_errors
 from fleet.hypervisor.durable_files import sync_folder
 from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.hypervisor.file_presence import files_in, is_present
@@ -20,9 +19,9 @@ from fleet.hypervisor.qcow2 import QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 from fleet.model.disks import ROOT
 
 OWN_DISK: Final = "disk.own.qcow2"  # from a snapshot; it has no base
-_OVERLAY: Final = "disk.qcow2"
+OVERLAY: Final = "disk.qcow2"
 _EMPTY_DISK: Final = "disk.raw"
-IMAGE_DISKS: Final = (_OVERLAY, _EMPTY_DISK)
+IMAGE_DISKS: Final = (OVERLAY, _EMPTY_DISK)
 _BLANK_BYTES: Final = 4 << Qcow2Header().cluster_bits  # the tables of a disk up to 4 TiB; any write appends to them
 _FOLDER_MODE: Final = 0o711  # QEMU runs as another user
 
@@ -36,12 +35,16 @@ def path_for(folder: Path, name: str, *, own_disk: bool, base: Path | None) -> P
         return data_path(folder, name)
     if own_disk:
         return folder / OWN_DISK
-    return folder / (_EMPTY_DISK if base is None else _OVERLAY)
+    return folder / (_EMPTY_DISK if base is None else OVERLAY)
 
 
 def files_of(folder: Path, name: str) -> list[Path]:
     """Return the present files of a disk. A restore that was killed can leave two of the root disk."""
     return files_in(folder, "disk.*" if name == ROOT else data_path(folder, name).name)
+
+
+def disk_name_of(file: Path) -> str:
+    return file.stem.removeprefix("data.") if file.name.startswith("data.") else ROOT
 
 
 def all_disk_files(folder: Path) -> list[Path]:
@@ -83,6 +86,11 @@ def is_blank(path: Path) -> bool:
         return path.stat().st_size == _BLANK_BYTES
 
 
+def holds_data(path: Path) -> bool:
+    """Unlike `is_blank`, this also judges a raw disk, by the blocks that it occupies."""
+    return path.stat().st_blocks > 0 if path.name == _EMPTY_DISK else not is_blank(path)
+
+
 def virtual_bytes(path: Path) -> int:
     """Return the size that a guest sees. Not for a raw disk, whose first bytes a guest controls."""
     with path.open("rb") as file:
@@ -97,17 +105,6 @@ def allows_direct_io(path: Path) -> bool:
     except OSError as error:
         return isinstance(error, PermissionError)
     return True
-
-
-def remove_outdated_disks(folder: Path, *, own_disk: bool) -> None:
-    """Prepare for a copy of the guest. A copy skips what the source has never written, so it needs an empty target.
-
-    An old overlay of the same image may stay: all that it holds, the source has written too.
-    """
-    with file_errors("the guest's folder cannot be used"):
-        for path in all_disk_files(folder):
-            if own_disk or path.name not in IMAGE_DISKS:
-                path.unlink(missing_ok=True)
 
 
 def write_once(path: Path, write: Callable[[Path], object]) -> None:

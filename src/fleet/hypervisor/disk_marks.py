@@ -50,7 +50,7 @@ class DiskMarks:
         return sorted({name.removesuffix(".mark").partition("-")[2] for name in names})
 
     def disown(self) -> None:
-        """The folder is about to get a disk that is no copy."""
+        """The folder has, or is about to get, a disk that is no copy."""
         self._set(None)
 
     def receiving(self, names: Iterable[str], *, shared: bool) -> None:
@@ -61,7 +61,7 @@ class DiskMarks:
         if not shared and not self._is_free():
             raise refused(
                 f"{self.folder} holds a disk of the guest already; give nodes that share this folder the same "
-                f"{self._setting}, or remove the folder if it is an old copy"
+                f"{self._setting}, or purge the old copy, which `fleet storage leftovers` lists"
             )
         self._set(_SHARED if shared else _COPY)
 

@@ -34,18 +34,20 @@ FileKey = str | tuple[int, int]  # the path without symbolic links, or the devic
 
 
 class FileUsers:
-    """Everything on a host but one domain. It blocks, so use it only inside a call of the connection."""
+    """All on a host but the excepted domain. It blocks, so use it only inside a call of the connection."""
 
-    def __init__(self, lib: Any, excepted_domain: Any, excepted_disks: Collection[str]) -> None:
+    def __init__(
+        self, lib: Any, connection: Any, excepted_uuid: bytes = b"", excepted_disks: Collection[str] = ()
+    ) -> None:
         self._lib = lib
-        self._connection = excepted_domain.connect()
+        self._connection = connection
         self._users: dict[FileKey, str] = {}
         self._folder_users: dict[FileKey, str] = {}
         self._doubts: list[str] = []
         self._followed: set[tuple[str, str, str]] = set()
         volumes = self._list_volumes()  # first, because it also makes libvirt notice new files in its pools
         for domain in self._connection.listAllDomains(0):
-            if domain.UUID() != excepted_domain.UUID():
+            if domain.UUID() != excepted_uuid:
                 self._add_domain(domain)
         excepted_paths = {os.path.realpath(disk) for disk in excepted_disks}
         for volume in volumes:
@@ -57,11 +59,14 @@ class FileUsers:
             with suppress(FileNotFoundError):  # it was detached just now
                 self._add_path(os.fsdecode(name_file.read_bytes()).rstrip("\n"), f"/dev/{name_file.parts[-3]}")
 
+    def user_of(self, path: str) -> str | None:
+        """Return who is known to use the file."""
+        return next((self._users[key] for key in _keys(path) if key in self._users), None)
+
     def reason_to_keep(self, path: str) -> str | None:
         """None: nothing else can reach the file."""
-        for key in _keys(path):
-            if key in self._users:
-                return f"{self._users[key]} uses it too"
+        if user := self.user_of(path):
+            return f"{user} uses it too"
         for folder in Path(os.path.realpath(path)).parents:
             for key in _keys(str(folder)):
                 if key in self._folder_users:

@@ -10,9 +10,9 @@ from fleet.hypervisor import firmware, passthrough
 from fleet.hypervisor.connection import Lane
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, Progress, no_progress, refused, unfit_request
 from fleet.hypervisor.domain_xml import domain_xml
-from fleet.hypervisor.guest_disks import GuestDisks
 from fleet.hypervisor.guest_files import for_present_disk, write_guest_files
 from fleet.hypervisor.guest_hardware import GuestHardware
+from fleet.hypervisor.guest_leftovers import GuestLeftovers
 from fleet.hypervisor.host import Host, has_network
 from fleet.hypervisor.power import START_SECONDS
 from fleet.hypervisor.probe import starts_plain_guest
@@ -20,7 +20,7 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.network import NetworkKind, NodeNetwork
 
 
-class GuestCreation(GuestDisks):
+class GuestCreation(GuestLeftovers):
     """A base of `LibvirtHypervisor`, which sets these attributes."""
 
     networks: Sequence[NodeNetwork]

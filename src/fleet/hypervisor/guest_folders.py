@@ -4,15 +4,17 @@ import shutil
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from fleet.hypervisor import disk_locks, shared_files
+from fleet.hypervisor.aside_folder import AsideFolder
 from fleet.hypervisor.contract import DomainSpec, file_errors, refused
-from fleet.hypervisor.disk_files import all_disk_files, files_of, remove_outdated_disks
+from fleet.hypervisor.disk_files import all_disk_files, disk_name_of, files_of, holds_data
 from fleet.hypervisor.disk_marks import DiskMarks
 from fleet.hypervisor.disk_swap import swaps_in
 from fleet.hypervisor.host import Host
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.leftovers import AsideReason
 from fleet.pool_folders import PoolFolders
 
 
@@ -76,11 +78,23 @@ class GuestFolders:
         with file_errors("the guest's folder cannot be used"):
             for swap in swaps_in(unshared):  # from an earlier stay of the guest
                 swap.remove()
-        for folder in unshared.values():
-            remove_outdated_disks(folder, own_disk=spec.own_disk)
+            for folder in unshared.values():
+                _clear_disks(folder)
         return unshared
 
     def keep_owners(self, xml: str, uuid: str, pools: Iterable[str], host: Host) -> str:
         for pool in filter(self.pools.is_shared, pools):
             xml = shared_files.keep_owners(xml, self.of(uuid, pool), host)
         return xml
+
+
+def _clear_disks(folder: Path) -> None:
+    """A copy skips what the source has never written, so it needs empty targets.
+
+    The guest may have been rebuilt or restored since it left, so an old disk may be the only copy of its data.
+    """
+    aside = AsideFolder(folder, AsideReason.OUTDATED.suffix(str(uuid4())))
+    for name in {disk_name_of(file) for file in all_disk_files(folder) if holds_data(file)}:
+        aside.take(name)
+    for blank in all_disk_files(folder):
+        blank.unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.connection import Lane, LibvirtConnection
-from fleet.hypervisor.contract import Fault, HypervisorError, file_errors
+from fleet.hypervisor.contract import Fault, HypervisorError, file_errors, refused
 from fleet.hypervisor.disk_copy import CALL_SECONDS
 from fleet.hypervisor.disk_swap import STAGING_PREFIX, DiskSwap, Intent, Outcome, modified_ns, swaps_in
 from fleet.hypervisor.disk_xml import disk_files_in, element_of, put_disk
@@ -51,6 +51,20 @@ class GuestSwaps:
         """Complete a committed swap, and remove any other. The lane waits for a call that is still at work on it."""
         self.link.call(partial(self._settle, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
 
+    def give_up(self, name: str) -> None:
+        """Remove a swap from all its pools; REFUSED if it can still be completed."""
+
+        def remove(connection: Any, swap: DiskSwap) -> None:
+            intent = swap.intent()
+            domain = self.link.find(connection, self.uuid)
+            if intent is not None and swap.is_committed() and not _has_used(domain, swap.old_files(intent)):
+                raise refused("the guest's next start completes this restore")
+            self._end(swap, Outcome.ABANDONED)
+
+        for swap in self.unfinished():
+            if swap.name == name:
+                self.link.call(partial(remove, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+
     def carry_out(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
         """Commit and complete a staged swap, inside a call to libvirt."""
         with self._unfinished_on_error():
@@ -80,7 +94,7 @@ class GuestSwaps:
                 self._end(swap, Outcome.ABANDONED)
             else:
                 problem = "a restore has replaced only some of the guest's files, and the others have been used since"
-                remedy = f"restore it again, or remove {swap.name} from its folder in each pool to keep this mix"
+                remedy = "restore it again, or keep this mix: purge the rest, which `fleet storage leftovers` lists"
                 raise HypervisorError(Fault.UNFINISHED, f"{problem}; {remedy}", by_request=True)
 
     @contextmanager

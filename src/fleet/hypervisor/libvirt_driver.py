@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from fleet.hypervisor import adoption, firmware, managed_save, power, resizing, shared_files, travelling_variables
+from fleet.hypervisor.aside_folder import bases_of_aside_disks
 from fleet.hypervisor.confinement import Confinement
 from fleet.hypervisor.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.console_log import cut_log, put_before, read_log
@@ -81,7 +82,7 @@ class LibvirtHypervisor(GuestCreation):
 
     def __post_init__(self) -> None:
         self.folder = self.pools.path_of(DEFAULT_POOL)
-        self.images.in_use = self.files_in_use
+        self.images.in_use = self._files_to_keep
         self._listed: tuple[int, frozenset[str]] | None = None
         self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
@@ -139,6 +140,7 @@ class LibvirtHypervisor(GuestCreation):
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features.append(Feature.SHUTDOWN_TIMEOUT)
+            features.append(Feature.LEFTOVERS)
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -168,6 +170,12 @@ class LibvirtHypervisor(GuestCreation):
     def files_in_use(self) -> Collection[Path]:
         """Return the files of all domains, including stopped and foreign ones."""
         return {path for definition in self._link.call(self._link.definitions) for path in definition.files}
+
+    def _files_to_keep(self) -> Collection[Path] | None:
+        """An overlay that was set aside cannot be read without its image. None: that image is unknown."""
+        of_domains = self.files_in_use()  # read first: a disk is set aside after its domain is gone
+        bases = self._read_files(partial(bases_of_aside_disks, self.folder))
+        return None if bases is None else {*of_domains, *bases}
 
     def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
         with self.images.holding(image, progress, cancelled):

@@ -237,7 +237,7 @@ class OutgoingMigration:
             if undefined := sorted(present - defined):
                 raise refused(
                     f"{undefined[0]} in pool {pool} would not be copied, because the guest's definition lacks it; "
-                    "see `fleet ctl audit-domains`, or move the file out of the guest's folder"
+                    "see `fleet ctl audit-domains` and `fleet storage leftovers`"
                 )
 
     def _require_all_data(self, domain: Any, live_xml: str) -> None:

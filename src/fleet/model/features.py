@@ -18,4 +18,5 @@ class Feature(StrEnum):
     SHUTDOWN_TIMEOUT = "shutdown_timeout"  # waits for a guest as long as asked, and reports a power cut
     CUSTOM_RESOURCES = "custom_resources"  # reads requests that have some, and writes their changes into the domain
     HARDWARE = "hardware"  # gives guests cores, huge pages and devices, and replaces the devices of a stopped one
+    LEFTOVERS = "leftovers"  # lists and purges the files in its pools, and sets a dropped disk aside
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation

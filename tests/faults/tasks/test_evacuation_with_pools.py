@@ -14,7 +14,7 @@ from fleet.services.operations import clean, displaced_disks
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.restore import restore_instance
-from fleet.services.recovery import domain_audit, fencing, lost_node
+from fleet.services.recovery import domain_audit, fencing, lost_node, removed_node
 from fleet.services.tasks import evacuate, fence_findings, steps
 from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED
 from tests.faults import sites
@@ -188,6 +188,34 @@ def test_another_node_puts_the_disks_back_for_a_source_that_is_given_up(site: Ou
     lost_node.give_up(site.context, "n1", ADMIN)
     files.revive(destination)
     assert (files.contents, files.aside) == (before, {})
+
+
+def test_put_back_waits_for_the_next_node_of_the_storage(site: Outage, files: PoolFiles) -> None:
+    before = dict(files.contents)
+    destination = lose_destination(site)
+    (other,) = {"n2", "n3"} - {destination}
+    site.kill(other)
+    lost_node.give_up(site.context, "n1", ADMIN)
+    site.work()
+    assert files.aside  # n4 is active, but reaches only the root disk
+
+    files.revive(other)
+    removed_node.end_stranded(site.context)
+    lost_node.give_up(site.context, other, ADMIN)
+    files.revive(destination)
+    removed_node.end_stranded(site.context)
+    site.work()
+    assert (files.contents, files.aside) == (before, {})
+
+
+def test_delete_of_lost_instance_without_data_disks_frees_shared_storage(site: Outage) -> None:
+    files = PoolFiles(site, n1=BOTH, n2=BOTH)
+    files.create()
+    site.kill("n1")
+    lost_node.give_up(site.context, "n1", ADMIN)
+    delete_instance(site.context, files.uuid, None)
+    site.work()
+    assert files.contents == {}
 
 
 @pytest.mark.parametrize("is_given_up", [False, True])

@@ -306,11 +306,12 @@ def audit_domains(
                 one = found.one(repairs[0], node, has_domain=release is None)
             else:
                 one = found.false_size(correct_size, node)
+            notes = []
             if correct_size is not None:
-                domain_audit.correct_size(context, one, operator())
+                notes = domain_audit.correct_size(context, one, operator())
                 done = {"result": "corrected"}
             elif adopt is not None:
-                domain_audit.adopt_domain(context, one, operator())
+                notes = domain_audit.adopt_domain(context, one, operator())
                 done = {"result": "adopted"}
             elif release is not None:
                 domain_audit.release_charge(context, one, operator())
@@ -319,6 +320,8 @@ def audit_domains(
                 clean = domain_audit.delete_domain(context, found, one, operator())
                 done = {"result": "deleting", "disks": "kept" if clean.step else "deleted", "operation_id": clean.uuid}
             cli.output.record({"node": one.node.name, "uuid": one.uuid, "name": one.name, **done})
+            for text in notes:
+                note(text)
             return
     columns = ("node", "difference", "uuid", "name", "domain_state", "instance_state", "note")
     rows = []

@@ -29,6 +29,7 @@ from fleet.model.supply import sums_of
 
 DESPITE_GUARD = "placement recorded despite exceeding capacity guard"
 RECORDED = "instance placement recorded from ground truth"
+UUIDS_PER_READ = 500
 
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} WHERE c.node_id = :node_id")
 # `is_charged` makes a worker report even an empty list of domains.
@@ -39,7 +40,7 @@ NODES = Sql(f"""
     FROM nodes n WHERE state <> 'deleted' [AND id IN :ids] ORDER BY name
 """)
 REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
-# A clean-up on another node may wait for days, and changes nothing here.
+# A clean-up on another node may wait for days, and changes nothing here, unless it puts disks back.
 _ENTRIES = """
     SELECT i.uuid, i.name, i.state, i.updated_at, i.node_id AS recorded_node,
         CASE WHEN i.state IN ('running', 'stopped') AND i.origin <> 'adopted' AND COALESCE(LENGTH(i.next_size), 0) <= 2
@@ -50,7 +51,9 @@ _ENTRIES = """
         JSON_EXTRACT(i.request, '$.external') IS NOT NULL OR (i.state = 'lost' AND c.id IS NOT NULL)
             OR EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming')
             OR EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid
-                AND o.state IN ('pending', 'running') AND (o.kind <> 'clean' OR o.node_id = :node_id)) AS is_exempt
+                AND o.state IN ('pending', 'running')
+                AND (o.kind <> 'clean' OR o.node_id = :node_id OR JSON_EXTRACT(o.params, '$.put_back') IS NOT NULL))
+            AS is_exempt
     FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     LEFT JOIN nodes n ON n.id = c.node_id
 """
@@ -61,6 +64,7 @@ INVOLVED = Sql("""
     SELECT instance_uuid FROM charges WHERE node_id = :node_id
     UNION SELECT uuid FROM instances WHERE node_id = :node_id AND state NOT IN ('deleted', 'lost')
     UNION SELECT instance_uuid FROM operations WHERE node_id = :node_id AND state IN ('pending', 'running')
+        [AND JSON_EXTRACT(params, :ignored_path) IS NULL]
 """)
 STRANDED = Sql("""
     SELECT o.instance_uuid AS uuid, n.id AS node_id, n.name AS node FROM operations o JOIN nodes n ON n.id = o.node_id
@@ -123,9 +127,21 @@ def entries(db: Database, node_id: int, uuids: Collection[str]) -> dict[str, Exp
     return {entry.uuid: entry for entry in found}
 
 
-def involved(db: Database, node_id: int) -> list[str]:
-    """Return the instances that have a charge, their record or an open operation on a node."""
-    return INVOLVED.scalars(db, node_id=node_id)
+def named(db: Database, uuids: Collection[str]) -> dict[str, ExpectedInstance]:
+    """Return those of these instances that the ledger knows, wherever they are."""
+    ordered = sorted(uuids)
+    found = []
+    for start in range(0, len(ordered), UUIDS_PER_READ):
+        found += NAMED.load(ExpectedInstance, db, uuids=ordered[start : start + UUIDS_PER_READ], node_id=0)
+    return {entry.uuid: entry for entry in found}
+
+
+def involved(db: Database, node_id: int, *, ignored_param: str | None = None) -> list[str]:
+    """Return the instances that have a charge, their record or an open operation on a node.
+
+    An operation that has `ignored_param` does not count.
+    """
+    return INVOLVED.scalars(db, node_id=node_id, ignored_path=ignored_param and f"$.{ignored_param}")
 
 
 def stranded(db: Database, limit: int) -> list[Stranded]:

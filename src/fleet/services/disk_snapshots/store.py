@@ -165,6 +165,7 @@ class DiskSnapshotStore:
     @store_errors()
     def remove(self, uuid: str) -> None:
         with suppress(FileNotFoundError):
+            self._incoming.mkdir(exist_ok=True)  # a store from a backup may lack it
             self._folder_of(uuid).rename(self.temporary_path(uuid))
         self.remove_incoming(uuid)
 

@@ -8,7 +8,7 @@ Its destination can die at any moment. So before it touches them, a clean-up on 
 | the evacuation is aborted  | its destination, if it can. The clean-up stays open.       |
 | another evacuation begins  | its destination, first of all                              |
 | the source returns         | the source. The instance stays lost until then.            |
-| the source is given up     | another node of their storage, which gets the clean-up     |
+| the source is given up     | the next active node of their storage; the clean-up waits  |
 """
 
 from dataclasses import asdict, dataclass
@@ -22,10 +22,12 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.model import disk_fates
 from fleet.model.disk_fates import Fate, Fates
 from fleet.model.disks import Disk, disks_from_json
+from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import KEEP_DISKS, OperationView, StoredOperation
 
 PUT_BACK: Final = "put_back"  # the parameter of such a clean-up
+MOUNTS: Final = "mounts"  # a further parameter, once its node is given up: the disks' storages, by pool
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +43,7 @@ def of_evacuation(operation_uuid: str, fates: Fates) -> Displacement | None:
     set_aside = disk_fates.having(fates, Fate.SET_ASIDE)
     shared_pools = disk_fates.shared_pools(fates)
     added = tuple(disk for disk in disk_fates.having(fates, Fate.ADDED) if disk.pool in shared_pools)
-    return Displacement(f"evacuated-{operation_uuid[-8:]}", set_aside, added) if set_aside or added else None
+    return Displacement(AsideReason.EVACUATED.suffix(operation_uuid), set_aside, added) if set_aside or added else None
 
 
 def new_clean_up(move: Reservation, displacement: Displacement) -> NewOperation:

@@ -6,25 +6,30 @@ from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities
 from fleet.ledger.plan import Plan, ReleaseCharges
-from fleet.ledger.records import instances
-from fleet.ledger.records.operations import NewOperation
-from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.ledger.records import instances, migration
+from fleet.ledger.records.instances import InstanceView
+from fleet.ledger.records.operations import NewOperation, NewParams
+from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeAbilities, NodeState
-from fleet.placement.moves.receivers import mounts_of, reachable_pools
+from fleet.model.operation import OperationView
+from fleet.placement.moves.receivers import mounts_of
 from fleet.services.base.context import NodeAccess
-from fleet.services.operations import clean
+from fleet.services.operations import clean, displaced_disks
+from fleet.services.operations.displaced_disks import MOUNTS
 from fleet.services.operations.submit import submit
 
 
 def remove_after(ctx: NodeAccess, applied: Plan) -> None:
-    """If the plan has deleted an instance with data disks without its node, remove its shared folders.
+    """If the plan has deleted an instance without its node, remove its shared folders.
 
     Its node may be gone from the ledger, so each storage that is mounted under the name of one of its pools is cleaned.
     """
     if not isinstance(applied.charge, ReleaseCharges):
         return
     instance = instances.get(ctx.database, applied.charge.instance_uuid)
-    if instance is None or instance.state is not InstanceState.DELETED or not instance.data_disks:
+    if instance is None or instance.state is not InstanceState.DELETED:
+        return
+    if instance.external or instance.origin is Origin.ADOPTED:
         return
     pools = {disk.pool for disk in instance.disks}
     cleaned: set[tuple[str, str]] = set()
@@ -43,13 +48,25 @@ def remove_after(ctx: NodeAccess, applied: Plan) -> None:
             cleaned |= mounts
 
 
-def stand_in(db: Database, node_id: int, pools: Collection[str]) -> int | None:
-    """Return the id of a working node that sees the files in these pools of another."""
-    nodes = {node.node_id: node for node in abilities.listing(db)}
-    if node_id not in nodes:
-        return None
-    others = _working(db, nodes.values(), without=node_id)
-    return next((node.node_id for node in others if reachable_pools(nodes[node_id], node).issuperset(pools)), None)
+def note_mounts(ctx: NodeAccess, node_id: int, instance_uuid: str) -> None:
+    """Store in a node's put-backs which storages they need, because the ledger forgets that with the node."""
+    for put_back in displaced_disks.open_clean_ups(ctx.database, instance_uuid):
+        if put_back.node_id != node_id or MOUNTS in put_back.params:
+            continue
+        displacement = displaced_disks.recorded_in(put_back)
+        storages = migration.storages_of(ctx.database, node_id)
+        mounts = {disk.pool: storages.get(disk.pool, "") for disk in (*displacement.set_aside, *displacement.added)}
+        submit(ctx, Plan(changes=(NewParams(put_back.uuid, {**put_back.params, MOUNTS: mounts}),)))
+
+
+def stand_in(db: Database, put_back: OperationView, instance: InstanceView) -> int | None:
+    """Return the id of a node that can take over the put-back of a removed node."""
+    nodes = abilities.listing(db)
+    for node in _working(db, nodes, without=put_back.node_id):
+        if put_back.params[MOUNTS].items() <= migration.storages_of(db, node.node_id).items():
+            return node.node_id
+    # A source that is registered again becomes active only after the put-back.
+    return next((node.node_id for node in nodes if node.node_id == instance.node_id), None)
 
 
 def _working(db: Database, nodes: Collection[NodeAbilities], *, without: int | None) -> list[NodeAbilities]:

@@ -23,10 +23,11 @@ from fleet.services.base.calls import NodeScope
 from fleet.services.base.context import NodeAccess
 from fleet.services.base.notices import notify
 from fleet.services.inventory import nodes
+from fleet.services.leftovers import dropped_disks
 from fleet.services.operations.clean import AUDITED, POOLS
 from fleet.services.operations.node_queries import ask_whole_domains
 from fleet.services.operations.submit import submit
-from fleet.services.recovery import adopt, domain_comparison
+from fleet.services.recovery import adopt, domain_comparison, found_disks
 from fleet.services.recovery.domain_comparison import DifferenceKind, DomainDifference, differences, state_of
 
 PARALLEL_NODES: Final = 8
@@ -79,9 +80,10 @@ def audit(ctx: NodeAccess, node: str | None = None) -> Audit:
     return Audit([difference for part in parts for difference in part], dict(sorted(unanswered.items())))
 
 
-def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
-    """Charge a domain to its node, as a new instance if the ledger has none."""
+def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+    """Charge a domain to its node, as a new instance if the ledger has none. Return notes for the operator."""
     found = _after_taking_record(ctx, found)
+    notes = []
     entry = found.entry
     domain = found.domain
     assert domain is not None
@@ -90,10 +92,12 @@ def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     elif domain_comparison.record_present(ctx, found.node, entry, domain, by):
         domain_comparison.follow_hardware(NodeScope(ctx.database), found.node, domain, by)
         if found.disk_problems:
+            notes = _set_aside_missing(ctx, found, by)
             domain_comparison.follow_disks(NodeScope(ctx.database), found.node, domain, by, drops_missing=True)
     else:
         raise Conflict(CHANGED)
     notify(ctx, found.node.node_id)
+    return notes
 
 
 def _after_taking_record(ctx: NodeAccess, found: DomainDifference) -> DomainDifference:
@@ -118,12 +122,11 @@ def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
         raise Conflict(CHANGED)
 
 
-def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
-    """Make the ledger follow the domain's disks or hardware, which stay as they are."""
+def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+    """Make the ledger follow the domain's disks or hardware, which stay as they are. Return notes for the operator."""
     found = _after_taking_record(ctx, found)
     if found.kind is DifferenceKind.DATA_DISKS:
-        _correct_data_disks(ctx, found, by)
-        return
+        return _correct_data_disks(ctx, found, by)
     record = domain_comparison.record_disk_size
     if found.kind is DifferenceKind.HARDWARE:
         if found.domain is None or not found.domain.hardware:
@@ -132,10 +135,19 @@ def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
     if not record(NodeScope(ctx.database), found, by):
         raise Conflict(CHANGED)
     notify(ctx, found.node.node_id)
+    return []
 
 
-def _correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
+def _set_aside_missing(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
     assert found.domain is not None
+    assert found.entry is not None
+    missing = found_disks.missing(found.entry.data_disks, found.entry.unconfirmed_disks, found.domain)
+    return dropped_disks.set_aside(ctx, found.node.node_id, found.uuid, missing, by)
+
+
+def _correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+    assert found.domain is not None
+    notes = _set_aside_missing(ctx, found, by)
     if domain_comparison.record_data_disks(NodeScope(ctx.database), found, by, drops_missing=True):
         notify(ctx, found.node.node_id)
     elif 0 in found.domain.real_data_disks_gb.values():
@@ -143,6 +155,7 @@ def _correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> No
         raise Conflict(f"instance {found.name}: {'; '.join(found.disk_problems)}; {remedy}")
     else:
         raise Conflict(CHANGED)
+    return notes
 
 
 def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:
@@ -160,7 +173,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
     step = KEEP_DISKS if keeps_disks else ""
     params: dict[str, Any] = {AUDITED: True}
-    if domain.data_disks and not keeps_disks:
+    if domain.data_disks:
         params[POOLS] = list(domain.pools)
     clean = NewOperation(
         uuid=ctx.new_uuid(),
@@ -208,9 +221,11 @@ def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterato
                     if found.entry is None:
                         adopt.record_instance(ctx, nodes.get(ctx.database, found.node.name), domain, namespace, by)
                     elif _has_other_disks(found):
-                        _correct_data_disks(ctx, _after_taking_record(ctx, found), by)
+                        notes = _correct_data_disks(ctx, _after_taking_record(ctx, found), by)
+                        note = "; ".join([note, *notes])
                     else:
-                        adopt_domain(ctx, found, by)
+                        notes = adopt_domain(ctx, found, by)
+                        note = "; ".join([note, *notes])
                 except (Conflict, NotFound, ValueError) as error:
                     result = "skipped"
                     note = str(error)

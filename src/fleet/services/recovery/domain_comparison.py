@@ -228,7 +228,8 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
     unconfirmed = instance.unconfirmed_disks
     disks = found_disks.corrected(instance.data_disks, unconfirmed, domain)
     if drops_missing:
-        disks = tuple(disk for disk in disks if domain.disk_named(disk.name) or disk.name in unconfirmed)
+        missing = found_disks.missing(disks, unconfirmed, domain)
+        disks = tuple(disk for disk in disks if disk not in missing)
     if disks == instance.data_disks:
         return False
     found_disks.require_plausible(scope, instance, disks)

@@ -16,7 +16,7 @@ from fleet.model import disk_identity, storage_pools
 from fleet.model.data_disks import DataDisks, as_stored
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
-from fleet.model.domain import Domain
+from fleet.model.domain import Domain, DomainState
 from fleet.model.input_errors import invalid
 from fleet.services.base.calls import NodeScope
 
@@ -58,6 +58,10 @@ def ids_of(instance: InstanceView, domain: Domain) -> DiskIds:
     return disk_identity.copied(instance.disk_ids, further, domain.disk_ids)
 
 
+def missing(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Domain) -> list[Disk]:
+    return [disk for disk in listed if _lacks(domain, disk.name) and disk.name not in unconfirmed]
+
+
 def problems(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Domain) -> list[str]:
     """Say how the domain differs from the list. Its worker makes the unconfirmed disks match."""
     known = {disk.name: disk for disk in listed}
@@ -67,7 +71,7 @@ def problems(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Domai
             continue
         if disk.name not in known:
             found.append(f"the ledger lacks its disk {disk.name} ({_described(disk)})")
-        elif domain.disk_named(disk.name) is None:
+        elif _lacks(domain, disk.name):
             found.append(f"its domain lacks the disk {disk.name}")
         elif domain.real_data_disks_gb.get(disk.name) == 0:
             found.append(f"the file of its disk {disk.name} is missing in pool {disk.pool}")
@@ -75,6 +79,12 @@ def problems(listed: Sequence[Disk], unconfirmed: Collection[str], domain: Domai
             stored = _described(known[disk.name])
             found.append(f"its disk {disk.name} has {_described(disk)}, and the ledger says {stored}")
     return found
+
+
+def _lacks(domain: Domain, name: str) -> bool:
+    """`virsh detach-disk` leaves a disk in the metadata. A running guest may merely have released it."""
+    is_undefined = domain.state is DomainState.SHUT_OFF and name in domain.detached_disks
+    return is_undefined or domain.disk_named(name) is None
 
 
 def _described(disk: Disk) -> str:

@@ -21,7 +21,8 @@ from fleet.model.operation import FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
-from fleet.services.operations import clean, displaced_disks, migrate, orphaned_disks, power, resize
+from fleet.services.operations import clean, migrate, orphaned_disks, power, resize
+from fleet.services.operations.displaced_disks import MOUNTS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
 from fleet.services.operations.undo import Leftovers, abort_move
@@ -37,13 +38,13 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
         _require_no_evacuation(ctx, name, instances.get(ctx.database, uuid))
     node = nodes.schedule(ctx.database, name, Scheduling.CORDONED, caller)
     for _ in range(ROUNDS_MAX):
-        left = observed_domains.involved(ctx.database, node.node_id)
+        left = observed_domains.involved(ctx.database, node.node_id, ignored_param=MOUNTS)
         if not left:
             remove(ctx, name, caller)
             return
         for uuid in left:
             leave_source(ctx, uuid, node.node_id)
-            _pass_on_put_backs(ctx, node, uuid)
+            orphaned_disks.note_mounts(ctx, node.node_id, uuid)
             plan = _next_plan(ctx, node, uuid, caller.by)
             submit(ctx, plan)
             orphaned_disks.remove_after(ctx, plan)
@@ -62,22 +63,12 @@ def _require_no_evacuation(ctx: Context, name: str, instance: InstanceView | Non
         )
 
 
-def _pass_on_put_backs(ctx: Context, node: NodeView, uuid: str) -> None:
-    """The node may be registered again, and its domain must then find its own disks."""
-    for clean_up in displaced_disks.open_clean_ups(ctx.database, uuid):
-        if clean_up.node_id == node.node_id:
-            displacement = displaced_disks.recorded_in(clean_up)
-            pools = {disk.pool for disk in (*displacement.set_aside, *displacement.added)}
-            stand_in = orphaned_disks.stand_in(ctx.database, node.node_id, pools)
-            if stand_in is not None:
-                submit(ctx, Plan(changes=(Handover.of(clean_up, stand_in),)))
-
-
 def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
     db = ctx.database
     why = f"node {node.name} was given up as lost"
     instance = instances.get(db, uuid)
-    unfinished = operations.all_open(db, uuid)
+    # A put-back outlasts its node, and `removed_node.py` passes it on.
+    unfinished = [operation for operation in operations.all_open(db, uuid) if MOUNTS not in operation.params]
     here = [operation for operation in unfinished if operation.node_id == node.node_id]
     reservation = migration.reservation(db, uuid)
     if instance and reservation and node.node_id in {reservation.source, reservation.destination}:

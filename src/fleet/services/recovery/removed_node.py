@@ -1,6 +1,7 @@
 """Removing a node without charges, and ending the work that still waits for it.
 
-A request can queue an operation while the node is removed, so the reconciler also looks for such work.
+A request can queue an operation while the node is removed, so the reconciler also looks for such work. The put-back
+of a lost instance's disks stays open until a node of their storage is active.
 """
 
 from dataclasses import replace
@@ -18,6 +19,7 @@ from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
 from fleet.services.operations import orphaned_disks
+from fleet.services.operations.displaced_disks import MOUNTS
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.submit import submit
 
@@ -41,9 +43,16 @@ def _plan(ctx: Context, stranded: Stranded) -> Plan:
     why = f"node {stranded.node} was removed"
     instance = instances.get(ctx.database, stranded.uuid)
     unfinished = operations.all_open(ctx.database, stranded.uuid)
-    left = tuple(leaving(operation, instance, why) for operation in unfinished if operation.node_id == stranded.node_id)
-    if instance is None:
-        return Plan(changes=left)
+    left: list[Handover | Ending] = []
+    for operation in unfinished:
+        if operation.node_id != stranded.node_id:
+            continue
+        if MOUNTS not in operation.params or instance is None or instance.state is not InstanceState.LOST:
+            left.append(leaving(operation, instance, why))
+        elif (stand_in := orphaned_disks.stand_in(ctx.database, operation, instance)) is not None:
+            left.append(Handover.of(operation, stand_in))
+    if instance is None or (instance.state is InstanceState.LOST and not left):
+        return Plan(changes=tuple(left))
     as_read = InstanceChange(uuid=instance.uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     if instance.state is InstanceState.DELETING and instance.node_id == stranded.node_id:
         deleted = replace(as_read, to_state=InstanceState.DELETED)

@@ -30,6 +30,7 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     rows = [_end_task(db, task, by) for task in tasks.listing(db, LISTED_MAX, state=TaskState.RUNNING)]
     db.unit(lambda conn: maintenance_nodes.discard(conn, RESTORED))
     uuids = {uuid for node in observed_domains.nodes(db) for uuid in observed_domains.involved(db, node.node_id)}
+    uuids |= {stranded.uuid for stranded in observed_domains.stranded(db, LISTED_MAX)}
     for uuid in sorted(uuids | {entry.uuid for entry in waiting.queue(db)}):
         rows += _reset_instance(db, uuid)
     # An instance may have been restored or rebuilt since the backup.

@@ -25,6 +25,8 @@ function passEnded({ nodes, corrections }) {
 export const CLUSTER = {
   "configuration changed": settingChanged,
   "image added": ({ image }) => `The image${named(image)} was added`,
+  "leftover purge requested": ({ path }) => `The purge of the leftover${named(path)} was requested`,
+  "leftover purged": ({ path }) => `The leftover${named(path)} was purged`,
   "image removed": ({ image }) => `The image${named(image)} was removed`,
 
   "namespace created": () => "The namespace was created",

@@ -116,6 +116,7 @@ export const NODES = {
     "The instance now counts on the node where its guest was found",
   "charge released: the node has no such domain": ({ node = "its node" }) =>
     `The guest is gone from ${node}, so its room was given back`,
+  "dropped disk set aside": ({ disk: name }) => `The guest lacks the disk${named(name)}, so its file was set aside`,
   "data disks corrected": ({ reason }) => `The list of disks was corrected to match the guest${because(reason)}`,
   "disk size corrected": ({ disk_gb: gib, previous_disk_gb: previous }) =>
     `The recorded size of the disk was corrected${phrase(" from ", disk)(previous)}${phrase(" to ", disk)(gib)}`,

@@ -1,0 +1,113 @@
+"""The part of the libvirt driver that lists and purges leftovers. The control plane decides what is a leftover."""
+
+import os
+from collections.abc import Callable
+from functools import cached_property, partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from fleet.hypervisor import disk_changes, disk_locks, pool_entries
+from fleet.hypervisor.aside_folder import AsideFolder
+from fleet.hypervisor.connection import Lane
+from fleet.hypervisor.contract import file_errors, refused
+from fleet.hypervisor.disk_files import data_path, files_of
+from fleet.hypervisor.disk_swap import STAGING_PREFIX
+from fleet.hypervisor.file_users import FileUsers
+from fleet.hypervisor.footprints import files_below
+from fleet.hypervisor.guest_disks import GuestDisks
+from fleet.hypervisor.guest_swaps import GuestSwaps
+from fleet.model.disks import Disk
+from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolPage
+from fleet.pool_folders import NO_ANSWER
+from fleet.storage_folder import ANSWER_SECONDS
+from fleet.time_limit import TimeLimit
+
+T = TypeVar("T")
+
+ERASE_SECONDS: Final = 2.0  # a large file takes longer to unlink than the control plane waits for an answer
+
+
+class GuestLeftovers(GuestDisks):
+    """A base of `LibvirtHypervisor`."""
+
+    def pool_entries(self, pool: str, start: str = "") -> PoolPage:
+        return self._read_pool(pool, partial(pool_entries.read_page, self._folders.pools.path_of(pool), start))
+
+    def entry_user(self, pool: str, name: str) -> str | None:
+        path = self._path_of_entry(pool, name)
+        files = self._read_pool(pool, partial(files_below, path))
+        return self._link.call(partial(self._user_of, pool=pool, files=list(files)), lane=Lane.GUEST)
+
+    def purge_entry(self, pool: str, name: str, stamp: str, leftover_id: str) -> bool:
+        path = self._path_of_entry(pool, name)
+        uuid = name[:UUID_CHARACTERS]
+
+        def withdraw(connection: Any) -> Path:
+            self._require_unused(connection, pool, path)
+            return pool_entries.withdraw(self._folders.pools.path_of(pool), name, stamp, leftover_id)
+
+        self._folders.pools.require_online(pool)
+        with file_errors(f"{name} cannot be removed"):
+            if path.name.startswith(STAGING_PREFIX):
+                pool_entries.require_unchanged(path, stamp)
+                GuestSwaps(self._link, self._folders, uuid).give_up(path.name)
+                return True
+            # The lane keeps out an `add_disk`, which takes over a file that has the name of its disk.
+            withdrawn = self._link.call(withdraw, lane=Lane.JOB, uuid=uuid)
+            try:
+                TimeLimit(ERASE_SECONDS).run(partial(pool_entries.erase, withdrawn))
+            except TimeoutError:
+                return False
+        return True
+
+    def set_aside_dropped(self, uuid: str, disk: Disk, suffix: str) -> str | None:
+        if disk.pool not in self._folders.pools.names:  # the guest has come from a node with that pool
+            return None
+        aside = AsideFolder(self._folders.of(uuid, disk.pool), suffix)
+        has_file = bool(self._read_pool(disk.pool, partial(files_of, aside.guest_folder, disk.name)))
+
+        def take(domain: Any) -> None:
+            self._require_unused(domain.connect(), disk.pool, data_path(aside.guest_folder, disk.name))
+            disk_changes.undefine(self._link.libvirt, domain, disk.name)  # the metadata may still list it
+            if has_file:
+                aside.take(disk.name)
+
+        with file_errors(f"disk {disk.name} cannot be set aside"):
+            self._change_disks(uuid, take)
+            return next(map(str, files_of(aside.path, disk.name)), None)
+
+    def disown_copy(self, uuid: str, pool: str) -> None:
+        if self.has_own_copy(uuid, pool) and not self._folders.pools.is_shared(pool):
+            self._folders.marks(uuid, pool).disown()
+
+    def _path_of_entry(self, pool: str, name: str) -> Path:
+        if not ENTRY_NAME.fullmatch(name):
+            raise refused(f"fleet has not made {name!r}")
+        return self._folders.pools.path_of(pool) / name
+
+    def _user_of(self, connection: Any, pool: str, files: list[Path]) -> str | None:
+        users = FileUsers(self._link.libvirt, connection)
+        for file in files:
+            if user := users.user_of(str(file)):
+                return f"{user} uses {file.name}"
+        # A power cut leaves a local disk with QEMU's user, and such a closed file would count as locked for ever.
+        probed = [file for file in files if self._folders.pools.is_shared(pool) or os.access(file, os.R_OK)]
+        with file_errors("the locks cannot be read"):
+            locked = disk_locks.locked_file(probed)
+        return None if locked is None else f"another host or process has locked {locked.name}"
+
+    def _require_unused(self, connection: Any, pool: str, path: Path) -> None:
+        if use := self._user_of(connection, pool, list(files_below(path))):
+            raise refused(use)
+
+    def _read_pool(self, pool: str, action: Callable[[], T]) -> T:
+        self._folders.pools.require_online(pool)
+        with file_errors(f"pool {pool} cannot be read"):
+            try:
+                return self._read_limits[pool].run(action)
+            except TimeoutError as error:
+                raise self._folders.pools.offline(pool, NO_ANSWER) from error
+
+    @cached_property
+    def _read_limits(self) -> dict[str, TimeLimit]:
+        return {pool: TimeLimit(ANSWER_SECONDS) for pool in self._folders.pools.names}

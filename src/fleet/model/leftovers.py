@@ -1,0 +1,140 @@
+"""Leftovers: disks that were set aside, and files without an owner."""
+
+import hashlib
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple, Self
+
+ID_PATTERN: Final = "[0-9a-f]{16}"
+# UUID, UUID.SUFFIX or UUID/FILE. All other names in a pool are not fleet's.
+ENTRY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}([./]\w[\w.-]{0,199})?", re.ASCII)
+UUID_CHARACTERS: Final = 36
+
+
+class LeftoverOrigin(StrEnum):
+    EVACUATION = "evacuation"
+    DROPPED_DISK = "dropped_disk"
+    OLD_COPY = "old_copy"
+    SET_ASIDE = "set_aside"  # for a reason that the suffix does not tell
+    UNFINISHED_PURGE = "unfinished_purge"
+    UNFINISHED_RESTORE = "unfinished_restore"
+    DELETED_INSTANCE = "deleted_instance"
+    LOST_INSTANCE = "lost_instance"
+    UNKNOWN_INSTANCE = "unknown_instance"
+    UNKNOWN_DISK = "unknown_disk"
+    UNKNOWN_IMAGE = "unknown_image"
+    UNKNOWN_SNAPSHOT = "unknown_snapshot"
+
+
+class AsideReason(StrEnum):
+    """The REASON in POOL/UUID.REASON-TAG."""
+
+    EVACUATED = "evacuated"
+    DROPPED = "dropped"
+    UNLISTED = "unlisted"
+    OUTDATED = "outdated"
+    WITHDRAWN = "withdrawn"  # this and the next are the steps of a purge, and their TAG is the leftover's id
+    PURGING = "purging"
+
+    def suffix(self, uuid: str) -> str:
+        return f"{self}-{uuid[-8:]}"
+
+
+ASIDE_ORIGINS: Final[dict[str, LeftoverOrigin]] = {
+    AsideReason.EVACUATED: LeftoverOrigin.EVACUATION,
+    AsideReason.DROPPED: LeftoverOrigin.DROPPED_DISK,
+    AsideReason.UNLISTED: LeftoverOrigin.UNKNOWN_DISK,
+    AsideReason.OUTDATED: LeftoverOrigin.OLD_COPY,
+    AsideReason.WITHDRAWN: LeftoverOrigin.UNFINISHED_PURGE,
+    AsideReason.PURGING: LeftoverOrigin.UNFINISHED_PURGE,
+}
+
+
+class LeftoverId(NamedTuple):
+    """Three digests. A purge searches only the `place`, and the `version` ties it to the files that were listed."""
+
+    place: str
+    name: str
+    version: str
+
+    @classmethod
+    def of(cls, place: str, name: str, stamp: str) -> Self:
+        return cls(_digest(place, 4), _digest(name, 8), _digest(stamp, 4))
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        return cls(text[:4], text[4:12], text[12:])
+
+    def is_in(self, place: str) -> bool:
+        return self.place == _digest(place, len(self.place))
+
+    def __str__(self) -> str:
+        return "".join(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Footprint:
+    size_bytes: int  # occupied, so without the holes of a sparse file
+    changed_at_us: int  # when it was last written or moved
+    stamp: str  # changes when a file comes, goes or is written, but not when the whole is renamed
+
+
+@dataclass(frozen=True, slots=True)
+class PoolEntry:
+    """A guest's folder, a folder that was set aside, or a data disk or staged restore inside a guest's folder."""
+
+    name: str  # relative to the pool; see `ENTRY_NAME`
+    disks: tuple[str, ...]
+    footprint: Footprint
+
+    @property
+    def instance_uuid(self) -> str:
+        return self.name[:UUID_CHARACTERS]
+
+    @property
+    def is_nested(self) -> bool:
+        return "/" in self.name
+
+    @property
+    def suffix(self) -> str:
+        """Empty unless the entry was set aside."""
+        return "" if self.is_nested else self.name.partition(".")[2]
+
+    def id_in(self, place: str) -> LeftoverId:
+        """The renames of a purge keep the id, so that the same command finishes a purge that was killed."""
+        present = LeftoverId.of(place, self.name, self.footprint.stamp)
+        reason, _, tag = self.suffix.partition("-")
+        if reason not in {AsideReason.WITHDRAWN, AsideReason.PURGING} or not re.fullmatch(ID_PATTERN, tag):
+            return present
+        listed = LeftoverId.parse(tag)
+        version = listed.version if reason == AsideReason.PURGING else present.version
+        return LeftoverId(present.place, listed.name, version)
+
+
+@dataclass(frozen=True, slots=True)
+class PoolPage:
+    folder: str = ""  # the pool's path on the node
+    entries: tuple[PoolEntry, ...] = ()
+    next_start: str | None = None  # None: this is the last page
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leftover:
+    id: str
+    origin: LeftoverOrigin
+    name: str  # relative to its pool or store
+    path: str
+    footprint: Footprint
+    pool: str | None = None  # None: it is on a control host
+    storage: str | None = None  # None: it is not on shared storage
+    nodes: tuple[str, ...] = ()
+    instance_uuid: str | None = None
+    instance_name: str | None = None
+    namespace: str | None = None
+    disks: tuple[str, ...] = ()
+    in_use: str | None = None  # why it cannot be purged now
+
+
+def _digest(text: str, characters: int) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:characters]
