@@ -22,6 +22,7 @@ from tests.faults.api_load import LOST, Api, Soak, assert_ledger_is_consistent, 
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig, assert_made_once
 from tests.servers import HOST
 from tests.support.fleet_setup import execute, rows
+from tests.support.forked_daemons import ForkedDaemon
 from tests.support.releases import installed
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
@@ -108,7 +109,7 @@ class Installation:
         self.api.process = self.daemons["api"]
         self.api.wait_until_ready()
 
-    def _start_worker(self, node: str, environment: dict[str, str]) -> subprocess.Popen[bytes]:
+    def _start_worker(self, node: str, environment: dict[str, str]) -> ForkedDaemon:
         own = {"FLEET_NODE_NAME": node, **environment}
         shared = dict(self.rig.environment)
         if node in self.tokens:

@@ -6,7 +6,7 @@ import json
 import os
 import secrets
 import signal
-import subprocess
+import ssl
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
@@ -23,12 +23,16 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config
 from tests.servers import free_port, fresh_database, wait_until
+from tests.support.forked_daemons import ForkedDaemon
 from tests.support.quick_schema import migrate_quickly
 
 SECRET = "a-secret-that-only-tests-know-0123456789"
 START_SECONDS = 180
 ANSWER_SECONDS_MAX = 60
 """The client timeout. It is generous because only a hang is a failure."""
+
+NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""For plain HTTP. Without a context, each client of httpx parses the certificates of all public authorities."""
 
 METRICS: Mapping[str, Any] = {
     "is_hypervisor": True,
@@ -61,7 +65,7 @@ class Served:
         self.key_file = folder / "admin.key"
         self.config = folder / "config"
         self.log = folder / "api.log"
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: ForkedDaemon | None = None
         self.config.write_text(
             f"DATABASE_URL={database_url}\nREDIS_URL={redis_url}\nADMIN_KEY_FILE={self.key_file}\n"
             f"API_PORT={self.port}\nAPI_WORKERS={workers}\nAUTH_SECRET={SECRET}\nNODE_NAME=control\n"
@@ -82,9 +86,11 @@ class Served:
         self.stop()
 
     def start(self) -> None:
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(self.command(), stdout=log, stderr=log, env=clean_environment())
+        self.process = self.spawn()
         wait_until(self.answers, seconds=START_SECONDS, what=f"sf-api on {self.url}")
+
+    def spawn(self) -> ForkedDaemon:
+        return ForkedDaemon("api", "--config", self.config, environment=clean_environment(), log=self.log)
 
     def stop(self) -> int:
         process = self.process
@@ -104,7 +110,8 @@ class Served:
         assert self.process is not None
         assert self.process.poll() is None, self.log.read_text()
         try:
-            return httpx.get(f"{self.url}/readyz", timeout=ANSWER_SECONDS_MAX).status_code == 200
+            with self.client() as client:
+                return client.get("/readyz").status_code == 200
         except httpx.HTTPError:
             return False
 
@@ -119,7 +126,7 @@ class Served:
 
     def client(self) -> httpx.Client:
         """Return a new client without a token."""
-        return httpx.Client(base_url=self.url, timeout=ANSWER_SECONDS_MAX)
+        return httpx.Client(base_url=self.url, timeout=ANSWER_SECONDS_MAX, verify=NO_AUTHORITIES)
 
     def admin(self) -> As:
         return As.login(self.url, "system", self.admin_key)
@@ -160,7 +167,7 @@ class As:
 
     @classmethod
     def login(cls, url: str, namespace: str, key: str) -> As:
-        client = httpx.Client(base_url=url, timeout=ANSWER_SECONDS_MAX)
+        client = httpx.Client(base_url=url, timeout=ANSWER_SECONDS_MAX, verify=NO_AUTHORITIES)
         answer = client.post("/auth", json={"namespace": namespace, "key": key})
         assert answer.status_code == 200, answer.text
         return cls.with_token(client, answer.json()["token"])
@@ -228,7 +235,7 @@ def somewhere() -> str:
 
 
 def calling_from(served: Served, address: str) -> httpx.Client:
-    transport = httpx.HTTPTransport(local_address=address)
+    transport = httpx.HTTPTransport(local_address=address, verify=NO_AUTHORITIES)
     return httpx.Client(base_url=served.url, timeout=ANSWER_SECONDS_MAX, transport=transport)
 
 

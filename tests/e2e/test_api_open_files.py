@@ -2,11 +2,12 @@
 
 import json
 import socket
+import subprocess
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from tests.e2e.served import Served
+from tests.e2e.served import Served, clean_environment
 from tests.servers import HOST, wait_until
 
 pytestmark = pytest.mark.system
@@ -19,8 +20,10 @@ class LimitedApi(Served):
         super().__init__(folder, f"sqlite:///{folder}/ledger.db", redis_url, workers=1)
         self.hard_limit = hard_limit
 
-    def command(self, *options):
-        return ["prlimit", f"--nofile={LOW_LIMIT}:{self.hard_limit}", *super().command(*options)]
+    def spawn(self):
+        command = ["prlimit", f"--nofile={LOW_LIMIT}:{self.hard_limit}", *self.command()]
+        with self.log.open("ab") as log:
+            return subprocess.Popen(command, stdout=log, stderr=log, env=clean_environment())
 
     def shortages(self):
         lines = self.log.read_text().splitlines()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -29,6 +28,7 @@ from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
 from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute
+from tests.support.forked_daemons import ForkedDaemon
 
 SOURCE: Final = "n1"
 DESTINATION: Final = "n2"
@@ -71,7 +71,7 @@ class Cluster:
         self.api = stack.enter_context(closing(Api(self.rig, faults=self._faults)))
         self._api_url = f"http://{HOST}:{self.api.port}"
         self.client = self.api.client()
-        self.daemons: dict[str, subprocess.Popen[bytes]] = {"api": self.api.process}
+        self.daemons: dict[str, ForkedDaemon] = {"api": self.api.process}
         self.hosts: dict[str, LibvirtHost] = {}
         stack.callback(lambda: [host.stop() for host in self.hosts.values()])
         for name in ("reconciler", *NODES):

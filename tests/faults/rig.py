@@ -6,8 +6,6 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from decimal import Decimal
@@ -40,6 +38,7 @@ from fleet.services.base.wake import Swept, sweep_once
 from fleet.services.operations.create import Created, create_instance
 from tests.servers import wait_until
 from tests.support.attempts import AsNode, worker_of
+from tests.support.forked_daemons import ForkedDaemon
 from tests.support.quick_schema import migrate_quickly
 
 METRICS: Mapping[str, Any] = {
@@ -117,7 +116,7 @@ class Rig:
             self.publish()
         self.client = connect(redis_url)
         self.wake_ups = WakeUps(self.client)
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: list[ForkedDaemon] = []
 
     @property
     def node_ids(self) -> list[int]:
@@ -228,26 +227,23 @@ class Rig:
 
     def start(
         self, daemon: str, *arguments: str, faults: str = "", more: Mapping[str, str] | None = None
-    ) -> subprocess.Popen[bytes]:
+    ) -> ForkedDaemon:
         """Start a real daemon process; `faults` as `FLEET_FAULTS` takes them, `more` for its environment."""
         environment = {**os.environ, **self.environment, **(more or {})}
         if faults:
             environment |= {"FLEET_FAULTS": faults, "FLEET_FAULT_DIR": str(self.markers)}
-        log = (self.folder / f"{daemon}-{len(self._processes)}.log").open("wb")
-        with log:
-            process = subprocess.Popen(
-                [sys.executable, "-m", f"daemons.{daemon}", *arguments], env=environment, stdout=log, stderr=log
-            )
+        log = self.folder / f"{daemon}-{len(self._processes)}.log"
+        process = ForkedDaemon(daemon, *arguments, environment=environment, log=log)
         self._processes.append(process)
         return process
 
-    def start_worker(self, *arguments: str, faults: str = "") -> subprocess.Popen[bytes]:
+    def start_worker(self, *arguments: str, faults: str = "") -> ForkedDaemon:
         """Start a worker of all nodes."""
         return self.start(
             "worker", "--all-simulated", "--simulated", str(self.described_file), *arguments, faults=faults
         )
 
-    def wait_for_kill(self, process: subprocess.Popen[bytes], point: str) -> None:
+    def wait_for_kill(self, process: ForkedDaemon, point: str) -> None:
         """Wait until the process has killed itself at the named point, which its marker proves."""
         wait_until(
             lambda: process.poll() is not None,
@@ -266,7 +262,7 @@ class Rig:
 
     def logs(self) -> str:
         """Return each process's status and log tail."""
-        ended = ", ".join(f"{process.args[2:4]!r} {process.poll()}" for process in self._processes)  # type: ignore[index]
+        ended = ", ".join(f"{process.name} {process.poll()}" for process in self._processes)
         return (
             ended
             + "\n"
