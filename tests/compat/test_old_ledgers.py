@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
@@ -39,6 +37,7 @@ from tests.e2e.served import METRICS, clean_environment
 from tests.servers import wait_until
 from tests.support import time_travel
 from tests.support.fleet_setup import execute, rows
+from tests.support.forked_daemons import ForkedDaemon
 
 SCRIPTS = baseline_files.matching("*.sql")
 OF_FIRST_RELEASE = [script for script in SCRIPTS if script.stem.startswith("r0009")]
@@ -259,8 +258,10 @@ def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: s
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={tmp_path}\n")
     sweep_once(ledger.database, WakeUps(connect(redis_url)))
-    worker = [sys.executable, "-m", "daemons.worker", "--config", str(config), "--all-simulated", "--once"]
-    subprocess.run(worker, env=clean_environment(), timeout=WORKER_SECONDS_MAX, check=True)
+    log = tmp_path / "worker.log"
+    options = ("--config", config, "--all-simulated", "--once")
+    worker = ForkedDaemon("worker", *options, environment=clean_environment(), log=log)
+    assert worker.wait(WORKER_SECONDS_MAX) == 0, log.read_text()
 
     with api(ledger.url, now_us(ledger.database), ledger.secrets["system"]) as client:
         states = {one["name"]: one["state"] for one in client.get("/instances").json()["items"]}
@@ -291,10 +292,12 @@ def finish_open_work(ledger: Ledger, redis_url: str, folder: Path) -> None:
         f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={folder}\n"
         f"SNAPSHOTS_PATH={folder}/snapshots\nSNAPSHOTS_RESERVATION_GB=0\n"
     )
+    log = folder / "daemons.log"
     with ExitStack() as stack:
+        stack.callback(lambda: print(log.read_text()))
         for daemon, *options in (("reconciler",), ("worker", "--all-simulated")):
-            command = [sys.executable, "-m", f"daemons.{daemon}", "--config", str(config), *options]
-            process = stack.enter_context(subprocess.Popen(command, env=clean_environment()))
+            process = ForkedDaemon(daemon, "--config", config, *options, environment=clean_environment(), log=log)
+            stack.callback(process.wait)
             stack.callback(process.terminate)
         stack.callback(lambda: print("open:", rows(ledger.database, OPEN_WORK)))
         client = stack.enter_context(api(ledger.url, None, ledger.secrets["system"], config))

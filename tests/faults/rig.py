@@ -272,8 +272,7 @@ class Rig:
     def close(self) -> None:
         """Stop everything and keep wake-ups out of the next rig's queues, which use the same node ids."""
         for process in self._processes:
-            if process.poll() is None:
-                process.kill()
+            process.kill_group()
             process.wait(WAIT_SECONDS_MAX)
         on_their_way = not self.context.flush_wake_ups(WAIT_SECONDS_MAX)
         self.db.close()

@@ -131,8 +131,8 @@ class Outage(Site):
 
 
 @pytest.fixture
-def site(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Outage]:
-    yield from _outage(tmp_path, mariadb_url, redis_url)
+def site(tmp_path: Path, reset_ledger_url: str, redis_url: str) -> Iterator[Outage]:
+    yield from _outage(tmp_path, reset_ledger_url, redis_url)
 
 
 @pytest.fixture

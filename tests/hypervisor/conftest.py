@@ -27,6 +27,10 @@ from tests.user_shell import download_environment
 
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 20
+CAPABILITIES = "cache/libvirt/qemu/capabilities"
+
+_probed: dict[str, bytes] = {}
+"""What earlier hosts have learned about QEMU, by file name. libvirtd probes QEMU again if a file does not fit."""
 
 
 @dataclass(frozen=True)
@@ -56,6 +60,11 @@ class LibvirtHost:
         """Valid inside and outside of the host."""
         self.log = state.with_suffix(".log")
         self._wrapper = wrapper
+        if not wrapper:  # another user could not write to these folders
+            state.mkdir(mode=0o700, parents=True, exist_ok=True)
+            (state / CAPABILITIES).mkdir(parents=True, exist_ok=True)
+            for name, content in _probed.items():
+                (state / CAPABILITIES / name).write_bytes(content)
         with self.log.open("ab") as log:
             command = [*wrapper, *machine.command(packages, state, services or {})]
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
@@ -121,6 +130,7 @@ class LibvirtHost:
         finally:
             self.process.kill()
             self.process.wait(STOP_SECONDS_MAX)
+        _probed.update({file.name: file.read_bytes() for file in self.state.glob(f"{CAPABILITIES}/*.xml")})
 
 
 def libvirtd_listens(state: Path) -> bool:

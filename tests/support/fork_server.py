@@ -44,7 +44,9 @@ def serve() -> dict[str, Any]:
         if "start" in request:
             pid = os.fork()
             if pid == 0:
+                os.setpgid(0, 0)
                 return request["start"]
+            os.setpgid(pid, pid)  # in both processes, as a shell does, because either may run first
             exit_codes[pid] = None
             answer = pid
         else:
@@ -57,7 +59,7 @@ def serve() -> dict[str, Any]:
             os.write(sys.stdout.fileno(), f"{json.dumps([request['number'], answer])}\n".encode())
     for pid, exit_code in exit_codes.items():
         if exit_code is None:
-            os.kill(pid, signal.SIGKILL)
+            os.killpg(pid, signal.SIGKILL)
     os._exit(0)
 
 

@@ -93,3 +93,8 @@ class ForkedDaemon:
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
+
+    def kill_group(self) -> None:
+        """Also kill the API's workers, which would outlive their parent for a moment."""
+        if self.poll() is None:
+            os.killpg(self.pid, signal.SIGKILL)

@@ -42,7 +42,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def rig_of(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[list[Rig]]:
+def rig_of(tmp_path: Path, reset_ledger_url: str, redis_url: str) -> Iterator[list[Rig]]:
     """Holds a rig that the test builds with its own faults."""
     made: list[Rig] = []
     yield made
@@ -109,9 +109,9 @@ def test_reconciler_requeues_work_after_lease_of_killed_worker_expires(rig: Rig)
 
 @pytest.mark.system
 def test_retry_that_waits_is_run_by_another_worker(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), FAILS_ONCE, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), FAILS_ONCE, node_count=1)
     created = rig.create()
     first = rig.start_worker()
     wait_until(
@@ -134,9 +134,9 @@ def test_retry_that_waits_is_run_by_another_worker(
 
 
 def test_create_whose_answer_was_lost_finds_its_own_domain(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ANSWER_LOST_ONCE)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), ANSWER_LOST_ONCE)
     created = rig.create()
 
     assert rig.carry_out(created.operation_id) is WorkResult.RETRY
@@ -155,9 +155,9 @@ def attempts_to_the_end(rig: Rig, operation: str) -> list[WorkResult]:
 
 
 def test_abandoned_create_releases_charge_if_domain_is_absent(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
 
     assert attempts_to_the_end(rig, created.operation_id) == [WorkResult.RETRY] * 4 + [WorkResult.FAILED]
@@ -166,9 +166,9 @@ def test_abandoned_create_releases_charge_if_domain_is_absent(
 
 
 def test_abandoned_create_keeps_charge_while_in_doubt(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), SILENT, node_count=1)
     created = rig.create()
 
     assert attempts_to_the_end(rig, created.operation_id)[-1] is WorkResult.FAILED
@@ -179,9 +179,9 @@ def test_abandoned_create_keeps_charge_while_in_doubt(
 
 
 def test_create_with_all_replies_lost_settles_if_domain_exists(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), ANSWER_ALWAYS_LOST, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), ANSWER_ALWAYS_LOST, node_count=1)
     created = rig.create()
 
     assert attempts_to_the_end(rig, created.operation_id)[-1] is WorkResult.DONE
@@ -189,9 +189,9 @@ def test_create_with_all_replies_lost_settles_if_domain_exists(
 
 
 def test_permanent_refusal_moves_create_to_next_candidate(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {})
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), {})
     created = rig.create()
     rig.set_faults(created.node, REFUSES)
 
@@ -202,9 +202,9 @@ def test_permanent_refusal_moves_create_to_next_candidate(
 
 
 def test_preflight_proceeds_if_no_other_node_has_room(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {}, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), {}, node_count=1)
     created = rig.create()
     samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
 
@@ -268,9 +268,9 @@ def test_create_of_instance_that_is_being_deleted_makes_nothing(rig: Rig) -> Non
 
 
 def test_operator_can_retry_failed_create_that_is_still_charged(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), SILENT, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), SILENT, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     rig.set_faults("n1", {})
@@ -281,9 +281,9 @@ def test_operator_can_retry_failed_create_that_is_still_charged(
 
 
 def test_failed_create_without_charge_cannot_be_tried_again(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), NEVER_ANSWERS, node_count=1)
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), NEVER_ANSWERS, node_count=1)
     created = rig.create()
     attempts_to_the_end(rig, created.operation_id)
     retry_operation(rig.db, created.operation_id)
@@ -295,9 +295,9 @@ def test_failed_create_without_charge_cannot_be_tried_again(
 
 @pytest.mark.system
 def test_stopping_worker_finishes_current_operation(
-    rig_of: list[Rig], tmp_path: Path, mariadb_url: str, redis_url: str
+    rig_of: list[Rig], tmp_path: Path, reset_ledger_url: str, redis_url: str
 ) -> None:
-    rig = with_faults(rig_of, tmp_path, (mariadb_url, redis_url), {"delays": {"create": 1.5}})
+    rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), {"delays": {"create": 1.5}})
     created = rig.create()
     worker = rig.start_worker()
     wait_until(lambda: rig.operation(created.operation_id).was_leased, seconds=WAIT_SECONDS_MAX, what="it has begun")

@@ -40,8 +40,8 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def rig(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
-    made = Rig(tmp_path, mariadb_url, redis_url, node_count=3)
+def rig(tmp_path: Path, reset_ledger_url: str, redis_url: str) -> Iterator[Rig]:
+    made = Rig(tmp_path, reset_ledger_url, redis_url, node_count=3)
     yield made
     made.close()
 

@@ -74,7 +74,7 @@ def stop_seconds_max(daemon: str) -> float:
 def run(*arguments: str, environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", *arguments],
-        env={"PATH": "/usr/bin:/bin", **(environment or {})},
+        env={"PATH": "/usr/bin:/bin", "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "", **(environment or {})},
         capture_output=True,
         text=True,
         timeout=WAIT_SECONDS_MAX,

@@ -25,8 +25,8 @@ HANGS_SECONDS = 20.0
 
 
 @pytest.fixture
-def rig(tmp_path: Path, mariadb_url: str, own_redis: RedisServer) -> Iterator[Rig]:
-    made = Rig(tmp_path, mariadb_url, own_redis.url(), node_count=3, faults={"delays": {"create": 0.1}})
+def rig(tmp_path: Path, reset_ledger_url: str, own_redis: RedisServer) -> Iterator[Rig]:
+    made = Rig(tmp_path, reset_ledger_url, own_redis.url(), node_count=3, faults={"delays": {"create": 0.1}})
     yield made
     made.close()
 
@@ -101,9 +101,9 @@ def test_create_survives_wake_up_refused_by_full_redis(rig: Rig) -> None:
 
 
 @pytest.mark.system
-def test_evicting_redis_causes_startup_warning(tmp_path: Path, mariadb_url: str) -> None:
+def test_evicting_redis_causes_startup_warning(tmp_path: Path, reset_ledger_url: str) -> None:
     with RedisServer(required(REDIS), options=("--maxmemory-policy", "allkeys-lru")) as evicting:
-        rig = Rig(tmp_path, mariadb_url, evicting.url(), node_count=1)
+        rig = Rig(tmp_path, reset_ledger_url, evicting.url(), node_count=1)
         try:
             rig.start("reconciler")
             rig.start_worker()
