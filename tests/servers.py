@@ -40,6 +40,7 @@ START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 60.0
 STATEMENT_SECONDS_MAX = 120
 POLL_SECONDS = 0.02
+SLOW_POLL_SECONDS = 0.1
 START_TRIES = 3
 LOG_LINES_SHOWN = 15
 
@@ -105,12 +106,16 @@ def _is_free(port: int) -> bool:
 
 
 def wait_until(done: Callable[[], bool], *, seconds: float, what: str, poll_seconds: float = POLL_SECONDS) -> None:
-    """Poll until the condition holds, or raise ``TimeoutError`` naming what was waited for."""
-    deadline = time.monotonic() + seconds
+    """Poll until the condition holds, or raise ``TimeoutError`` naming what was waited for.
+
+    A long wait polls less often, to leave the processor to the work that it waits for.
+    """
+    started = time.monotonic()
     while not done():
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - started
+        if waited > seconds:
             raise TimeoutError(f"{what}: not within {seconds:g} s")
-        time.sleep(poll_seconds)
+        time.sleep(max(poll_seconds, min(poll_seconds * waited, SLOW_POLL_SECONDS)))
 
 
 class Server:
