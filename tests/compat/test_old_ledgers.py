@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -150,6 +151,14 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
         )
 
 
+def on_alternating_databases(scripts: list[Path]) -> pytest.MarkDecorator:
+    """Each release runs on one database, the newest on MariaDB. `./dev soak` runs each on both."""
+    newest_first = sorted({script.stem.partition("-")[0] for script in scripts}, reverse=True)
+    selected = {f"{revision}-{name}" for revision, name in zip(newest_first, cycle(["mariadb", "sqlite"]))}
+    cases = [pytest.param(script, marks=() if script.stem in selected else pytest.mark.soak) for script in scripts]
+    return pytest.mark.parametrize("ledger", cases, indirect=True, ids=lambda path: path.stem)
+
+
 def differences(old: Any, new: Any, at: str) -> Iterator[str]:
     """Compare two responses, ignoring new fields and new routes."""
     if any(re.fullmatch(pattern, at) for pattern in CHANGED):
@@ -185,6 +194,7 @@ def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> It
 
 
 @pytest.mark.system
+@on_alternating_databases(SCRIPTS)
 def test_responses_match_old_release(ledger: Ledger) -> None:
     # Before 0.2.0, the API verified the ledger on each request. Today's reports the reconciler's verification.
     if "verified_at" not in ledger.answers["/admin/resources"]["drift"]:
@@ -253,7 +263,7 @@ def test_values_that_no_response_shows_are_read(ledger: Ledger) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("ledger", OF_FIRST_RELEASE, indirect=True, ids=lambda path: path.stem)
+@on_alternating_databases(OF_FIRST_RELEASE)
 def test_queued_and_interrupted_operations_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f"DATABASE_URL={ledger.url}\nREDIS_URL={redis_url}\nINSTANCES_PATH={tmp_path}\n")
@@ -323,7 +333,7 @@ def patch_nodes(client: TestClient) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("ledger", OF_LATER_RELEASES, indirect=True, ids=lambda path: path.stem)
+@on_alternating_databases(OF_LATER_RELEASES)
 def test_open_operations_and_tasks_complete(ledger: Ledger, redis_url: str, tmp_path: Path) -> None:
     was_open = {row["uuid"] for row in rows(ledger.database, "SELECT uuid FROM operations WHERE finished_at IS NULL")}
     bring_to_present(ledger)

@@ -189,11 +189,12 @@ def fleet(release: Release, tmp_path: Path, mariadb_url: str, redis_url: str) ->
         yield Installation(stack, rig, release)
 
 
-def from_releases(*releases: Release) -> pytest.MarkDecorator:
-    return pytest.mark.parametrize("release", releases, ids=lambda release: release.commit)
+def from_releases(*releases: Release, soak: tuple[Release, ...] = ()) -> pytest.MarkDecorator:
+    cases = [*releases, *(pytest.param(release, marks=pytest.mark.soak) for release in soak)]
+    return pytest.mark.parametrize("release", cases, ids=lambda release: release.commit)
 
 
-@from_releases(FIRST, SECOND, THIRD, FOURTH)
+@from_releases(FIRST, FOURTH, soak=(SECOND, THIRD))
 def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
     fleet.add_nodes()
     key = (fleet.rig.folder / "admin.key").read_text()
@@ -217,7 +218,7 @@ def test_todays_client_works_with_the_old_api(fleet: Installation) -> None:
         assert client.claims.create("ci", **limits, expires_in_seconds=60).coverage_state == "active"
 
 
-@from_releases(FIRST, SECOND, THIRD, FOURTH)
+@from_releases(FIRST, FOURTH, soak=(SECOND, THIRD))
 @pytest.mark.parametrize("rolls_back", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     rig = fleet.rig
@@ -257,7 +258,7 @@ def test_upgrade_under_load(fleet: Installation, rolls_back: bool) -> None:
     assert all(process.poll() is None for process in fleet.daemons.values()), rig.logs()
 
 
-@from_releases(SECOND, THIRD, FOURTH)
+@from_releases(FOURTH, soak=(SECOND, THIRD))
 def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -292,7 +293,7 @@ def test_migrations_in_flight_survive_upgrade_and_rollback(fleet: Installation) 
     assert rows(rig.db, "SELECT uuid FROM operations WHERE state <> 'done'") == [{"uuid": cancelled}]
 
 
-@from_releases(SECOND, THIRD, FOURTH)
+@from_releases(FOURTH, soak=(SECOND, THIRD))
 def test_old_workers_run_every_operation_of_the_new_api(fleet: Installation) -> None:
     rig = fleet.rig
     fleet.add_nodes()
@@ -595,7 +596,7 @@ def test_new_operations_wait_for_an_old_worker(fleet: Installation) -> None:
     assert rows(rig.db, "SELECT * FROM charges") == rig.differences() == []
 
 
-@from_releases(FIRST, SECOND)
+@from_releases(SECOND, soak=(FIRST,))
 def test_old_release_rejects_a_read_only_key_and_its_tokens(fleet: Installation) -> None:
     def send(method: str, path: str, token: str = "none", **body: Any) -> httpx.Response:
         url = f"http://{HOST}:{fleet.api.port}{path}"

@@ -169,6 +169,7 @@ def test_guest_survives_restarts_of_fleet_and_libvirt(host):
     assert qemu_pids(host) == before
 
 
+@pytest.mark.soak
 def test_guest_starts_again_after_its_host_crashes(host):
     with host.crashed():
         fleet(host.site, "ctl verify-ledger")

@@ -394,7 +394,16 @@ def test_example_inventory_is_complete() -> None:
     assert known["_meta"]["hostvars"]["node-3"]["sf_node_ram_reservation_gb"] == 16
 
 
+def test_playbooks_and_their_roles_parse() -> None:
+    first, *others = sorted(PLAYBOOKS.glob("*.yml"))
+
+    done = playbook(first, PLAYBOOKS / "inventory/example", *map(str, others), "--syntax-check")
+
+    assert done.returncode == 0, done.output
+
+
 @pytest.mark.timeout(1200)
+@pytest.mark.soak
 def test_ansible_lint_passes() -> None:
     done = subprocess.run(
         [tool("ansible-lint"), "--offline", "--strict", "--nocolor", "."],

@@ -201,6 +201,7 @@ def test_each_alert_fires_when_it_should_and_no_other_does() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.soak
 def test_altered_rule_fails_its_tests(tmp_path: Path) -> None:
     text = (FOLDER / "alerts.yml").read_text(encoding="utf-8")
     assert text.count("> 900\n") == 2

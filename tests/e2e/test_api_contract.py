@@ -19,7 +19,7 @@ from fleet.api.routers.page import ROOT as WEB_ROOT
 from tests.e2e.served import METRICS, As, Names, Served, served_on
 from tests.support.sizes import sized
 
-EXAMPLES = sized(8, soak=25)
+EXAMPLES = sized(3, soak=25)
 TOKENS: dict[str, str] = {}
 
 

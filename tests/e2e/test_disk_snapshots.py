@@ -2,7 +2,6 @@
 
 import hashlib
 import io
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +10,7 @@ import pytest
 
 from fleet.hypervisor.image_file import GIB, read_facts
 from tests.e2e.served import Fleet, Served, clean_environment
+from tests.support.forked_daemons import ForkedDaemon
 
 pytestmark = pytest.mark.system
 
@@ -41,7 +41,9 @@ def worker(request: pytest.FixtureRequest, served: Served, tmp_path: Path) -> It
         settings["DATABASE_URL"] = served.database_url
     config = tmp_path / "node.config"
     config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
-    process = subprocess.Popen([sys.executable, "-m", "daemons.worker", "--config", config], env=clean_environment())
+    process = ForkedDaemon(
+        "worker", "--config", config, environment=clean_environment(), log=config.with_suffix(".log")
+    )
     yield
     process.kill()
     process.wait()

@@ -117,6 +117,7 @@ def test_guest_boots_with_its_seed_and_stops_at_power_button(
     wait_until(lambda: "tiny" not in libvirt_host.run(["virsh", "list", "--name"]).stdout, BOOT_SECONDS_MAX)
 
 
+@pytest.mark.soak
 def test_tiny_links_data_disks_by_serial_while_they_come_and_go(
     libvirt_host: LibvirtHost, tiny_image: TinyImage, tmp_path: Path
 ) -> None:

@@ -54,6 +54,7 @@ def host(rig: Rig, host_packages: Path, hosts_folder: Path) -> Iterator[LibvirtH
     made.stop()
 
 
+@pytest.mark.soak
 def test_node_stays_active_takes_no_guest_loses_no_disk_and_recovers(rig: Rig, host: LibvirtHost) -> None:
     def eventually(condition: Callable[[], object], what: str) -> None:
         wait_until(lambda: rig.sweep() and condition(), seconds=WAIT_SECONDS_MAX, what=what)

@@ -15,6 +15,7 @@ from fleet.trial.control_plane import command_path
 from tests.hypervisor.libvirt_driver import marked_pool
 from tests.libvirt_node import WORK_SECONDS_MAX, LibvirtNode, libvirt_node
 from tests.servers import wait_until
+from tests.support.sizes import sized
 from tests.support.ssh_guest import SshGuest, new_key
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1200)]
@@ -33,6 +34,11 @@ ADD = points_of("add_disk", "add_disk")
 RESIZE = points_of("resize_disk", "resize_disk")
 REMOVE = ["worker_after_hypervisor_release_disk", *points_of("remove_disk", "remove_disk")]
 RESTORE = ["worker_after_restore_mark", *points_of("restore", "replace_disk")]
+# Outside the soak, the operations share the four kinds of point among them. Each keeps the point that only it has.
+ADD = sized(ADD[1:2], soak=ADD)
+RESIZE = sized([RESIZE[0], RESIZE[-1]], soak=RESIZE)
+REMOVE = sized([REMOVE[0], REMOVE[-2]], soak=REMOVE)
+RESTORE = sized([RESTORE[0], RESTORE[2]], soak=RESTORE)
 HOT_PLUG_EVENTS = "/sys/firmware/acpi/interrupts/gpe01"
 
 
@@ -148,6 +154,7 @@ def test_killed_restore_brings_all_disks_back(site):
         assert site.guest.run("cat /data/note") == site.read("data") == site.read("logs") == "old"
 
 
+@pytest.mark.soak
 def test_disk_stays_and_returns_if_the_guest_releases_it_too_late(site):
     site.write("data", "kept")
     site.guest.run(f"echo mask >{HOT_PLUG_EVENTS}")

@@ -199,6 +199,7 @@ def test_undeclared_shared_folder_refuses_migration(nodes: list[Node]) -> None:
     assert a.states() == {UUID: DomainState.RUNNING}
 
 
+@pytest.mark.soak
 def test_guest_from_before_the_video_device_is_resized_restored_and_moved(nodes, tiny_image, monkeypatch):
     def without_video(*arguments):
         return re.sub("<video>.*</video>", "", domain_xml(*arguments))

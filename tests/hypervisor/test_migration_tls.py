@@ -109,7 +109,7 @@ def test_guest_and_disk_move_over_tls_and_only_to_trusted_node(nodes: list[Node]
         assert copy.read(16) == b"the guest's data"
 
 
-@pytest.mark.parametrize("shared", [False, True])
+@pytest.mark.parametrize("shared", [False, pytest.param(True, marks=pytest.mark.soak)])
 def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image, shared, monkeypatch):
     """QEMU crashes when GnuTLS renews the key of the main connection, which takes 16 million records on it."""
     a, b = nodes

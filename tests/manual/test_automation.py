@@ -145,6 +145,7 @@ def test_python(terminal, admin, home):
     assert walk.again == "no change\n"
 
 
+@pytest.mark.soak
 def test_ansible(terminal, admin):
     walk = walk_through("Ansible", terminal, admin)
 
@@ -154,6 +155,7 @@ def test_ansible(terminal, admin):
     assert f"web answers on {walk.second_node}" in walk.again
 
 
+@pytest.mark.soak
 def test_opentofu(terminal, admin):
     walk = walk_through("Terraform and OpenTofu", terminal, admin)
 
@@ -161,6 +163,7 @@ def test_opentofu(terminal, admin):
     assert "No changes" in walk.again
 
 
+@pytest.mark.soak
 def test_shakenfist_client(terminal, admin):
     walk = walk_through("Shaken Fist client", terminal, admin, first_tags={"test": ""}, second_tags={"live": ""})
 

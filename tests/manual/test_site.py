@@ -11,6 +11,7 @@ from tests.user_shell import download_environment
 
 @pytest.mark.system
 @pytest.mark.timeout(900)
+@pytest.mark.soak
 def test_site_builds_with_search_and_the_anchors_of_released_alerts():
     build = [sys.executable, "-m", "tools.site.build"]
 

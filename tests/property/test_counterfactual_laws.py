@@ -18,10 +18,11 @@ from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.record import decode, encode_base
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 from tests.property.remedies import apply, body_of, read
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.system
 
-MANY = settings(LAWS, max_examples=200)
+MANY = settings(LAWS, max_examples=sized(50, soak=200))
 AMOUNTS = {"cpus", "memory_mb", "disk_gb", "gpus"}
 
 

@@ -15,6 +15,7 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.storage.document import inventory_of
 from tests.property.fleets import LAWS, documents, requests
+from tests.support.sizes import sized
 
 COUNTED_MAX = 40
 GPU_FIELDS = ("gpu_count", "gpu_count_used", "mig_profiles", "mig_profiles_used", "gpus", "mig_instances", "gpu_kind")
@@ -80,7 +81,7 @@ def placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> di
 
 
 @pytest.mark.system
-@settings(LAWS, max_examples=300)
+@settings(LAWS, max_examples=sized(75, soak=300))
 @given(document=documents(), request=shapes())
 def test_count_matches_placing_one_by_one(document: dict[str, Any], request: PlacementRequest) -> None:
     document["config"].pop("ADMIT_UNSIZED_NODES", None)

@@ -176,6 +176,7 @@ def no_table(connection: Connection, proceed: Callable[[], Any]) -> Any:
 @pytest.mark.system
 @pytest.mark.parametrize("fault", [*RETRIED, "lost before", "lost after", "killed"])
 @pytest.mark.parametrize("make", ACTS)
+@pytest.mark.matrix
 def test_action_is_atomic_and_retryable_after_fault_at_any_statement(
     maria: Database,
     mariadb: MariaDBServer,
@@ -244,6 +245,7 @@ def test_permanent_error_rolls_back_whole_action(
 
 @pytest.mark.parametrize("when", ["before", "at once", "late"])
 @pytest.mark.parametrize("make", [grant, change, delete])
+@pytest.mark.matrix
 def test_action_with_cut_commit_reports_actual_outcome(
     maria: Database,
     mariadb_ledger_url: str,

@@ -103,6 +103,7 @@ def test_mariadb_restart_under_load_loses_nothing(rig: Rig, server: MariaDBServe
     assert_all_is_well_after(rig, soak, [api.process, *daemons])
 
 
+@pytest.mark.soak
 def test_service_survives_ten_second_mariadb_hang_under_load(
     rig: Rig, server: MariaDBServer, start_api: StartApi
 ) -> None:

@@ -132,6 +132,7 @@ def test_refused_start_leaves_instance_stopped_with_reason(rig: Rig) -> None:
         "worker_after_settle_{}",
     ],
 )
+@pytest.mark.matrix
 def test_next_worker_finishes_start_or_stop_of_killed_worker(rig: Rig, kind: OperationKind, point: str) -> None:
     uuid = running(rig)
     if kind is START:

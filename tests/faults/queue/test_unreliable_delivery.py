@@ -18,6 +18,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.migrate import Migrating, migrate_instance
 from tests.faults.rig import Rig, assert_made_once
 from tests.support import fleet_setup
+from tests.support.sizes import sized
 
 REFUSES = {"failures": {"create": {"probability": 1, "fault": "refused"}}}
 COUNTERS = ("used_", "pending_", "sleepy_", "claimed_", "unclaimed_", "overage_", "total_")
@@ -97,7 +98,7 @@ def counters(rig: Rig) -> list[dict[str, Any]]:
 
 @pytest.mark.system
 @pytest.mark.timeout(900)
-def test_counters_do_not_leak_over_200_cycles(rig: Rig, sent: list[WakeUp]) -> None:
+def test_counters_do_not_leak_over_many_cycles(rig: Rig, sent: list[WakeUp]) -> None:
     # One sample serves all cycles: another one would compute the pending amounts anew and hide a leak.
     cluster_config.store(rig.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
     # A release stops at zero, so without these instances a double release would not show.
@@ -111,7 +112,7 @@ def test_counters_do_not_leak_over_200_cycles(rig: Rig, sent: list[WakeUp]) -> N
             carry_out(shop, sent.pop(0).operation_uuid)
 
     with rig.workshop() as shop:
-        for cycle in range(200):
+        for cycle in range(sized(15, soak=200)):
             size = {"cpus": 1 + cycle % 3, "memory_mb": 64 + cycle, "disk_gb": 1 + cycle % 5}
             moved = rig.accept("moved", **size)
             work()

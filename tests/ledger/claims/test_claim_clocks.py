@@ -162,6 +162,7 @@ def swept(db: Database) -> int:
 @pytest.mark.system
 @pytest.mark.parametrize("granted_in", ZONES)
 @pytest.mark.parametrize("start", STARTS)
+@pytest.mark.matrix
 def test_hour_claim_covers_59_minutes_but_not_60_in_any_zone(open_at: Open, start: Decimal, granted_in: str) -> None:
     first = open_at(start, granted_in)
     node_id = fleet_setup.node(first, "n", cpus=1000)

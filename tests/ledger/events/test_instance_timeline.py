@@ -317,6 +317,7 @@ FILTERS = [
 
 @pytest.mark.system
 @pytest.mark.parametrize("bounds", [(1000, 60), (1, 60), (1000, 1)])
+@pytest.mark.matrix
 def test_filter_applies_to_rendered_events_and_pages_stay_complete(
     db: Database, monkeypatch: pytest.MonkeyPatch, bounds: tuple[int, int]
 ) -> None:

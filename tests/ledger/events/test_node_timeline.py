@@ -146,6 +146,7 @@ def test_decisions_write_no_row_for_their_candidates(db: Database) -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("bounds", [(100, 10), (1, 10), (2, 10), (100, 1)])
 @pytest.mark.parametrize("at_once", [2, 25])
+@pytest.mark.matrix
 def test_pages_hold_each_event_once_in_both_orders(
     db: Database, monkeypatch: pytest.MonkeyPatch, bounds: tuple[int, int], at_once: int
 ) -> None:

@@ -123,6 +123,7 @@ def assert_held(db: Database) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.matrix
 def test_units_equal_charges_after_any_sequence(db: Database, seed: int) -> None:
     tenants = Tenants(db, seed)
     held_at_all = 0
@@ -197,6 +198,7 @@ def refreshed(db: Database) -> Callable[[], Any]:
 @pytest.mark.system
 @pytest.mark.parametrize("number", [*NUMBERS, 2013])
 @pytest.mark.parametrize("make", [by_uuid, by_count, redirected, released, refreshed])
+@pytest.mark.matrix
 def test_gpus_survive_conflict_at_every_step(
     maria: Database,
     injector: Injector,

@@ -14,6 +14,7 @@ from fleet.model import supply
 from fleet.model.admission import Admitted
 from fleet.model.supply import Need, Supply
 from tests.support import fleet_setup, supply_setup
+from tests.support.sizes import sized
 
 # The nodes of each racer's creates. The single ones take turns to meet on a node, and to meet in a shared count.
 LINE_UPS = (((0,), (0,), (0, 1)), ((0,), (1,), (0, 1)))
@@ -63,7 +64,7 @@ def oversold(db: Database, trials: int) -> Counter[str]:
 @pytest.mark.system
 @pytest.mark.timeout(400)
 def test_nothing_is_oversold(maria: Database) -> None:
-    assert oversold(maria, 1000) == {}
+    assert oversold(maria, sized(200, soak=1000)) == {}
     fleet_setup.assert_exact(maria)
 
 
