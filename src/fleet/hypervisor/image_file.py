@@ -234,7 +234,7 @@ def _pe_end(head: bytes) -> int:
     if magic != b"PE\0\0":
         return 0
     table += optional_bytes
-    table_end = table + sections * _PE_SECTION.size
+    table_end: int = table + sections * _PE_SECTION.size
     if len(head) < table_end:
         return table_end
     return max((offset + length for length, offset in _PE_SECTION.iter_unpack(head[table:table_end])), default=0)
