@@ -13,11 +13,10 @@ from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import AFFINITIES, LAWS, SEEDS, bodies, known_documents
 from tests.property.naive import Naive
-from tests.support.sizes import sized
 
 # Neighbours distinguish nodes most, so every other request constrains them.
 ASKED = st.one_of(bodies(), st.tuples(bodies(), AFFINITIES).map(lambda pair: {**pair[0], "affinity": pair[1]}))
-MANY = settings(LAWS, max_examples=sized(100, soak=400))
+MANY = settings(LAWS, max_examples=400)
 
 
 @pytest.mark.system

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from fleet.placement.walk import CAPACITY_REFUSALS_MAX, LOCK_PROBES_MAX, ROUNDS_MAX, Refresh, Try
 from tests.property.fleets import LAWS
-from tests.support.sizes import sized
 from tests.unit.placement.scripted_walk import ANSWERS, Followed, follow
 
 pytestmark = pytest.mark.system
@@ -46,7 +45,7 @@ def followed_through(script: Script) -> Followed:
     return follow(lambda _: next(letters), *script.ranked, in_time=script.in_time, draw=script.draw)
 
 
-WALKS = settings(LAWS, max_examples=sized(50, soak=150))
+WALKS = settings(LAWS, max_examples=150)
 
 
 @WALKS
