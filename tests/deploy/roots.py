@@ -10,6 +10,7 @@ from tests.provision import cannot_run
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PLAYBOOKS = REPOSITORY / "deploy" / "ansible"
+CALLBACKS = Path(__file__).parent / "callback"
 RUN_SECONDS = 600
 
 
@@ -48,6 +49,7 @@ def ansible_environment() -> dict[str, str]:
     return kept | {
         "ANSIBLE_CONFIG": str(PLAYBOOKS / "ansible.cfg"),
         "ANSIBLE_CONNECTION_PLUGINS": str(Path(__file__).parent / "connection"),
+        "ANSIBLE_CALLBACK_PLUGINS": str(CALLBACKS),
         "ANSIBLE_NOCOLOR": "1",
         "ANSIBLE_FORCE_COLOR": "0",
         "ANSIBLE_RETRY_FILES_ENABLED": "0",

@@ -18,7 +18,7 @@ from typing import Any
 import yaml
 
 from tests.deploy.images import CLEAN, run
-from tests.deploy.roots import PLAYBOOKS, Run
+from tests.deploy.roots import CALLBACKS, PLAYBOOKS, Run
 from tests.provision import IP, SSH, required
 
 CGROUPS = Path("/sys/fs/cgroup")
@@ -89,6 +89,7 @@ class Site:
             *("env", "-i", f"--chdir={PLAYBOOKS}", f"HOME={self.folder}", "LC_ALL=C.UTF-8"),
             f"PATH={Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin",
             f"PYTHONPYCACHEPREFIX={sys.pycache_prefix or ''}",
+            f"ANSIBLE_CALLBACK_PLUGINS={CALLBACKS}",
             "ANSIBLE_SSH_CONTROL_PATH_DIR=/run/ansible",
         )
         script = self.folder / "enter"

@@ -1,0 +1,20 @@
+"""Ansible forks for each task on each host. This callback loads the filters before that, instead of in every fork."""
+
+import gc
+
+from ansible.plugins.callback import CallbackBase
+from ansible.plugins.loader import filter_loader, test_loader
+
+
+class CallbackModule(CallbackBase):
+    CALLBACK_VERSION = 2.0
+    CALLBACK_TYPE = "notification"
+    CALLBACK_NAME = "preload"
+
+    def v2_playbook_on_play_start(self, play):
+        # The first look-up loads all plugins of its kind.
+        filter_loader.get("bool")
+        test_loader.get("match")
+        # A collection in a fork would copy every page that holds an object.
+        gc.freeze()
+        gc.set_threshold(20_000)
