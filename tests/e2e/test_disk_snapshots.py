@@ -94,7 +94,7 @@ def test_life_of_a_snapshot(worker: None, fleet: Fleet, tmp_path: Path, monkeypa
         terminal.setattr(sys.stderr, "isatty", lambda: True)
         for answer, options, code in (("\n", [], 2), ("y\n", [], 0), ("", ["--yes"], 0)):
             terminal.setattr(sys, "stdin", Keyboard(answer))
-            assert fleet("instance", "restore", "copy", "--snapshot", "first", "--wait", *options).code == code
+            assert fleet("instance", "restore", "ci/copy", "--snapshot", "first", "--wait", *options).code == code
 
     stored = tmp_path / "snapshots" / taken["uuid"] / "disk.qcow2"
     content = stored.read_bytes()
