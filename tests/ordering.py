@@ -4,7 +4,11 @@ from collections.abc import Generator
 
 import pytest
 
-FIRST = ("tests/deploy/test_fleet.py", "tests/hypervisor/test_libvirt_guests.py")
+FIRST = (
+    "tests/deploy/test_fleet.py",
+    "tests/hypervisor/test_libvirt_guests.py",
+    "tests/terraform/test_with_opentofu.py",
+)
 """Long files. If they started late, the other processes would be idle at the end."""
 
 
