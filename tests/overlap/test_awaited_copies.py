@@ -70,6 +70,13 @@ def test_repeated_request_does_not_get_past_a_failure_that_nobody_has_seen(world
     assert "its delete failed" in instance(world).error
 
 
+def test_instance_shows_the_failure_after_the_forced_stop_that_caused_it(world):
+    do(world, "snapshot a; delete a; power a force-stop; run n1 a.delete; run n1 a.stop")
+    recover(world)
+
+    assert "a forced stop was asked for" in instance(world).error
+
+
 def test_stop_before_the_last_snapshot_is_not_cancelled(world):
     do(world, "snapshot a stopped; delete a; run n1 a.delete")
     recover(world)

@@ -207,7 +207,10 @@ def _await_copies(operation: HeldOperation) -> WorkResult | None:
     open_copy = awaited_copies.still_open(db, leased)
     problem = "its instance was protected meanwhile" if instance.protected else awaited_copies.failure(db, leased)
     if problem is not None:
-        # Clients of `/sf` see no operations, only this error.
+        # Clients of `/sf` see no operations, only the instance's error, which the end of a stop would clear.
+        if not instance.protected and stalls.precedes_forced_stop(operation):
+            stalls.wake_forced_stops(operation.ctx, instance.uuid)
+            return operation.wait_while(lambda: stalls.precedes_forced_stop(operation))
         noted = InstanceChange(uuid=instance.uuid, states=POWERED, error=f"its delete failed: {problem}", optional=True)
         return operation.end(OperationState.FAILED, problem, Plan(changes=(noted,)))
     if open_copy is not None:
