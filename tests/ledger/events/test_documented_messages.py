@@ -394,6 +394,10 @@ def disks_changed(db: Database, ctx: Context, folder: Path) -> None:
     GuestWatcher(NodeScope(db, ctx), "good", hypervisor).poll()
     finish_operations(db, worker, made.uuid)
 
+    hypervisor.release_disk(made.uuid, "b")
+    GuestWatcher(NodeScope(db, ctx), "good", hypervisor).poll()
+    finish_operations(db, worker, made.uuid)
+
     with patch.object(SimulatedHypervisor, "add_disk", return_value=False):  # it always has a port
         carry_out(worker, change_disk(ctx, made.uuid, None, AddDisk(Disk("c", 1))).operation_id)
     carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
