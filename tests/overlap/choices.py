@@ -79,6 +79,13 @@ def data_disks(world: World) -> list[str]:
     ]
 
 
+def removed_disks(world: World) -> list[str]:
+    """An instance, and the name of a disk that it no longer has."""
+    present = data_disks(world)
+    usual = [f"{name} {disk}" for name in dict.fromkeys(guests(world)) for disk in ("data", "logs")]
+    return [disk for disk in usual if disk not in present]
+
+
 def migrations(world: World) -> list[str]:
     """An instance, with a node that has room for it or without one."""
     free = _free_cpus(world)
@@ -163,6 +170,10 @@ def jobs(world: World) -> list[str]:
     ]
 
 
+def copying_jobs(world: World) -> list[str]:
+    return [job for job in jobs(world) if job.endswith((".snapshot", ".fork"))]
+
+
 def transfers(world: World) -> list[str]:
     return [
         f"{name} {transfer.copy.spec.name.removesuffix(RENAMED)}"
@@ -186,6 +197,21 @@ def pauses(world: World) -> Sequence[str]:
     if open_operations(world) or tasks(world):
         return ("3", "3", "3", "20", "20", "20", "20", "70", "130", "700", "8000")
     return ()
+
+
+# The ledger.
+
+
+def ways_to_restore(world: World) -> Sequence[str]:
+    return ("", "", "by-hand") if world.backup else ()
+
+
+def before_backup(world: World) -> Sequence[str]:
+    return () if world.backup else ("",)
+
+
+def after_restore(world: World) -> Sequence[str]:
+    return ("",) if world.was_restored else ()
 
 
 # Nodes.
@@ -223,7 +249,7 @@ def nodes_without_worker(world: World) -> list[str]:
 
 
 def nodes_without_storage(world: World) -> list[str]:
-    return [name for name, node in world.nodes.items() if node.is_storage_offline]
+    return [name for name, node in world.nodes.items() if node.lacks_storage]
 
 
 def working_nodes(world: World) -> list[str]:

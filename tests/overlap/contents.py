@@ -31,6 +31,7 @@ class Contents:
     def __init__(self, world) -> None:
         self.snapshots: dict[str, Taken] = {}  # by uuid, oldest first; also deleted ones
         self.asked_for: dict[str, str] = {}  # snapshots, by the uuid of the restore or of the new instance
+        self.named_disks: dict[str, tuple[str, ...]] = {}  # by the uuid of the restore; empty: all
         self._world = world
         self._counts: Counter[str] = Counter()  # of snapshots, by the name of their instance
         self._announced: dict[tuple[str, str], Move] = {}  # by dry runs; by the task's id and the instance's uuid
@@ -39,6 +40,15 @@ class Contents:
         self._origins: dict[str, set[str]] = defaultdict(set)  # the first entries of all its disks, by instance
         self._checked_until = 0
 
+    def name_snapshot(self, snapshot: Row) -> str:
+        world = self._world
+        instance = next(name for name, uuid in world.uuids.items() if uuid == snapshot["instance_uuid"])
+        self._counts[instance] += 1
+        name = f"{instance}.{self._counts[instance]}"
+        (root,) = (file for file in world.invariants.written.snapshots[snapshot["uuid"]] if file.disk == ROOT)
+        self.snapshots[snapshot["uuid"]] = Taken(name, root.history)
+        return name
+
     def follow_snapshot(self, snapshot: Row) -> None:
         """A snapshot has become ready. It must be a copy of its instance's disk, and describe that truly."""
         world = self._world
@@ -46,10 +56,7 @@ class Contents:
         uuid = snapshot["instance_uuid"]
         stored = store.manifest(snapshot["uuid"]).snapshot
         copy = read_file(store.folder / stored.uuid / file_name(stored.part_of(ROOT)))
-        instance = next(name for name, known in world.uuids.items() if known == uuid)
-        self._counts[instance] += 1
-        name = f"{instance}.{self._counts[instance]}"
-        self.snapshots[snapshot["uuid"]] = Taken(name, copy.history)
+        name = self.name_snapshot(snapshot)
         ((node_id,),) = world.db.rows("SELECT node_id FROM instances WHERE uuid = ?", uuid)
         if not descends(world.node_with(node_id).host.history(uuid) or (), copy.history):
             raise Violation("a snapshot is not of its instance's disk", f"{name} has {copy.history}")
@@ -107,8 +114,17 @@ class Contents:
         found = f"{move.name} gets {taken and taken.name} instead of {newest and newest.name}"
         if taken is not None and taken not in ancestors:
             raise Violation("an evacuation brings back rejected data", found)
-        if taken != newest:
+        if taken != newest and not self._has_rejected_data_disk(newest, move.instance_uuid):
             raise Violation("an evacuation passes over a snapshot", found)
+
+    def _has_rejected_data_disk(self, snapshot: Taken, instance_uuid: str) -> bool:
+        """After a restore of single disks, the root disk can descend from a snapshot and a data disk not."""
+        if not any(self.named_disks.values()):
+            return False
+        written = self._world.invariants.written
+        present = [file.history for file in written.files if file.folder == instance_uuid]
+        uuid = next(uuid for uuid, taken in self.snapshots.items() if taken == snapshot)
+        return not all(any(descends(history, copy.history) for history in present) for copy in written.snapshots[uuid])
 
     def _check_done(self, operation: Row) -> None:
         uuid = operation["instance_uuid"]
@@ -119,8 +135,7 @@ class Contents:
         if operation["kind"] == "evacuate":
             self._check_as_announced(operation, params)
         if operation["kind"] == "restore":
-            # The guest has stayed off, so nothing follows the entry of the installation.
-            is_right = history[:-1] == installed(history) == self.snapshots[self.asked_for[operation["uuid"]]].history
+            is_right = self._has_restored_disks(operation)
         elif method == "restore":
             is_right = installed(history) == self.snapshots[params["snapshot"]].history
         elif method == "create" and uuid in self.asked_for:
@@ -135,6 +150,19 @@ class Contents:
         if not is_right:
             found = f"after the {operation['kind']} of {operation['name']} ({method}) it has {history}"
             raise Violation("a disk lacks the announced content", found)
+
+    def _has_restored_disks(self, restore: Row) -> bool:
+        """The guest has stayed off, so nothing follows the entry of the installation."""
+        uuid = restore["instance_uuid"]
+        host = self._world.node_with(restore["node_id"]).host
+        named = self.named_disks.get(restore["uuid"])
+        for copy in self._world.invariants.written.snapshots[self.asked_for[restore["uuid"]]]:
+            if named and copy.disk not in named:
+                continue
+            history = host.file(uuid, host.guests[uuid].disk_named(copy.disk)).history
+            if not history[:-1] == installed(history) == copy.history:
+                return False
+        return True
 
     def _check_as_announced(self, operation: Row, params: dict[str, str]) -> None:
         """An evacuation does what its dry run said, unless a user has deleted that snapshot or the disk can be kept."""

@@ -166,6 +166,10 @@ class Node:
         measurer.measure = self._measure
         self._sampler = Resources(self._control, measurer, world.clock)
 
+    @property
+    def lacks_storage(self) -> bool:
+        return self.is_storage_offline or any(pool.is_offline for pool in self.host.pools.values())
+
     def start_worker(self) -> None:
         clock = self.world.clock
         self.host.thaw_guests()
@@ -178,6 +182,7 @@ class Node:
             owner=self.name,
             node=self.name,
             require_storage=self._require_storage,
+            require_pool=self.host.require_online,
             monotonic=clock,
             sleep=clock.sleep,
         )
@@ -253,6 +258,9 @@ class Node:
             sample.metrics[STORAGE_OFFLINE] = OFFLINE
         if bulk := self.host.pools.get(BULK):
             storage = bulk.storage and f"{bulk.storage}-{BULK}"
-            sample.metrics["storage_pools"] = {BULK: asdict(PoolSample(storage=storage, total_gb=8, foreign_gb=0))}
+            measured = PoolSample(storage=storage, total_gb=8, foreign_gb=0)
+            if bulk.is_offline:
+                measured = PoolSample(storage=storage, offline=OFFLINE)
+            sample.metrics["storage_pools"] = {BULK: asdict(measured)}
         sample.hardware = self.host.offer
         return sample

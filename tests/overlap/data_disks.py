@@ -17,7 +17,8 @@ GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_
 # The operations that may have given up the data of a disk. The row of an open one differs at each step.
 DESTROYERS = """SELECT uuid, COALESCE(finished_at, -?1) FROM operations WHERE instance_uuid = ?2 AND (
     (kind = 'remove_disk' AND params ->> '$.disk.name' = ?3 AND (step = 'change' OR state = 'done'))
-    OR (kind = 'restore' AND (step = 'replace' OR state = 'done'))
+    OR (kind = 'restore' AND (step = 'replace' OR state = 'done')
+        AND (params -> 'only_disks' IS NULL OR ?3 IN (SELECT value FROM json_each(params, '$.only_disks'))))
     OR (params ->> 'method' IN ('rebuild', 'restore') AND state = 'done' AND NOT EXISTS (
         SELECT 1 FROM json_each(params, '$.disks') WHERE value ->> 'name' = ?3 AND value ->> 'fate' = 'kept')))"""
 
@@ -26,10 +27,16 @@ class DataDisks:
     def __init__(self, world) -> None:
         self._world = world
         self._seen: dict[tuple[str, str], tuple[History, list[tuple]]] = {}  # with `DESTROYERS` then; by uuid and name
+        self._checked: tuple = ()  # most steps change neither the ledger, nor a file, nor a domain
 
     def check(self) -> None:
         if not self._world.has_data_disks:
             return
+        specs = [guest.spec for node in self._world.nodes.values() for guest in node.host.guests.values()]
+        state = (self._world.db.writes, self._world.invariants.written.files, specs)
+        if state == self._checked:
+            return
+        self._checked = state
         for instance in self._world.db.rows(GUESTS):
             listed = {
                 (disk["name"], disk.get("pool", DEFAULT_POOL)): disk["size_gb"]

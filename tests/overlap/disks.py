@@ -7,7 +7,7 @@ disk holds all the data of another exactly if it begins with that one's history.
 |--------------|------------------------------------------------------------------------------------|
 | `blank N`    | an empty disk is made; this begins a history                                       |
 | `partial N`  | a migration begins to fill a disk; this begins a history that is worth nothing     |
-| `write N`    | a guest starts to write                                                            |
+| `write N`    | a guest starts, or runs on after any other entry                                   |
 | `snapshot N` | the disk is copied for a snapshot, so that no two snapshots have the same content  |
 | `install N`  | a snapshot becomes a guest's disk, which from here on differs from all other disks |
 | `grown N`    | somebody grows the disk without fleet                                              |
@@ -46,7 +46,7 @@ def installed(history: History) -> History | None:
 
 def continues(history: History, earlier: History) -> bool:
     """Whether this is the same disk at a later time, and not one that was made from its snapshot."""
-    return descends(history, earlier) and installed(history) == installed(earlier)
+    return descends(history, earlier) and installed(history[len(earlier) :]) is None
 
 
 def was_grown_by_hand(history: History) -> bool:

@@ -9,11 +9,18 @@ from fleet.model import disks as listed
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.leftovers import PoolPage
+from fleet.storage_folder import StorageOffline
 from tests.overlap.disks import Disk
 
 
 class HostDisks(Hypervisor):
     """A base of `Host`. Here `disk` is an entry of a definition, and `file` what a pool has for it."""
+
+    def require_online(self, *pools: str) -> None:
+        """The worker checks the default pool."""
+        for pool in pools:
+            if pool != DEFAULT_POOL and self.pools[pool].is_offline:
+                raise StorageOffline(f"pool {pool} at /{pool} does not answer")
 
     def file(self, uuid, disk) -> Disk | None:
         return self.pools[disk.pool].files(uuid).get(disk.name)
@@ -29,7 +36,9 @@ class HostDisks(Hypervisor):
         self.put_file(uuid, disk, replace(self.file(uuid, disk), size_gb=size_gb))
 
     def disk_sizes(self):
-        sizes = {uuid: {ROOT: disk_gb} for uuid in self.guests if (disk_gb := self.disk_gb(uuid))}
+        offline = {name for name, pool in self.pools.items() if pool.is_offline}
+        readable = [uuid for uuid, guest in self.guests.items() if offline.isdisjoint(guest.spec.pools)]
+        sizes = {uuid: {ROOT: disk_gb} for uuid in readable if (disk_gb := self.disk_gb(uuid))}
         for uuid, sizes_gb in sizes.items():
             for disk in self.guests[uuid].spec.data_disks:
                 file = self.file(uuid, disk)
@@ -38,6 +47,7 @@ class HostDisks(Hypervisor):
 
     def add_disk(self, uuid, disk):
         guest = self._existing(uuid)
+        self.require_online(disk.pool, *guest.spec.pools)
         is_new = guest.disk_named(disk.name) is None
         if is_new and guest.is_saved:
             raise asleep()
@@ -52,6 +62,7 @@ class HostDisks(Hypervisor):
 
     def grow_disk(self, uuid, name, size_gb):
         guest = self._existing(uuid)
+        self.require_online(*guest.spec.pools)
         disk = guest.disk_named(name)
         if disk is None or self.file(uuid, disk) is None:
             raise refused("the guest's disk is missing")
@@ -82,6 +93,7 @@ class HostDisks(Hypervisor):
             raise disk_in_use(name, "it did not react")
 
     def delete_disk(self, uuid, disk):
+        self.require_online(disk.pool)
         if self._is_attached(uuid, disk.name):
             raise disk_in_use(disk.name, "it is still attached")
         if guest := self.guests.get(uuid):
@@ -104,9 +116,11 @@ class HostDisks(Hypervisor):
         return tuple(sorted(guest.detached))
 
     def set_aside(self, uuid, suffix, pool=DEFAULT_POOL):
+        self.require_online(pool)
         return self.pools[pool].set_aside(uuid, suffix)
 
     def set_aside_disks(self, uuid, disks, suffix):
+        self.require_online(*(disk.pool for disk in disks))
         if uuid not in self.guests:
             for disk in disks:
                 self.pools[disk.pool].set_aside_disk(uuid, disk.name, suffix)
@@ -114,6 +128,7 @@ class HostDisks(Hypervisor):
         return {disk.name: kept for disk in disks if self.file(kept, disk)}
 
     def put_back_disks(self, uuid, disks, suffix):
+        self.require_online(*(disk.pool for disk in disks))
         for disk in disks:
             if self.file(f"{uuid}.{suffix}", disk):
                 self._require_unlocked(uuid, disk.pool, disk.name)
@@ -146,6 +161,7 @@ class HostDisks(Hypervisor):
         return True
 
     def has_own_copy(self, uuid, pool=DEFAULT_POOL):
+        self.require_online(pool)
         return self.pools[pool].has_own_copy(uuid)
 
     def foreign_marks(self, uuid, pools):
@@ -160,6 +176,7 @@ class HostDisks(Hypervisor):
             folder.domain_marks.add(self.name)
 
     def stored_data_disks(self, uuid, pools):
+        self.require_online(*pools)
         files = [(pool, name) for pool in pools for name in self.pools[pool].files(uuid) if name != ROOT]
         return [listed.Disk(name=name, size_gb=0, pool=pool) for pool, name in files]
 

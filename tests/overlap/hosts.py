@@ -155,6 +155,7 @@ class Host(HostDisks):
     offer: HardwareOffer | None = None
     is_on: bool = True
     refuses_to_boot: bool = False
+    meets_live_locks: bool = False  # only a restored ledger may need QEMU's lock to keep a guest from running twice
     guests: dict[str, Guest] = field(default_factory=dict)
     transfers: dict[str, Transfer] = field(default_factory=dict)
 
@@ -184,6 +185,14 @@ class Host(HostDisks):
         for folder in self.folders.values():
             if folder.lock and folder.lock[0] == self.name:
                 folder.lock = None
+
+    def let_guests_write(self) -> None:
+        """A running guest soon has data on a new disk, and data that its latest snapshot lacks."""
+        for uuid, guest in self.guests.items():
+            for disk in guest.spec.disks if guest.state is DomainState.RUNNING else ():
+                file = self.file(uuid, disk)
+                if file and disk.name not in guest.detached and not file.history[-1].startswith("write "):
+                    self.put_file(uuid, disk, file.after(self._entry("write")))
 
     def halt(self, uuid: str, cause: StopCause) -> None:
         guest = self.guests.get(uuid)
@@ -291,6 +300,7 @@ class Host(HostDisks):
                 self.grow_disk(spec.uuid, disk.name, disk.size_gb)
 
     def _create_new(self, spec):
+        self.require_online(*spec.pools)
         hardware.require_present(self.offer, spec.hardware)
         for disk in spec.disks_with_data:
             if disk.name not in spec.unconfirmed_disks and self.file(spec.uuid, disk) is None:
@@ -316,6 +326,7 @@ class Host(HostDisks):
             self.start(spec.uuid)
 
     def copy_disk(self, source, spec, progress, cancelled):
+        self.require_online(*spec.pools)
         if source in self.guests and min(self.guests[source].spec.disk_gb, self.disk_gb(source)) > spec.disk_gb:
             raise refused("the source's disk is larger than the fork has reserved")
         self._mark_creating(spec)
@@ -334,7 +345,7 @@ class Host(HostDisks):
         self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
     def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
-        self._existing(uuid)
+        self.require_online(*(disk.pool for disk in self._existing(uuid).spec.disks if disk.name in names))
         self._require_lock(uuid)
         self.copies.add(uuid)
         copies = {}
@@ -366,6 +377,7 @@ class Host(HostDisks):
         if not replaces and uuid in self.guests:
             return
         disks = [disk for disk in spec.disks if disk.name in source.disks]
+        self.require_online(*(disk.pool for disk in disks))
         files = {}
         for disk in disks:
             draft = self.scratch / f"{next(self.numbers)}.qcow2"
@@ -409,6 +421,7 @@ class Host(HostDisks):
             return
         if uuid in self.transfers or not guest.is_defined:
             raise refused("the domain is being migrated")
+        self.require_online(*guest.spec.pools)
         if not guest.adopted and not all(self.file(uuid, disk) for disk in guest.spec.disks):
             raise refused("the guest's disk is missing")
         self._require_lock(uuid)
@@ -504,6 +517,8 @@ class Host(HostDisks):
             self.guests[uuid].spec = replace(self.guests[uuid].spec, **asdict(record))
 
     def delete(self, uuid, *, keep_disks=False, pools=(DEFAULT_POOL,)):
+        if not keep_disks:
+            self.require_online(*pools)
         self.halt(uuid, StopCause.FORCED)
         self.guests.pop(uuid, None)
         self.discard_copy(uuid)
@@ -516,6 +531,7 @@ class Host(HostDisks):
     def receive(self, spec, progress=None, *, shared_pools=frozenset()):
         if spec.uuid in self.guests:
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
+        self.require_online(*spec.pools)
         for pool in spec.pools:
             names = [disk.name for disk in spec.disks if disk.pool == pool and disk.name not in spec.unconfirmed_disks]
             self.pools[pool].mark_receiving(spec.uuid, names, shared=pool in shared_pools)
@@ -554,6 +570,7 @@ class Host(HostDisks):
         original = self._existing(spec.uuid)
         arriving = hardware_rules.hardware_on_arrival(original.describe(), spec, is_saved=original.is_saved)
         hardware.require_present(destination.offer, arriving)
+        self.require_online(*original.spec.pools)
         for pool in original.spec.pools:
             self.pools[pool].mark_sending(spec.uuid, destination.name, shared=pool in spec.shared_pools)
         if original.detached:
@@ -599,6 +616,9 @@ class Host(HostDisks):
         return self.guests[uuid]
 
     def _lock_conflict(self, uuid: str) -> HypervisorError | None:
+        sharing = [host for host in self.peers.values() if host is not self and host.folders is self.folders]
+        if self.meets_live_locks and any(uuid in host.guests and host.guests[uuid].is_active for host in sharing):
+            return HypervisorError(Fault.DISK_LOCKED, LOCKED, by_request=True)
         lock = self.folders.get(uuid, Folder()).lock
         if lock is None or self.clock() >= lock[1]:
             return None

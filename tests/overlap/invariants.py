@@ -13,6 +13,7 @@ from tests.overlap.ledger import Row
 from tests.overlap.neighbours import Arrivals
 from tests.overlap.sizes import Sizes
 from tests.overlap.violation import Violation
+from tests.overlap.written_data import WrittenData
 
 MISSING = ("missing",)  # no disk has this history
 REBUILDS = """SELECT instance_uuid, COUNT(*) FROM operations
@@ -41,6 +42,7 @@ class Invariants:
         self.sizes = Sizes(world)
         self.data_disks = DataDisks(world)
         self.contents = Contents(world)
+        self.written = WrittenData(world)
         self._snapshots: dict[str, Row] = {}
         self._may_exceed = False  # in the current step
         self._unguarded: set[str] = set()
@@ -59,6 +61,8 @@ class Invariants:
 
     def follow_restore(self, host: Host, uuid: str, disk: History) -> None:
         """A host replaces a guest's disk. Only an open restore may give the old one up."""
+        if self._world.was_restored:
+            return
         restores = self._world.db.rows(RESTORING, uuid, host.name)
         if not restores:
             raise Violation("a disk was replaced without a restore", f"that of {self._names[uuid]}")
@@ -67,6 +71,26 @@ class Invariants:
             self.needed[uuid] = disk
 
     def check(self) -> None:
+        self.written.check()
+        self._world.losses.follow_operations()
+        if self._world.was_restored:
+            self._check_restored_ledger()
+        else:
+            self._check_against_ledger()
+
+    def _check_restored_ledger(self) -> None:
+        """It is behind the hosts, so it need only agree with itself."""
+        db = self._world.db
+        if not db.has_changed:
+            return
+        db.has_changed = False
+        if differences := verify(db).differences:
+            raise Violation("the ledger does not verify", str(differences))
+        for snapshot in db.rows("SELECT * FROM disk_snapshots WHERE state = 'ready'"):
+            if snapshot["uuid"] not in self.contents.snapshots:
+                self.contents.name_snapshot(snapshot)
+
+    def _check_against_ledger(self) -> None:
         self.contents.check()  # first, while `needed` still has the disks from before this step
         if self._world.db.has_changed:
             self._world.db.has_changed = False

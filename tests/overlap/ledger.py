@@ -77,27 +77,74 @@ class DirectConnection:
             raise DBAPIError.instance(statement, None, error, sqlite3.Error) from error
 
 
+Dump = dict[str, list[tuple]]  # the rows, by table
+
+
+class Sqlite(sqlite3.Connection):
+    """Compiling the ledger's statements takes longer than a short run, so the next world reuses the connection."""
+
+    def __init__(self) -> None:
+        super().__init__(":memory:", isolation_level=None, check_same_thread=False, cached_statements=2000)
+        self.user: MemoryDatabase | None = None
+        self.deserialize(_empty_ledger())
+        self.row_factory = Row
+        self.create_function("strftime", 2, self._strftime)
+        self.create_function("note_change", 0, self._note_change)
+        # The counters of AUTOINCREMENT come last, because inserts raise them.
+        tables = self.execute("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name = 'sqlite_sequence'")
+        self._columns = {
+            table: [f"`{column['name']}`" for column in self.execute(f"PRAGMA table_info({table})")]
+            for (table,) in tables.fetchall()
+        }
+        self.empty = self.dump()
+
+    def dump(self) -> Dump:
+        return {
+            table: list(map(tuple, self.execute(f"SELECT {', '.join(columns)} FROM {table}")))
+            for table, columns in self._columns.items()
+        }
+
+    def load(self, dump: Dump) -> None:
+        for table, columns in self._columns.items():
+            self.execute(f"DELETE FROM {table}")
+            self.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(columns))})", dump[table])
+
+    def _strftime(self, form: str, now: str) -> str:
+        return self.user.clock.strftime(form, now)
+
+    def _note_change(self) -> None:
+        self.user.has_changed = True
+
+
+_idle: list[Sqlite] = []
+
+
 class MemoryDatabase(Database):
     """All reads and writes share one connection, because only one thread runs at a time."""
 
     def __init__(self, clock: Clock) -> None:
         self.has_changed = True
-        self._clock = clock
-        self._sqlite = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False, cached_statements=999)
-        self._sqlite.deserialize(_empty_ledger())
-        self._sqlite.row_factory = Row
-        self._sqlite.create_function("strftime", 2, clock.strftime)
-        self._sqlite.create_function("note_change", 0, self._note_change)
-        self._connection = DirectConnection(self._sqlite)
+        self.clock = clock
+        self.sqlite = _idle.pop() if _idle else Sqlite()
+        self.sqlite.user = self
+        self.sqlite.load(self.sqlite.empty)
+        self._answers: dict[tuple, list[sqlite3.Row]] = {}  # of `rows`; most steps write nothing
+        self._answers_as_of = 0
+        self._connection = DirectConnection(self.sqlite)
         super().__init__("sqlite://", sleep=clock.sleep, monotonic=clock)
 
     def rows(self, statement: str, *values: object) -> list[sqlite3.Row]:
         """Read for the simulation itself, which is many times quicker than the ledger's views."""
-        return self._sqlite.execute(statement, values).fetchall()
+        if self._answers_as_of != self.writes:
+            self._answers_as_of = self.writes
+            self._answers.clear()
+        if (statement, values) not in self._answers:
+            self._answers[statement, values] = self.sqlite.execute(statement, values).fetchall()
+        return list(self._answers[statement, values])
 
     @property
     def writes(self) -> int:
-        return self._sqlite.total_changes
+        return self.sqlite.total_changes
 
     def contents(self) -> list[tuple]:
         tables = [table for table in metadata.tables if table != "snapshot_hosts"]  # it names a temporary folder
@@ -108,24 +155,21 @@ class MemoryDatabase(Database):
         yield self._connection
 
     def close(self, *, inherited: bool = False) -> None:
-        self._sqlite.close()
+        _idle.append(self.sqlite)
 
     def _engine(self, pool_size: int, *, autocommit: bool) -> None:
         return None
 
     def _attempt(self, work, callbacks):
-        self._clock.now_ms += 1  # each transaction has its own time, as on MariaDB
-        self._sqlite.execute("BEGIN")
+        self.clock.now_ms += 1  # each transaction has its own time, as on MariaDB
+        self.sqlite.execute("BEGIN")
         try:
             result = work(self._connection)
         except BaseException:
-            self._sqlite.rollback()
+            self.sqlite.rollback()
             raise
-        self._sqlite.commit()
+        self.sqlite.commit()
         return result
-
-    def _note_change(self) -> None:
-        self.has_changed = True
 
 
 @cache

@@ -31,6 +31,7 @@ class Pool:
     host: str
     storage: str  # empty: it is local
     folders: dict[str, Folder]  # by uuid; hosts on shared storage have the same dictionary
+    is_offline: bool = False  # for this host
 
     def files(self, uuid: str) -> dict[str, Disk]:
         return self.folders[uuid].files if uuid in self.folders else {}

@@ -17,6 +17,7 @@ from fleet.model.errors import FleetError
 from tests.overlap.settling import settle_and_check
 from tests.overlap.steps import STEPS, Impossible
 from tests.overlap.swarm import random_lines
+from tests.overlap.themes import GENERAL, Theme
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
@@ -32,10 +33,8 @@ class Run:
         return "\n    ".join([f"{self.violation}\nafter these steps and the settling:", *self.lines])
 
 
-def explore(seed: int, *, with_hardware: bool = False, with_disks: bool = False) -> Run:
-    return _run(
-        lambda world: random_lines(world, random.Random(seed), with_hardware=with_hardware, with_disks=with_disks)
-    )
+def explore(seed: int, theme: Theme = GENERAL) -> Run:
+    return _run(lambda world: random_lines(world, random.Random(seed), theme))
 
 
 def replay(lines: Iterable[str]) -> Run:
@@ -56,6 +55,8 @@ def take(world: World, line: str) -> str:
     try:
         return STEPS[name].run(world, *words) or line
     finally:
+        for node in world.nodes.values():
+            node.host.let_guests_write()
         world.end_step()
 
 

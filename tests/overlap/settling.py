@@ -11,19 +11,22 @@ from fleet.model.domain import DomainState
 from fleet.model.errors import FleetError
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
+from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
 from fleet.placement.storage.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import has_own_disk, record_of
-from tests.overlap import choices, steps
+from tests.overlap import choices, leftovers, steps
 from tests.overlap.hosts import LOCKED
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
 # Between the rounds. The long ones outlast every back-off and deadline.
 PAUSES_SECONDS = (3, 20, 3, 70, 3, 3, 70, 310, 3, 700, 3, 3, 8000, 3, 70, 3, 30_000, 3, 70, 310, 3, 3, 3)
+WAY_OUT_PAUSES_SECONDS = (0, 6, 20, 6, 70, 6, 70, 6, 6)  # past leases and back-offs, but not the deadlines
+NO_WAY_OUT = "a forced stop or a cancel waits for an offline storage"
 COUNTERS = {
     "scheduler_node_capacity": ("used_", "pending_", "sleepy_"),
     "node_resources": ("used",),
@@ -36,15 +39,29 @@ COUNTERS = {
 def settle_and_check(world: World) -> dict[str, str]:
     """Return how each instance had settled before it was deleted, such as `running on n1`."""
     for name, node in world.nodes.items():
-        steps.regain_storage(world, name)
         if node.is_registered and not node.host.is_on:
             steps.power_on(world, name)
         elif node.is_registered and not node.worker:
             steps.start_worker(world, name)
+    _check_ways_out(world)
+    for name, node in world.nodes.items():
+        steps.regain_storage(world, name)
         if node.is_registered:
             node.sample()
     settle(world)
+    if world.was_restored and choices.registered_nodes(world):
+        steps.rebuild_ledger(world)
+        settle(world)
     settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
+    if world.was_restored:  # the other checks need the history that the ledger has lost
+        _delete_everything(world)
+    else:
+        _check_and_delete(world, settled)
+    leftovers.check_all_are_listed(world)
+    return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
+
+
+def _check_and_delete(world: World, settled) -> None:
     for instance in settled:
         _check_instance(world, instance)
     world.invariants.sizes.check_events()
@@ -56,7 +73,24 @@ def settle_and_check(world: World) -> dict[str, str]:
     _delete_everything(world)
     world.invariants.data_disks.check_nothing_is_left()
     _check_domains(world)
-    return {instance.name: f"{instance.shown_state} on {instance.node}" for instance in settled}
+
+
+def _check_ways_out(world: World) -> None:
+    """A forced stop and a cancelled operation end while the storages are still offline."""
+    if not choices.nodes_without_storage(world):
+        return
+    for seconds in WAY_OUT_PAUSES_SECONDS:
+        waiting = [
+            f"{row['name']} ({row['error']})"
+            for row in world.operations("pending", "running")
+            if row["cancel_requested_at"] or (row["kind"], row["step"]) == ("stop", FORCED)
+        ]
+        if not waiting:
+            return
+        steps.wait(world, seconds)
+        steps.reconcile(world, "stranded")
+        _finish_jobs(world)
+    raise Violation(NO_WAY_OUT, ", ".join(waiting))
 
 
 def settle(world: World) -> None:
@@ -220,7 +254,7 @@ def _check_domains(world: World) -> None:
                 raise Violation("a domain has no instance", f"{guest.spec.name} on {node.name} is {guest.state}")
 
 
-def _delete_everything(world: World) -> None:
+def _request_deletes(world: World) -> None:
     for row in world.instances():
         try:
             if instances.get(world.db, row["uuid"]).protected:
@@ -230,8 +264,23 @@ def _delete_everything(world: World) -> None:
             raise Violation("an instance cannot be deleted", f"{row['name']}: {error.detail}") from error
         world.end_step()
     settle(world)
+
+
+def _delete_everything(world: World) -> None:
+    """A delete may be refused once, if it corrects a restored ledger or the operator must remove a stray domain."""
+    _request_deletes(world)
+    may_repeat = world.was_restored
     for row in world.instances():
-        raise Violation("an instance cannot be deleted", f"{row['name']} stays {row['state']}")
+        for name in choices.registered_nodes(world):
+            with suppress(FleetError):
+                steps.delete_domain(world, name, row["name"])
+                may_repeat = True
+                settle(world)
+    if may_repeat:
+        _request_deletes(world)
+    for row in world.instances():
+        errors = [failed["error"] for failed in world.operations("failed") if failed["instance_uuid"] == row["uuid"]]
+        raise Violation("an instance cannot be deleted", f"{row['name']} stays {row['state']} {errors[-2:]}")
     for table, prefixes in COUNTERS.items():
         for row in world.db.rows(f"SELECT * FROM {table}"):
             left = {column: value for column, value in dict(row).items() if column.startswith(prefixes) and value}

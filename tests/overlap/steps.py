@@ -7,6 +7,7 @@ that makes no sense, as after shrinking, raises `Impossible` or a `FleetError` a
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from unittest.mock import patch
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.ledger.claims import claim_views
@@ -23,6 +24,7 @@ from fleet.services.access import claims
 from fleet.services.access.authentication import Caller
 from fleet.services.backtest.comparison import compare
 from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots import rebuild as snapshot_rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
 from fleet.services.inventory import nodes
 from fleet.services.operations import snapshot_schedule
@@ -41,6 +43,7 @@ from fleet.services.operations.snapshot import take_snapshot
 from fleet.services.operations.update import update_instance
 from fleet.services.recovery import domain_audit, fencing, lost_node, removed_node
 from fleet.services.recovery.adopt import adopt as adopt_domain
+from fleet.services.recovery.restore import discard_open_work
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.survival_proof import UNPROTECTED
 from fleet.services.tasks import drain as drain_task
@@ -48,7 +51,7 @@ from fleet.services.tasks import evacuate as evacuate_task
 from fleet.services.tasks import loss_report, runner
 from fleet.services.tasks import rebalance as rebalance_task
 from fleet.services.tasks import steps as task_steps
-from tests.overlap import choices, hardware, neighbours
+from tests.overlap import choices, hardware, leftovers, neighbours
 from tests.overlap.choices import Choices, one_of
 from tests.overlap.daemons import CALL_TROUBLES, CHANGING, HYPERVISOR_TROUBLES, ROUNDS, Node
 from tests.overlap.fencer import fencing_turn
@@ -60,6 +63,7 @@ from tests.overlap.world import RENAMED, World
 
 ADMIN = Caller(namespace="system", key="admin")
 SILENT_SECONDS = 121  # after this time without a sample, a node may be evacuated
+RESTORE_SECONDS = 30  # the leases in a backup have expired when the daemons start
 LICENSED_TENANT = TENANTS[1]  # its creates and resizes ask for a licence with each vCPU
 LICENCES = 100  # of each node; so many that the vCPUs decide where an instance fits
 
@@ -94,7 +98,9 @@ def require(condition: object) -> None:
 
 def _instance(world: World, name: str):
     require(name in world.uuids)
-    return instances.get(world.db, world.uuids[name])
+    instance = instances.get(world.db, world.uuids[name])
+    require(instance)  # a restored ledger may lack it
+    return instance
 
 
 def _node(world: World, name: str) -> Node:
@@ -177,7 +183,8 @@ def create_surviving(world, name, cpus):
 @step(1.5, choices.instances)
 def delete(world, name):
     instance = _instance(world, name)
-    delete_instance(world.ctx, instance.uuid, instance.namespace)
+    accepted = delete_instance(world.ctx, instance.uuid, instance.namespace)
+    world.losses.delete(instance, accepted.operation_id)
 
 
 @step(4, choices.guests, one_of("start", "start", "stop", "stop", "force-stop", "reboot", "force-reboot"))
@@ -201,6 +208,10 @@ def update(world, name, change):
         "unprotect": {"protected": False},
     }
     _placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(**bodies[change])))
+    if change == "protect":
+        world.losses.protected.add(instance.uuid)
+    elif change == "unprotect":
+        world.losses.protected.discard(instance.uuid)
 
 
 @step(4, choices.resizes)
@@ -217,6 +228,7 @@ def fork(world, source, name, force=""):
     instance = _instance(world, source)
     created = fork_instance(world.ctx, instance.uuid, fork_request(instance, name), force=bool(force))
     world.uuids[name] = _placed(created).uuid
+    world.losses.copy(instance.uuid, created.uuid, created.operation_id)
     if force:
         world.invariants.excuse(created.uuid)
 
@@ -233,7 +245,8 @@ def snapshot(world, name, how=""):
     if how == "stopped":
         power(world, name, "stop")
     if how != "scheduled":
-        take_snapshot(world.ctx, instance.uuid, instance.namespace, None)
+        requested = take_snapshot(world.ctx, instance.uuid, instance.namespace, None)
+        world.losses.copy(instance.uuid, requested.uuid, requested.operation_id)
         return
     schedule = InstanceUpdate(snapshot_every_seconds=60, snapshot_keep=1)
     _placed(update_instance(world.ctx, instance.uuid, instance.namespace, schedule))
@@ -251,11 +264,18 @@ def _snapshot(world: World, name: str):
 
 
 @step(8, choices.restores, is_optional=False)
-def restore(world, name, source):
+def restore(world, name, source, *disks):
     instance = _instance(world, name)
     found = _snapshot(world, source)
-    accepted = _placed(restore_instance(world.ctx, instance.uuid, instance.namespace, found.name))
+    accepted = _placed(restore_instance(world.ctx, instance.uuid, instance.namespace, found.name, disks=disks or None))
     world.invariants.contents.asked_for[accepted.operation_id] = found.uuid
+    world.invariants.contents.named_disks[accepted.operation_id] = disks
+    world.losses.restore(instance, accepted.operation_id, found, disks)
+
+
+@step(0, choices.restores, one_of("root", "data", "data", "logs", "root data"))
+def restore_disks(world, name, source, *disks):
+    restore(world, name, source, *disks)
 
 
 @step(2, choices.new_names, choices.snapshots, is_optional=False)
@@ -272,6 +292,19 @@ def delete_snapshot(world, source):
     found = _snapshot(world, source)
     catalogue.delete(world.ctx, found, by=ADMIN.by)
     world.invariants.deleted_snapshots.add(found.uuid)
+    world.losses.give_up(world.invariants.written.snapshots[found.uuid])
+
+
+@step(0, one_of("0", "0", "unlimited"))
+def limit_snapshots(world, size_gb):
+    """With a limit of 0, each open snapshot fails."""
+    cluster_config.store(world.db, "SNAPSHOT_GB_MAX", size_gb)
+    world.ctx.configuration.forget()
+
+
+@step(0, choices.copying_jobs)
+def fail_copy(world, name, job):
+    disturb(world, name, job, "refusal")
 
 
 @step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
@@ -289,7 +322,7 @@ def damage(world, source, how):
         path.unlink()
 
 
-# Hardware. Only the runs with the subject `swarm.HARDWARE` draw these steps.
+# Hardware. Only a theme (`themes.py`) draws a step with the weight 0.
 
 
 @step(0, choices.new_names, one_of(*hardware.REQUESTS, "dedicated"), one_of("", "", "sleepy"))
@@ -323,7 +356,7 @@ def equip(world, name, layout="smt"):
         world.ctx.snapshots.refresh()
 
 
-# Data disks. Only the runs with the subject `swarm.DATA_DISKS` draw these steps.
+# Data disks.
 
 
 @step(0)
@@ -363,7 +396,22 @@ def leave_out(world, name, disk):
 
 @step(0, choices.data_disks)
 def remove_disk(world, name, disk):
-    change_disk(world.ctx, _instance(world, name).uuid, None, RemoveDisk(disk))
+    instance = _instance(world, name)
+    accepted = change_disk(world.ctx, instance.uuid, None, RemoveDisk(disk))
+    world.losses.remove_disk(instance, accepted.operation_id, disk)
+
+
+@step(0, choices.removed_disks, one_of(DEFAULT_POOL, BULK))
+def reuse_name(world, name, disk, pool_name):
+    add_disk(world, name, disk, pool_name)
+
+
+@step(0, choices.nodes_with_worker)
+def lose_pool(world, name):
+    """The pool `bulk` is offline on this node until `regain_storage`."""
+    pools = _node(world, name).host.pools
+    require(BULK in pools)
+    pools[BULK].is_offline = True
 
 
 @step(0, choices.guests)
@@ -414,12 +462,16 @@ def claim(world, tenant, lifetime):
 
 @step(2, choices.operations_to_cancel)
 def cancel(world, name):
-    cancel_operation(world.ctx, _operation(world, name, "pending", "running"), by=ADMIN.by)
+    operation = _operation(world, name, "pending", "running")
+    cancel_operation(world.ctx, operation, by=ADMIN.by)
+    world.losses.cancel(operation.uuid)
 
 
 @step(4, choices.failed_operations, is_optional=False)
 def retry(world, name):
-    retry_operation(world.ctx, _operation(world, name, "failed"), by=ADMIN.by)
+    operation = retry_operation(world.ctx, _operation(world, name, "failed"), by=ADMIN.by)
+    if operation.kind is OperationKind.DELETE:
+        world.losses.delete(instances.get(world.db, operation.instance_uuid), operation.uuid)
 
 
 @step(0.5, choices.registered_nodes)
@@ -456,7 +508,9 @@ def _evacuate(world: World, name: str, **options) -> None:
     world.wait(max(0, node.sampled_at + SILENT_SECONDS - world.clock()))
     planned = evacuate_task.preview(world.ctx, name, **options)
     task = evacuate_task.start(world.ctx, planned, ADMIN)
-    world.invariants.contents.follow_dry_run(replace(planned, id=task.id), options.get("snapshots", {}))
+    world.losses.evacuate(planned)
+    if not world.was_restored:
+        world.invariants.contents.follow_dry_run(replace(planned, id=task.id), options.get("snapshots", {}))
 
 
 @step(0.7, choices.guests)
@@ -505,6 +559,7 @@ def remove_lost(world, name):
     node = _node(world, name)
     require(not node.host.is_on)
     lost_node.give_up(world.ctx, name, ADMIN)
+    world.losses.remove_lost(name)
     node.is_registered = False
     node.was_removed = True
 
@@ -533,6 +588,62 @@ def adopt(world, name, domain):
     node.host.guests[spec.uuid] = guest
     world.invariants.excuse(spec.uuid)
     world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0]).uuid
+
+
+@step(0, one_of("0", "1", "2"))
+def purge(world, position):
+    """The operator purges an entry of the list of leftovers, even one that is shown as in use."""
+    found = leftovers.listed(world)
+    require(found)
+    leftovers.purge(world, found[int(position) % len(found)])
+
+
+# Backups of the ledger.
+
+
+@step(0, choices.before_backup)
+def back_up(world):
+    world.backup = world.db.sqlite.dump()
+
+
+@step(0, choices.ways_to_restore)
+def restore_ledger(world, by_hand=""):
+    """The daemons restart on the backup. `by-hand`: the operator forgets to end the work that is open in it."""
+    require(world.backup and len(world.backup["nodes"]) == len(world.nodes))
+    for node in world.nodes.values():
+        node.kill_worker()
+    world.db.sqlite.load(world.backup)
+    world.backup = None
+    world.was_restored = True
+    if not by_hand:
+        discard_open_work(world.db, ADMIN.by)
+    world.clock.sleep(RESTORE_SECONDS)
+    world.start_control_plane()
+    for row in world.db.rows("SELECT name, state FROM nodes"):
+        node = world.nodes[row["name"]]
+        node.is_registered = row["state"] != "deleted"
+        node.host.meets_live_locks = True
+        if node.host.is_on:
+            node.start_worker()
+            node.sample()
+
+
+@step(0, choices.after_restore)
+def rebuild_ledger(world):
+    list(snapshot_rebuild.rebuild(world.db, DiskSnapshotStore(world.ctx.settings), ADMIN.by, dry_run=False))
+    list(domain_audit.rebuild(world.ctx, _audit(world), ADMIN.by, dry_run=False))
+
+
+def delete_domain(world, name, instance_name):
+    """`fleet ctl audit-domains --delete`. Only the settling does this."""
+    whole = _audit(world)
+    found = whole.one(world.uuids[instance_name], name, has_domain=True)
+    domain_audit.delete_domain(world.ctx, whole, found, ADMIN.by)
+
+
+def _audit(world: World) -> domain_audit.Audit:
+    with patch.object(domain_audit, "PARALLEL_NODES", 1):  # the ledger has one connection
+        return domain_audit.audit(world.ctx)
 
 
 # The reconciler.
@@ -705,7 +816,10 @@ def lose_storage(world, name):
 
 @step(3, choices.nodes_without_storage, is_optional=False)
 def regain_storage(world, name):
-    _node(world, name).is_storage_offline = False
+    node = _node(world, name)
+    node.is_storage_offline = False
+    for pool in node.host.pools.values():
+        pool.is_offline = False
 
 
 @step(6, choices.nodes_to_switch_off, one_of("", "", "", "200"))

@@ -11,6 +11,7 @@ from itertools import islice
 
 from tests.overlap.choices import jobs
 from tests.overlap.steps import STEPS
+from tests.overlap.themes import Theme
 from tests.overlap.world import World
 
 LINES_MAX = 90
@@ -34,25 +35,8 @@ SUBJECTS = (
     {"power_off": 2, "remove_lost": 6, "register": 3, "power_on": 3, "create": 8, "delete": 0.5},  # what a node holds
 )
 SUBJECT_SHARES = (0.3, 0.15, 0.15, 0.1)
-# A subject with seeds of its own, on hosts that have cores, pages and devices.
-HARDWARE = {"power": 2, "stop": 2, "resize": 0.5, "migrate": 1.5, "power_off": 0.5, "cancel": 1, "disturb": 1}
-HARDWARE_WEIGHTS = {"create_with": 5, "refit": 12, "equip": 1.5}
-# Likewise, on hosts that have a further pool.
-DATA_DISKS = {"power": 1, "migrate": 1, "snapshot": 1, "fork": 1, "power_off": 0.5, "cancel": 1, "disturb": 1}
-DISK_WEIGHTS = {
-    "create_with_disks": 2,
-    "add_disk": 5,
-    "resize_disk": 3,
-    "remove_disk": 5,
-    "leave_out": 0.5,
-    "hold_disks": 1,
-    "release_disks": 2,
-}
 EMPHASES = (0.5, 1, 2)  # each run multiplies the weight of each step by one of these
 TASTES = (1, 1, 6)  # and the weight of each word, such as `force` or `disk_gb`, by one of these
-# The chance that the workers do all that is due before the next step. Slow ones let requests pile up, and prompt ones
-# let a run get far.
-PROMPTNESS = (0, 0, 0, 0.3, 0.7)
 CPUS = ((2, 4), (2, 2, 3), (2, 4, 4), (3, 4, 4), (2, 6, 6))  # of each node
 STORAGES = (
     ("", "", ""),
@@ -64,24 +48,14 @@ STORAGES = (
 )
 
 
-def random_lines(
-    world: World, chance: random.Random, *, with_hardware: bool = False, with_disks: bool = False
-) -> Iterator[str]:
+def random_lines(world: World, chance: random.Random, theme: Theme) -> Iterator[str]:
     """Yield each step after the previous one was taken, so that it suits the world as it is then."""
     world.instances_max = chance.choice(INSTANCES_PER_RUN)
     (subject,) = chance.choices([*SUBJECTS, {}], [*SUBJECT_SHARES, 1 - sum(SUBJECT_SHARES)])
-    own_weights = {}
-    create = "create"
-    if with_hardware:
+    subject = theme.subject or subject
+    if theme.has_hardware:
         world.instances_max += 2
-        subject = HARDWARE
-        own_weights = HARDWARE_WEIGHTS
-        create = "create_with"
-    elif with_disks:
-        subject = DATA_DISKS
-        own_weights = DISK_WEIGHTS
-        create = "create_with_disks"
-    pool_storages = iter(chance.choice(STORAGES) if with_disks else ())
+    pool_storages = iter(chance.choice(STORAGES) if theme.has_pools else ())
     tastes: dict[tuple[str, str], int] = defaultdict(partial(chance.choice, TASTES))
 
     def line(name: str) -> str:
@@ -98,15 +72,15 @@ def random_lines(
     # The first instances land on the smallest node, so that they can outgrow it.
     for name, cpus, storage in zip(("n1", "n2", "n3"), chance.choice(CPUS), chance.choice(STORAGES), strict=False):
         yield f"node {name} {cpus} {storage}".strip()
-        if with_hardware:
+        if theme.has_hardware:
             yield f"equip {name} {chance.choice(('smt', 'smt', 'smt', 'no-smt'))}"
-        if with_disks:
+        if theme.has_pools:
             yield f"pool {name} {next(pool_storages)}".strip()
         if name == "n1" or chance.random() < 0.3:
-            yield from filter(None, [line(create)])
+            yield from filter(None, [line(theme.create)])
             yield from (f"run {job}" for job in jobs(world))
-    promptness = chance.choice(PROMPTNESS)
-    step_weights = _weights(chance, subject) | own_weights
+    promptness = chance.choice(theme.promptness)
+    step_weights = _weights(chance, subject) | theme.weights
     names = chance.choices(list(step_weights), list(step_weights.values()), k=DRAWS_MAX)
     for drawn in islice(filter(None, map(line, names)), LINES_MAX):
         yield drawn

@@ -58,6 +58,7 @@ def guest(world):
     return world.nodes["n1"].host.guests[world.uuids["a"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("how", ["cancel a.{}", "power a force-stop", "kill_worker n1; wait 700; start_worker n1"])
 @pytest.mark.parametrize(("kind", "call"), PAUSES)
 def test_interrupted_change_is_undone_or_completed(world, kind, call, how):
@@ -69,6 +70,7 @@ def test_interrupted_change_is_undone_or_completed(world, kind, call, how):
     assert (ended(world, kind)[0]["state"] == "done") == (call not in UNDOABLE)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("kind", "call"), PAUSES)
 def test_delete_leaves_no_disk(world, kind, call):
     create(world)
@@ -78,6 +80,7 @@ def test_delete_leaves_no_disk(world, kind, call):
     assert settle_and_check(world) == {}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("kind", "call"), PAUSES)
 def test_fork_and_drain_wait_for_the_change(world, kind, call):
     create(world)
@@ -89,6 +92,7 @@ def test_fork_and_drain_wait_for_the_change(world, kind, call):
     assert final_disks(world, "b") == CHANGES[kind][1]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("storage", ["", "nfs"])
 @pytest.mark.parametrize(("kind", "call"), PAUSES)
 def test_disks_match_the_list_after_a_fence(world, kind, call, storage):
@@ -110,6 +114,7 @@ def test_unconfirmed_disk_is_not_copied_before_its_repair(world):
     do(world, "run n1 watcher; run n1 a.repair_disks; migrate a n2")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", CHANGES)
 @pytest.mark.parametrize("state", ["stopped", "sleeping", "paused"])
 def test_change_of_a_guest_that_does_not_run(world, kind, state):

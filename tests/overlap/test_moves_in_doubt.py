@@ -31,6 +31,7 @@ def both_fenced(phase: int, storage: str = "") -> str:
     """
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("storage", ["", "nfs"])
 @pytest.mark.parametrize(("phase", "home"), [(COPYING, "n1"), (SWITCHED, "n2"), (LEFT, "n2")])
 def test_the_newest_disk_outlasts_a_rebuild_that_does_not_finish(phase, home, storage):

@@ -1,4 +1,4 @@
-"""Random overlaps break no invariant. `FLEET_TEST_SEED` names the first seed, to repeat a failure or to try others."""
+"""Random overlaps break no invariant. `FLEET_TEST_SEED` names the only seed, or the first of a soak."""
 
 import itertools
 import os
@@ -7,26 +7,41 @@ import time
 import pytest
 
 from tests.overlap.runs import explore, shrink
-from tests.support.sizes import sized
+from tests.overlap.steps import STEPS
+from tests.overlap.themes import theme_of
+from tests.support.sizes import SOAK, sized
 
-FIRST_SEED = int(os.environ.get("FLEET_TEST_SEED", "0"))
-RUNS_MAX = sized(100, soak=None)
-SECONDS_MAX = sized(45, soak=20 * 60)
-SUBJECT_EVERY = 5  # one in so many seeds has hardware, and another has data disks
+# Together they draw each kind of step. After a change of the steps, the summary names the kinds that they miss.
+SEEDS = (14, 27, 47, 63, 93, 135, 143, 158, 168, 179, 266, 275, 281, 300)
+FIRST_SEED = os.environ.get("FLEET_TEST_SEED")
+SOAK_SECONDS = 20 * 60
 SHRINKING_SECONDS = 400
 
 
+def seeds():
+    if not SOAK:
+        return [int(FIRST_SEED)] if FIRST_SEED else SEEDS
+    deadline = time.monotonic() + SOAK_SECONDS
+    return itertools.takewhile(lambda _seed: time.monotonic() < deadline, itertools.count(int(FIRST_SEED or 0)))
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(SECONDS_MAX + SHRINKING_SECONDS)
+@pytest.mark.timeout(sized(60, soak=SOAK_SECONDS) + SHRINKING_SECONDS)
 def test_random_steps_break_no_invariant(record_property):
-    began = time.monotonic()
+    count = 0
     steps = 0
-    for seed in itertools.islice(itertools.count(FIRST_SEED), RUNS_MAX):
-        run = explore(seed, with_hardware=seed % SUBJECT_EVERY == 0, with_disks=seed % SUBJECT_EVERY == 1)
+    missed = set(STEPS) - {"begin"}  # it is recorded as `run`
+    failed = {}
+    for seed in seeds():
+        run = explore(seed, theme_of(seed))
+        count += 1
         steps += run.steps
+        missed -= {line.split()[0] for line in run.lines}
         if run.violation is not None:
-            pytest.fail(f"seed {seed}: {shrink(run).report()}", pytrace=False)
-        if time.monotonic() - began > SECONDS_MAX:
-            break
-    seconds = time.monotonic() - began
-    record_property("summary", f"overlap: {steps:,} steps with the seeds {FIRST_SEED} to {seed} in {seconds:.0f} s")
+            failed[seed] = run
+    never = ", ".join(sorted(missed)) or "none"
+    record_property("summary", f"overlap: {steps:,} steps with {count} seeds; kinds of steps never drawn: {never}")
+    if failed:
+        rules = [f"seed {seed}: {run.violation.rule}" for seed, run in failed.items()]
+        first = min(failed)
+        pytest.fail("\n".join([*rules, f"seed {first}: {shrink(failed[first]).report()}"]), pytrace=False)

@@ -1,7 +1,5 @@
 """Work from a ledger that is behind its nodes. The dump is loaded by hand, so its open operations run again."""
 
-import sqlite3
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -11,6 +9,7 @@ from fleet.model.errors import InstanceProtected, InvalidRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.operations import guests
 from fleet.services.recovery import domain_audit
+from tests.overlap import steps
 from tests.overlap.runs import simulated_world, take
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
@@ -35,11 +34,10 @@ def do(world, script):
 
 def lose(world, script):
     """Take these steps, and then give the ledger its earlier content."""
-    with closing(sqlite3.connect(":memory:")) as backup:
-        world.db._sqlite.backup(backup)
-        do(world, script)
-        backup.backup(world.db._sqlite)
-    world.invariants.check = lambda: None  # from here on, each test says what must hold
+    backup = world.db.sqlite.dump()
+    do(world, script)
+    world.db.sqlite.load(backup)
+    world.was_restored = True
     for node in world.nodes.values():
         node.kill_worker()
         node.start_worker()
@@ -105,6 +103,17 @@ def test_a_refused_delete_finds_the_guest_on_its_storage(world):
     assert (instance(world).state, instance(world).node) == ("stopped", "n2")
     do(world, "delete a; run n2 a.delete")
     assert contents(world) == [(set(), {})] * 2
+
+
+def test_a_delete_works_once_the_stray_domain_of_a_cancelled_clean_up_is_gone(world):
+    do(world, f"{SHARED}; power_off n1; evacuate n1; lead; lead; run n2 a.evacuate; cancel a.clean; power_on n1")
+    do(world, "run n1 watcher; run n1 comparison; delete a; run n2 a.delete")
+    assert "node n1 has the guest's domain" in last_operation(world).error
+
+    steps.delete_domain(world, "n1", "a")
+    do(world, "run n1 a.clean; delete a; run n2 a.delete")
+
+    assert not world.instances()
 
 
 def test_a_guest_with_local_disks_waits_for_the_rebuild(world):

@@ -9,13 +9,15 @@ from pathlib import Path
 import pytest
 
 from tests.overlap.runs import explore, play, replay, shrink
+from tests.overlap.themes import theme_of
 from tests.overlap.undone_fixes import removing_a_node_strands_its_work
+from tests.support.sizes import sized
 
-SEEDS = range(3)
+SEEDS = sized((14,), soak=range(10))
 
 
 def fingerprint():
-    return hashlib.sha256(repr([explore(seed) for seed in SEEDS]).encode()).hexdigest()
+    return hashlib.sha256(repr([explore(seed, theme_of(seed)) for seed in SEEDS]).encode()).hexdigest()
 
 
 @pytest.mark.system
@@ -32,10 +34,11 @@ def test_a_seed_gives_the_same_ledger_in_another_process():
 
 def test_the_recorded_steps_give_the_same_run():
     for seed in SEEDS:
-        run = explore(seed)
+        run = explore(seed, theme_of(seed))
         assert replay(run.lines) == run
 
 
+@pytest.mark.soak
 def test_a_failure_shrinks_to_the_steps_that_cause_it(monkeypatch):
     removing_a_node_strands_its_work(monkeypatch)
     cause = ["node n1 2", "create a", "power_off n1", "delete a", "evacuate n1", "lead", "remove n1"]

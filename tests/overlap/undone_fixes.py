@@ -3,12 +3,15 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+from fleet.agent import safeguard
 from fleet.ledger.nodes import returning
 from fleet.ledger.records import disk_snapshots, migration, operations
+from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.lifecycle import OperationKind
-from fleet.services.disk_snapshots import history
-from fleet.services.operations import fork
+from fleet.services.disk_snapshots import catalogue, history
+from fleet.services.operations import awaited_copies, fork, storage_waits
 from fleet.services.recovery import fencing, lost_node, removed_node
+from tests.overlap.hosts import Host
 
 
 def recovery_takes_the_first_move_for_the_holder(monkeypatch):
@@ -41,3 +44,24 @@ def an_evacuation_undoes_a_rollback(monkeypatch):
 
     newest_ancestor = history.newest_ancestor
     monkeypatch.setattr(history, "newest_ancestor", latest)
+
+
+def a_delete_goes_on_after_a_failed_copy(monkeypatch):
+    monkeypatch.setattr(awaited_copies, "failure", lambda _db, _operation: None)
+
+
+def a_restore_takes_a_name_for_the_disk(monkeypatch):
+    monkeypatch.setattr(DiskSnapshot, "namesakes", lambda *_args: [])
+
+
+def the_rotation_drops_the_last_copy_of_a_disk(monkeypatch):
+    monkeypatch.setattr(catalogue, "keep_last_copies", lambda _db, _instance_uuid: None)
+
+
+def an_operation_waits_for_its_pool_whatever_happens(monkeypatch):
+    monkeypatch.setattr(storage_waits, "_end_without_storage", lambda _operation, _ending: None)
+
+
+def a_worker_takes_the_word_of_the_ledger(monkeypatch):
+    monkeypatch.setattr(safeguard, "require_sole_user", lambda *_args, **_kwargs: None)
+    monkeypatch.setattr(Host, "_require_unlocked", lambda *_args: None)

@@ -1,6 +1,7 @@
 """One simulated cluster: the real control plane, its nodes, and the only sources of time and chance."""
 
 import itertools
+import os
 import random
 import sqlite3
 import tempfile
@@ -25,15 +26,17 @@ from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.snapshots import SnapshotCache
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.runtime.reconciler import Leadership, Reconciler
+from tests.overlap.announced_losses import AnnouncedLosses
 from tests.overlap.daemons import Node
 from tests.overlap.hosts import Host
 from tests.overlap.invariants import Invariants
-from tests.overlap.ledger import Clock, MemoryDatabase
+from tests.overlap.ledger import Clock, Dump, MemoryDatabase
 from tests.overlap.pools import Folder, Pool
 from tests.overlap.processes import Process
 
 RENAMED = "-renamed"  # a rename adds or removes this, and steps know an instance by its name without it
 _NAME = f"replace(i.name, '{RENAMED}', '')"
+_IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None  # the store syncs each file
 _settings = cache(partial(load_settings, None, {"FLEET_CONFIG": "/dev/null"}))
 
 
@@ -46,14 +49,26 @@ class World:
         self.uuids: dict[str, str] = {}  # of the instances, by name
         self.instances_max = 4  # random steps create no more
         self.steps = 0  # commands and single calls; the invariants are checked after each
-        self.invariants = Invariants(self)
+        self.backup: Dump | None = None
+        self.was_restored = False  # the ledger has gone back to its backup
         self._random = random.Random(0)
-        self._storages: dict[tuple[str, str], dict[str, Folder]] = defaultdict(dict)
+        self.storages: dict[tuple[str, str], dict[str, Folder]] = defaultdict(dict)  # by pool, and storage or host
         self._hosts: dict[str, Host] = {}
         self._numbers = itertools.count(1)
         self._running: Process | None = None
-        self._files = tempfile.TemporaryDirectory(prefix="overlap-")  # snapshots, in the store and on their way there
-        settings = replace(_settings(), snapshots_path=f"{self._files.name}/store", snapshots_reservation_gb=0)
+        self._files = tempfile.TemporaryDirectory(prefix="overlap-", dir=_IN_MEMORY)  # for snapshots
+        self.start_control_plane()
+        self.losses = AnnouncedLosses(self)
+        self.invariants = Invariants(self)
+
+    def start_control_plane(self) -> None:
+        """Its processes begin with empty caches."""
+        settings = replace(
+            _settings(),
+            snapshots_path=f"{self._files.name}/store",
+            snapshots_reservation_gb=0,
+            blobs_path=f"{self._files.name}/blobs",
+        )
         configuration = Configuration(self.db, self.clock, _settings())
         snapshots = SnapshotCache(self.db, configuration, self.clock, self.new_uuid)
         self.ctx = Context(
@@ -100,7 +115,7 @@ class World:
         return self.nodes[name]
 
     def pool(self, host: str, name: str, storage: str) -> Pool:
-        return Pool(host, storage, self._storages[name, storage or host])
+        return Pool(host, storage, self.storages[name, storage or host])
 
     @property
     def has_data_disks(self) -> bool:
@@ -182,8 +197,8 @@ class World:
         """The wake-up after an update names the instance itself."""
         statement = f"""SELECT {_NAME}, o.kind FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
             WHERE o.uuid = ? UNION ALL SELECT {_NAME}, 'record' FROM instances i WHERE uuid = ?"""
-        ((name, kind),) = self.db.rows(statement, operation_uuid, operation_uuid)
-        return f"{name}.{kind}"
+        found = self.db.rows(statement, operation_uuid, operation_uuid)
+        return ".".join(found[0]) if found else "unknown.work"  # a restored ledger may lack it
 
     def running_tasks(self) -> list[sqlite3.Row]:
         return self.db.rows("SELECT * FROM tasks WHERE state = 'running' ORDER BY created_at")

@@ -1,0 +1,92 @@
+"""What the runs of a seed are about: how their hosts are equipped, and which steps keep meeting."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+
+@dataclass(frozen=True, kw_only=True)
+class Theme:
+    subject: Mapping[str, float] = field(default_factory=dict)  # as in `swarm.SUBJECTS`; empty: the seed chooses
+    weights: Mapping[str, float] = field(default_factory=dict)  # in place of those that the seed gives these steps
+    create: str = "create"  # the step that makes the first instances
+    has_hardware: bool = False  # cores, pages and devices
+    has_pools: bool = False
+    # The chance that the workers do all that is due before the next step. Slow workers let requests pile up, and
+    # prompt workers let a run get far.
+    promptness: Sequence[float] = (0, 0, 0, 0.3, 0.7)
+
+
+GENERAL = Theme()
+RARE_COMMANDS = Theme(weights={"adopt": 3, "backtest": 0.7})
+HARDWARE = Theme(
+    subject={"power": 2, "stop": 2, "resize": 0.5, "migrate": 1.5, "power_off": 0.5, "cancel": 1, "disturb": 1},
+    weights={"create_with": 5, "refit": 12, "equip": 1.5},
+    create="create_with",
+    has_hardware=True,
+)
+DATA_DISKS = Theme(
+    subject={"power": 1, "migrate": 1, "snapshot": 1, "fork": 1, "power_off": 0.5, "cancel": 1, "disturb": 1},
+    weights={
+        "create_with_disks": 2,
+        "add_disk": 5,
+        "resize_disk": 3,
+        "remove_disk": 5,
+        "leave_out": 0.5,
+        "hold_disks": 1,
+        "release_disks": 2,
+    },
+    create="create_with_disks",
+    has_pools=True,
+)
+FAILING_COPIES = replace(
+    DATA_DISKS,
+    subject={"snapshot": 3, "fork": 3, "delete": 3, "power": 1, "cancel": 0.5, "power_off": 0.2, "run": 0.5},
+    weights={"create_with_disks": 5, "fail_copy": 8, "limit_snapshots": 0.5, "remove_disk": 2},
+)
+OFFLINE_POOLS = replace(
+    DATA_DISKS,
+    subject={"power": 1.5, "force-stop": 6, "migrate": 1.5, "snapshot": 1, "fork": 1, "cancel": 1, "lose_storage": 1},
+    weights={"create_with_disks": 2, "lose_pool": 3, "regain_storage": 1.5, "add_disk": 1, "remove_disk": 1},
+)
+REUSED_NAMES = replace(
+    DATA_DISKS,
+    subject={"snapshot": 1.5, "scheduled": 2, "power": 2.5, "power_off": 0.2, "damage": 0.2, "create_from": 0.2},
+    weights={"create_with_disks": 1, "remove_disk": 6, "reuse_name": 12, "restore_disks": 4, "leave_out": 0.5},
+    promptness=(0.3, 0.7, 1),
+)
+RESTORED_LEDGER = replace(
+    DATA_DISKS,
+    subject={"migrate": 1.5, "delete": 1, "update": 1, "protect": 4, "snapshot": 0.7, "power": 0.7, "power_off": 0.2},
+    weights={
+        "create_with_disks": 1,
+        "back_up": 8,
+        "restore_ledger": 2.5,
+        "rebuild_ledger": 0.7,
+        "purge": 1,
+        "add_disk": 1.5,
+        "remove_disk": 1.5,
+    },
+    promptness=(0, 0.3, 0.7, 0.7),
+)
+LEFTOVERS = replace(
+    DATA_DISKS,
+    subject={"power_off": 1.5, "snapshot": 1.5, "migrate": 1, "remove_lost": 0.5, "power_on": 2, "delete": 0.3},
+    weights={"create_with_disks": 2, "purge": 4},
+    promptness=(0.3, 0.7),
+)
+_BY_LAST_DIGIT = (
+    HARDWARE,
+    DATA_DISKS,
+    GENERAL,
+    GENERAL,
+    RARE_COMMANDS,
+    FAILING_COPIES,
+    OFFLINE_POOLS,
+    REUSED_NAMES,
+    RESTORED_LEDGER,
+    LEFTOVERS,
+)
+
+
+def theme_of(seed: int) -> Theme:
+    return _BY_LAST_DIGIT[seed % 10]
