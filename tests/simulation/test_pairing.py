@@ -11,7 +11,6 @@ from fleet.simulation.scenario import (
     poisson_arrivals,
 )
 from tests.simulation.worlds import MIX, SMALL, a_load, a_world, machines, simulate
-from tests.support.sizes import sized
 
 
 def test_draw_depends_on_its_event_alone() -> None:
@@ -64,7 +63,7 @@ def test_fill_stops_at_target_demand() -> None:
 
 def test_life_cycles_match_across_strategies_when_all_fit() -> None:
     """Each instance sleeps, wakes and leaves at its own times, wherever it is."""
-    found = a_load(4, rate=1, seconds=sized(100, soak=300), life_s=2000, sleepy=100, mix=((SMALL, 1),))
+    found = a_load(4, rate=1, seconds=300, life_s=2000, sleepy=100, mix=((SMALL, 1),))
     world = a_world(found, machines(40), seed=4, until_us=1500 * SECOND_US)
 
     runs = [simulate(world, strategy).figures for strategy in ("load-aware", "best-fit", "spread")]
