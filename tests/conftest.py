@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import gc
+import multiprocessing.util
 import os
 import shutil
 import signal
@@ -63,12 +64,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Most tests wait for a while, so there are more processes than cores; a few files are quicker in one.
+    """System tests often wait. The others mostly compute, and each further process repeats imports and servers.
 
-    The lab needs the whole machine.
+    A few files are quicker in one process. The lab needs the whole machine.
     """
     few = config.option.keyword or all(".py" in argument for argument in config.args)
-    return 0 if few or config.option.lab else min(2 * len(os.sched_getaffinity(0)), PROCESSES_MAX)
+    if few or config.option.lab:
+        return 0
+    cores = len(os.sched_getaffinity(0))
+    return min(2 * cores if config.option.system or SOAK else cores + 1, PROCESSES_MAX)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -84,6 +88,7 @@ def pytest_configure(config: pytest.Config) -> None:
     sys.dont_write_bytecode = False
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     if "TMPDIR" not in os.environ and MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_FREE_MIN:
+        multiprocessing.util.get_temp_dir()  # it is removed at exit, so it must not lie in the folder below
         # Databases flush every commit, which takes longer on a disk than most tests.
         folder = tempfile.mkdtemp(prefix="fleet-tests-", dir=MEMORY)
         os.environ["TMPDIR"] = tempfile.tempdir = folder

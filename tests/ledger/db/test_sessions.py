@@ -158,7 +158,7 @@ def test_with_snapshot_isolation_on_no_conflict_reaches_caller(
     assert fleet_setup.rows(db, "SELECT @@innodb_snapshot_isolation AS v") == [{"v": 1}]
     node_id = fleet_setup.node(db, cpus=30)
     with Threads(mariadb_ledger_url, 12) as racers:
-        for _ in range(3):
+        for _ in range(sized(1, soak=3)):
             orders = [(race_runner.guarded, [[ask(node_id)] for _ in range(5)]) for _ in range(racers.size)]
             answers = racers.run(race_runner.walk, orders)
             assert [answer for answer in answers if isinstance(answer, str)] == []

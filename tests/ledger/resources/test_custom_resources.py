@@ -300,6 +300,7 @@ def test_lowered_count_takes_nothing_from_an_instance(db, ctx, count):
     assert blockers(db, "r0017") == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("count", "lacking"), [(3, 1), (2, 2), (1, 3)])
 def test_shortage_includes_the_use_above_the_count(ctx, count, lacking):
     node(ctx, "n1", licence=3)

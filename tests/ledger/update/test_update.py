@@ -128,6 +128,7 @@ def test_own_constraint_that_does_not_hold_needs_force_once(db, ctx, change, con
     assert update(ctx, before.uuid, placement_rules=rules, placement={"labels": {"rack": "1"}}).warnings == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("watcher", "tags"),
     [
