@@ -158,6 +158,12 @@ def test_a_removal_spares_a_later_disk_of_that_name(world):
     assert instance(world).disk_ids == world.nodes["n1"].host.guests[world.uuids["a"]].spec.disk_ids
 
 
+def test_a_cancelled_removal_is_not_carried_out(world):
+    do(world, f"{LOCAL}; add_disk a data; run n1 a.add_disk; remove_disk a data")
+    lose(world, "cancel a.remove_disk; run n1 watcher")
+    assert_refused(world, "run n1 a.remove_disk", "newer than the ledger")
+
+
 def test_an_overdue_fork_is_not_undone_after_its_success(world):
     do(world, f"{LOCAL}; fork a b")
     lose(world, "run n1 b.fork; wait 100000")

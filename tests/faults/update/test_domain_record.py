@@ -77,6 +77,23 @@ def test_record_is_written_after_a_lost_wake_up_and_a_failure_and_then_no_more(s
     assert (domain_on(site, "n1").name, write.call_count) == ("db", 2)
 
 
+@pytest.mark.parametrize("revision", ["0", "revision + 1"])
+def test_protection_returns_from_the_domain_until_a_user_ends_it(site, revision):
+    uuid = running(site).uuid
+    poll = GuestWatcher(site.as_node("n1"), "n1", site.driver("n1")).poll
+    update(site.context, uuid, protected=True)
+    poll()
+    execute(site.db, f"UPDATE instances SET protected = 0, revision = {revision}, updated_at = 1")
+    execute(site.db, "DELETE FROM events")
+
+    poll()
+    assert site.instance(uuid).protected
+
+    update(site.context, uuid, protected=False)
+    poll()
+    assert not domain_on(site, "n1").protected
+
+
 def test_repeated_update_wakes_the_worker_again_and_a_dry_run_never(site):
     uuid = running(site).uuid
     update(site.context, uuid, name="db")

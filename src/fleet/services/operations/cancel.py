@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import CancelRequest, Ending
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
@@ -97,6 +98,10 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
     plan = undo_plan(db, operation, why)
     if plan is None:
         return None
+    if state is OperationState.CANCELLED and operation.kind in {OperationKind.RESTORE, OperationKind.REMOVE_DISK}:
+        # A backup may hold the operation without its cancel.
+        revised = InstanceChange(uuid=operation.instance_uuid, revises=True, optional=True)
+        plan = replace(plan, changes=(*plan.changes, revised))
     ending = Ending(
         operation.uuid,
         why,
