@@ -30,12 +30,14 @@ from fleet.hypervisor.contract import Abilities, DomainSpec
 from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
 from fleet.hypervisor.simulated_faults import FaultPlan
 from fleet.ledger.capacity import disk_charges, release
+from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import cluster_config, events, instances, leases, operations, usage
 from fleet.ledger.records import decisions as stored_decisions
+from fleet.ledger.records.disk_snapshots import keep_for
 from fleet.ledger.records.events import EventFilter
 from fleet.measure.oom_kills import OomKills
 from fleet.model.admission import Admitted
@@ -60,6 +62,10 @@ from fleet.services.disk_snapshots import catalogue, imports
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining import decisions, timeline
+from fleet.services.leftovers import dropped_disks
+from fleet.services.leftovers.catalogue import purge
+from fleet.services.leftovers.questions import Inquiry
+from fleet.services.leftovers.stores import SnapshotPlace
 from fleet.services.operations import attach, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
@@ -518,6 +524,8 @@ def backed_up(db: Database, folder: Path) -> None:
     domain_comparison.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0])
 
     source = catalogue.find(db, "lost", None)
+    fleet_setup.execute(db, "UPDATE disk_snapshots SET rotating = 1 WHERE name = 'lost'")
+    keep_for(db, source, ["data"])
     wanted = imports.NewImport(
         name="in", namespace=source.namespace, cpus=1, memory_mb=64, arch="amd64", firmware=source.firmware
     )
@@ -535,6 +543,33 @@ def backed_up(db: Database, folder: Path) -> None:
     list(rebuild(db, store, "system/admin", dry_run=False))
     catalogue.delete(ctx, catalogue.find(db, "deleted", None), by="system/admin")
     carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+
+
+def outdated(db: Database, ctx: Context, folder: Path) -> None:
+    """The domain has a protection that the ledger has lost."""
+    hypervisor = SimulatedHypervisor(folder / "outdated.json")
+    worker = worker_of(ctx, lambda _node: hypervisor)
+    made = created(ctx, {"placement": {"node": "good"}})
+    carry_out(worker, made.operation_id)
+    [domain] = hypervisor.domains()
+    hypervisor.put(replace(domain, protected=True, revision=now_us(db)))
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    update(ctx, made.uuid, protected=False)
+    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+
+
+def left_over(db: Database, folder: Path) -> None:
+    plain = context(db)
+    settings = replace(plain.settings, snapshots_path=str(folder / "left"), blobs_path=str(folder / "blobs"))
+    ctx = replace(plain, settings=settings)
+    store = DiskSnapshotStore(settings)
+    (store.folder / ctx.new_uuid()).mkdir(parents=True)
+    [unknown] = SnapshotPlace(db, store).leftovers()
+    purge(ctx, unknown.id, by="system/admin")
+
+    node_id = fleet_setup.register(db, "dropping", backend="libvirt")
+    with patch.object(Inquiry, "set_aside", return_value="/pool/aside"):  # simulated disks have no files
+        dropped_disks.set_aside(ctx, node_id, ctx.new_uuid(), [Disk("data", 1)], "system/admin")
 
 
 def same_address(db: Database, ctx: Context) -> None:
@@ -606,6 +641,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: changed_on_its_node(db, ctx, tmp_path),
         lambda: halted(db, tmp_path, monkeypatch),
         lambda: backed_up(db, tmp_path),
+        lambda: outdated(db, ctx, tmp_path),
         lambda: same_address(db, ctx),
         lambda: reconciled(db, ctx),
         lambda: sampled(db, ctx),
@@ -617,6 +653,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: equipped(db, tmp_path),
         lambda: pool_went_offline(db),
         lambda: unrelieved(db, ctx),
+        lambda: left_over(db, tmp_path),
     ]
     for part in parts:
         part()
