@@ -116,5 +116,17 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.run("$$('[aria-label=Disks] button').at(-1).click()")
         page.activate("Download")
         page.sees("both.logs.qcow2 is intact")
+        page.activate("Close")
+
+        client.instances.stop("store").wait()
+        page.activate("Restore")
+        page.fill("Only these disks", "logs")
+        page.sees("different moments")
+        page.activate("Replace the disks")
+        page.sees("Restore is done")
+        client.instances.restore("store", "both", disks=["root"]).wait()
+        restores = client.instances.events("store", message="instance restored")
+        assert sorted(event.payload["only_disks"] for event in restores) == [["logs"], ["root"]]
+
         page.visit("nodes/a")
         page.sees("Pool fast is offline: it is not mounted.")

@@ -164,22 +164,6 @@ def take_snapshot(admin: As, instance: str, name: str) -> None:
     wait_until(lambda: admin.get(f"/snapshots/{name}").json()["state"] == "ready", seconds=60, what=name)
 
 
-def test_restore_of_one_disk(admin: As, page: Page) -> None:
-    create(admin, "db", data_disks=[{"name": "data", "size_gb": 1}])
-    admin.post("/instances/db/stop")
-    take_snapshot(admin, "db", "first")
-    page.visit("snapshots")
-
-    page.activate("Restore")
-    page.fill("Only these disks", "data")
-    page.sees("different moments")
-    page.activate("Replace the disks")
-    page.sees("Restore is done")
-
-    (event,) = admin.get("/instances/db/events?message=instance restored").json()["items"]
-    assert event["payload"]["only_disks"] == ["data"]
-
-
 def test_tenant_takes_restores_exports_and_deletes_a_snapshot(
     plane: LocalControlPlane, admin: As, page: Page, tmp_path: Path
 ) -> None:
