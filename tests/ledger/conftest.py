@@ -18,6 +18,8 @@ from tests.support.ledgers import (  # noqa: F401  # as above
     maria,
     mariadb_ledger,
     mariadb_ledger_url,
+    open_ledgers,
+    sqlite_ledger,
     sqlite_ledger_url,
     sqlite_template,
 )

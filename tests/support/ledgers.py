@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+import copy
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
-import pymysql
 import pytest
-from sqlalchemy import make_url
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.database_servers import driver_options
 from fleet.ledger.db.schema import metadata
 from fleet.ledger.records import leases
 from fleet.ledger.records.leases import LeaderLease
@@ -20,12 +19,10 @@ from tests.support.quick_schema import migrate_quickly
 
 KEPT = frozenset({"cluster_capacity"})
 AMOUNTS = [column.name for column in metadata.tables["cluster_capacity"].columns if column.name != "id"]
-EMPTY = f"""BEGIN NOT ATOMIC
-    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+EMPTY = f"""
     {" ".join(f"DELETE FROM {name};" for name in metadata.tables if name not in KEPT)}
     UPDATE cluster_capacity SET {", ".join(f"{name} = 0" for name in AMOUNTS)};
-    COMMIT;
-END"""
+"""
 
 
 @pytest.fixture(scope="session")
@@ -56,29 +53,50 @@ def sqlite_ledger_url(sqlite_template: Path, tmp_path: Path) -> str:
 @pytest.fixture
 def mariadb_ledger_url(mariadb_ledger: str) -> str:
     """A migrated, empty ledger on MariaDB."""
-    empty(mariadb_ledger)
+    with closing(Database(mariadb_ledger)) as database:
+        empty(database)
     return mariadb_ledger
 
 
-def empty(url: str) -> None:
-    """Delete everything in a ledger on MariaDB except the cluster row, in one round trip."""
-    address = make_url(url)
-    login = address.translate_connect_args(username="user")
-    with pymysql.connect(**login, **driver_options(address)) as connection, connection.cursor() as cursor:
-        cursor.execute(EMPTY)
+def empty(database: Database) -> None:
+    """Delete everything except the cluster row, in one round trip."""
+    with closing(database.engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
+        if database.is_sqlite:
+            cursor.executescript(f"BEGIN IMMEDIATE; {EMPTY} COMMIT")
+        else:
+            cursor.execute(f"BEGIN NOT ATOMIC {EMPTY} COMMIT; END")
+
+
+@pytest.fixture(scope="session")
+def sqlite_ledger(sqlite_template: Path, tmp_path_factory: pytest.TempPathFactory) -> str:
+    path = tmp_path_factory.mktemp("shared") / "ledger.db"
+    shutil.copyfile(sqlite_template, path)
+    return f"sqlite:///{path}"
+
+
+@pytest.fixture(scope="session")
+def open_ledgers() -> Iterator[dict[str, Database]]:
+    """By URL. The connections outlive a test: opening them takes longer than many tests."""
+    databases: dict[str, Database] = {}
+    yield databases
+    for database in databases.values():
+        database.close()
 
 
 @pytest.fixture(params=["sqlite", "mariadb"])
-def db_url(request: pytest.FixtureRequest) -> str:
+def db_url(request: pytest.FixtureRequest, open_ledgers: dict[str, Database]) -> str:
     """A migrated, empty ledger, once on each backend."""
-    return str(request.getfixturevalue(f"{request.param}_ledger_url"))
+    url: str = request.getfixturevalue(f"{request.param}_ledger")
+    if url not in open_ledgers:
+        open_ledgers[url] = Database(url)
+    empty(open_ledgers[url])
+    return url
 
 
 @pytest.fixture
-def db(db_url: str) -> Iterator[Database]:
-    database = Database(db_url)
-    yield database
-    database.close()
+def db(db_url: str, open_ledgers: dict[str, Database]) -> Database:
+    """A test that changes a session's settings must use `maria`, or open `db_url` itself."""
+    return copy.copy(open_ledgers[db_url])  # with the same pools, but a `fault` of its own
 
 
 @pytest.fixture

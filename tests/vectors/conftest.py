@@ -6,6 +6,8 @@ from tests.support.ledgers import (  # noqa: F401  # pytest finds fixtures by na
     maria,
     mariadb_ledger,
     mariadb_ledger_url,
+    open_ledgers,
+    sqlite_ledger,
     sqlite_ledger_url,
     sqlite_template,
 )

@@ -11,6 +11,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -79,7 +80,8 @@ def migrated(abroad: MariaDBServer) -> str:
 
 @pytest.fixture
 def url(migrated: str) -> str:
-    empty(migrated)
+    with closing(Database(migrated)) as database:
+        empty(database)
     return migrated
 
 
