@@ -568,6 +568,11 @@ class Host(HostDisks):
     def _begin_transfer(self, spec: MigrationSpec) -> None:
         destination = self.peers[spec.landing.uri]
         original = self._existing(spec.uuid)
+        transfers = [transfer for host in self.peers.values() for transfer in host.transfers.values()]
+        if original.is_active and any(
+            transfer.copy is original and not transfer.has_switched for transfer in transfers
+        ):
+            raise refused("the domain is still arriving")
         arriving = hardware_rules.hardware_on_arrival(original.describe(), spec, is_saved=original.is_saved)
         hardware.require_present(destination.offer, arriving)
         self.require_online(*original.spec.pools)
