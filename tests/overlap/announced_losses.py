@@ -110,11 +110,11 @@ class AnnouncedLosses:
         if named or snapshot.instance_uuid != instance.uuid:  # the answer warns of another instance's snapshot
             return
         host = self._world.nodes[instance.node].host
-        files = {disk.name: host.file(instance.uuid, disk) for disk in instance.data_disks}
+        files = {name: file for pool in host.pools.values() for name, file in pool.files(instance.uuid).items()}
         request.namesakes = [
             name
             for name, file in files.items()
-            if file and file.history[0] != origins.get(name) and installed(file.history) is None
+            if name != ROOT and file.history[0] != origins.get(name) and installed(file.history) is None
         ]
 
     def evacuate(self, dry_run: Task) -> None:

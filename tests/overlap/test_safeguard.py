@@ -9,7 +9,7 @@ from fleet.model.errors import InstanceProtected, InvalidRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.operations import guests
 from fleet.services.recovery import domain_audit
-from tests.overlap import steps
+from tests.overlap import leftovers, steps
 from tests.overlap.runs import simulated_world, take
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
@@ -148,6 +148,32 @@ def test_a_restore_runs_once_and_a_new_request_works(world):
     assert_refused(world, "run n1 watcher; run n1 a.restore", "newer than the ledger")
     do(world, "restore a a; run n1 a.restore")
     assert last_operation(world).state == "done"
+
+
+@pytest.mark.parametrize("pool", ["default", "bulk"])
+def test_a_restore_adds_no_disk_over_one_that_the_ledger_lacks(world, pool):
+    do(world, "node n1; pool n1; create_with_disks a; run n1 a.create; snapshot a; run n1 a.snapshot")
+    do(world, "remove_disk a data; run n1 a.remove_disk")
+    lose(world, f"add_disk a data {pool}; run n1 a.add_disk")
+    do(world, "power a stop; run n1 a.stop; run n1 watcher")
+
+    do(world, "restore a a.1; run n1 a.restore")
+
+    assert "has a disk data that the ledger lacks" in last_operation(world).error
+    do(world, "run n1 comparison")
+    assert {disk.name: disk.pool for disk in instance(world).data_disks} == {"logs": "default", "data": pool}
+
+
+def test_an_evacuation_sets_aside_an_unlisted_disk_where_it_adds_one(world):
+    do(world, "node n1; pool n1 nfs; create_with_disks a; run n1 a.create; node n2; pool n2 nfs")
+    do(world, "add_disk a new bulk; run n1 a.add_disk; snapshot a; run n1 a.snapshot")
+    do(world, "remove_disk a data; run n1 a.remove_disk")
+    lose(world, "add_disk a data bulk; run n1 a.add_disk")
+
+    do(world, "power_off n1; evacuate n1 restore; lead; lead; run n2 a.evacuate")
+
+    assert instance(world).node == "n2"
+    assert ["data"] in [list(leftover.disks) for leftover in leftovers.listed(world)]
 
 
 def test_a_removal_spares_a_later_disk_of_that_name(world):

@@ -6,13 +6,15 @@ is known to be absent, because the old node may start the guest again afterwards
 Shared storage keeps the dead host's locks until its lease ends. The start is repeated until QEMU gets them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
 from fleet.agent import clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.model.disks import Disk
+from fleet.model.leftovers import AsideReason
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
 from fleet.services.operations import disk_waits, evacuate, held_operation
 from fleet.services.operations.evacuate import EvacuationJob
@@ -68,6 +70,19 @@ def _prepare(attempt: OperationAttempt, job: EvacuationJob, spec: DomainSpec) ->
     if attempt.domain() is None:  # otherwise `receive` refuses, and the domain must outlast this evacuation
         attempt.call(evacuate.mark_receiving, attempt.lease_seconds)
     attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
+    if job.displacement and job.displacement.added:
+        _keep_namesakes(attempt, job.displacement.added)
+
+
+def _keep_namesakes(attempt: OperationAttempt, added: Sequence[Disk]) -> None:
+    """A restored ledger can lack a disk whose file lies where a disk of the snapshot is to be added."""
+    uuid = attempt.instance_uuid
+    places = {(disk.pool, disk.name) for disk in added}
+    stored = attempt.driver.stored_data_disks(uuid, {disk.pool for disk in added})
+    namesakes = [disk for disk in stored if (disk.pool, disk.name) in places]
+    if namesakes:
+        attempt.renew_lease()  # without it, the files may be those of a later attempt
+        attempt.driver.set_aside_disks(uuid, namesakes, AsideReason.UNLISTED.suffix(attempt.leased.uuid))
 
 
 def _abort(attempt: OperationAttempt, job: EvacuationJob, why: str, *, has_begun: bool) -> WorkResult:

@@ -9,7 +9,7 @@ from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never, refused
 from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
 from fleet.model.disks import ROOT
-from fleet.model.operation import ONLY_DISKS, REPLACING_STEP, WorkResult
+from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, WorkResult
 from fleet.services.operations import restore
 from fleet.telemetry import get_logger, logged_errors
 
@@ -29,6 +29,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if ONLY_DISKS in attempt.leased.params and not job.is_partial:
             raise refused("a control host cannot restore single disks; upgrade all control hosts")
         source = _source(attempt, job.definition.snapshot, partial(_mark_replacing, attempt))
+        if not is_in_doubt:
+            _require_added_disks_absent(attempt, source)
         attempt.fault("worker_before_hypervisor_replace_disk")
         attempt.worker.free_slot()
         cancelled = never if is_in_doubt else attempt.cancelled
@@ -47,6 +49,17 @@ def run(attempt: OperationAttempt) -> WorkResult:
     result = attempt.settle(restore.done, attempt.guest())
     update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
     return result
+
+
+def _require_added_disks_absent(attempt: OperationAttempt, source: DiskSource) -> None:
+    """A restored ledger can lack a disk of the domain. The restore would overwrite it, and announce it as added."""
+    before = attempt.leased.params.get(DISKS_BEFORE)
+    if before is None:
+        return
+    domain = attempt.domain()
+    for disk in domain.data_disks if domain else ():
+        if disk.name in source.disks and disk.name not in before["sizes_gb"]:
+            raise refused(f"the domain has a disk {disk.name} that the ledger lacks; see `fleet ctl audit-domains`")
 
 
 def _mark_replacing(attempt: OperationAttempt) -> None:
