@@ -42,6 +42,7 @@ from fleet.hypervisor.contract import (
 from fleet.hypervisor.disk_copy import CALL_SECONDS
 from fleet.hypervisor.disk_files import IMAGE_DISKS, allows_direct_io, path_for
 from fleet.hypervisor.disk_swap import DiskSwap, Intent, modified_ns
+from fleet.hypervisor.disk_unpacking import unpack_disk
 from fleet.hypervisor.disk_xml import DATA_TARGETS, ROOT_TARGET, DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
@@ -50,7 +51,7 @@ from fleet.hypervisor.guest_folders import GuestFolders
 from fleet.hypervisor.guest_swaps import GuestSwaps
 from fleet.hypervisor.image_cache import CachedFiles
 from fleet.hypervisor.image_file import GIB
-from fleet.hypervisor.incoming_disk import check_disk, receive_file, unpack_disk
+from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.hypervisor.snapshot_drafts import SnapshotDrafts
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.progress import ProgressReport

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.hypervisor.contract import HypervisorError, never, no_progress
+from fleet.hypervisor.disk_unpacking import unpack_disk
 from fleet.hypervisor.image_file import MIB
-from fleet.hypervisor.incoming_disk import unpack_disk
 from fleet.hypervisor.qemu_img import compress_file
 
 

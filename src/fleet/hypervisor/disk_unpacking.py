@@ -1,0 +1,46 @@
+"""Unpacking the compressed disks of a snapshot on a node."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+from fleet.hypervisor import qemu_img
+from fleet.hypervisor.contract import Cancelled, Progress, file_errors, raise_if_cancelled
+from fleet.hypervisor.guest_files import require_room
+from fleet.hypervisor.image_file import MIB
+from fleet.hypervisor.qcow2 import QCOW2_HEADER, Qcow2Header, Qcow2Tables
+from fleet.model.progress import ProgressReport
+
+_CLUSTER_BYTES: Final = 64 * 1024  # of the files that qemu-img writes
+_DISK_BYTES_PER_TABLE_BYTE: Final = 4096  # a cluster needs 10 bytes of tables; this allows 16
+
+
+def unpack_disk(draft: Path, pool: str, reserved_bytes: int, progress: Progress, cancelled: Cancelled) -> None:
+    """Replace a checked draft with an uncompressed copy. Otherwise each small read would unpack a whole cluster."""
+    problem = "the snapshot cannot be unpacked"
+    with file_errors(problem), draft.open("rb") as file:
+        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+        allocation = Qcow2Tables(file, draft.stat().st_size, header).allocation()
+    if not allocation.is_compressed:
+        return
+    data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
+    needed_bytes = data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB
+    unpacked = draft.with_suffix(".unpacked")
+
+    def require_room_for_rest() -> None:
+        missing_bytes = max(0, needed_bytes - unpacked.stat().st_size)
+        require_room(draft.parent, missing_bytes, reserved_bytes, f"the unpacked snapshot in pool {pool}")
+
+    def watch(percent: int) -> None:
+        with file_errors(problem):
+            require_room_for_rest()  # guests and other restores write to the pool too
+        progress(ProgressReport("unpacking the snapshot", percent))
+        raise_if_cancelled(cancelled)
+
+    with file_errors(problem):
+        unpacked.touch(mode=0o600)
+        require_room_for_rest()
+    qemu_img.unpack(draft, unpacked, watch)
+    with file_errors(problem), unpacked.open("rb") as file:
+        os.fsync(file.fileno())
+        unpacked.replace(draft)
