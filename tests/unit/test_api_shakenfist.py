@@ -223,7 +223,7 @@ def test_only_an_instance_that_reads_as_it_was_sent_is_deleted(api):
     assert api.call("POST", "/instances", NATIVE | {"shakenfist_request": SMALL}, ONE).status_code == 400
     for name in ("web", "grown", "old-name", "kept"):
         api.set_running(api.create(name=name)["uuid"])
-    api.ok("POST", "/instances/web/fork", {"name": "fork"}, ONE)
+    fork = api.ok("POST", "/instances/web/fork", {"name": "fork"}, ONE)
     api.ok("POST", "/instances/grown/resize", {"cpus": 2}, ONE)
     api.ok("PATCH", "/instances/old-name", {"name": "renamed"}, ONE)
     api.ok("PATCH", "/instances/kept", {"protected": True}, ONE)
@@ -239,6 +239,7 @@ def test_only_an_instance_that_reads_as_it_was_sent_is_deleted(api):
     assert api.ok("GET", "/instances?state=deleting")["items"] == []
     grown = api.ok("GET", "/sf/instances/grown")
     assert (grown["cpus"], grown["present_size"]["cpus"]) == (1, 2)
+    api.ok("POST", f"/operations/{fork['operation_id']}/cancel")  # the delete would wait for it
     assert api.ok("DELETE", "/sf/instances/web", by=ONE)["state"] == "delete-wait"
     assert api.ok("GET", "/sf/instances/web/events")[0]["extra"]["by"] == "one/k"
 

@@ -29,7 +29,7 @@ class Log:
 
     def get(self, path: str, offset: int = 0, **_query: Any) -> Any:
         if not path.endswith("/console"):
-            return {"uuid": UUID, "name": "web", "state": "running"}
+            return {"uuid": UUID, "name": "web", "namespace": "system", "state": "running"}
         if offset == len(self.text) and self._events:
             event = self._events.pop(0)
             if not isinstance(event, str):
@@ -114,6 +114,7 @@ def test_wait_prints_login_hint_for_guest_with_key(
     guest = {
         "uuid": UUID,
         "name": "web",
+        "namespace": "system",
         "operation_id": UUID,
         "node": "n1",
         "state": "running",
@@ -139,6 +140,7 @@ def test_login_behind_nat_names_the_jump_host(
     guest = {
         "uuid": UUID,
         "name": "web",
+        "namespace": "system",
         "operation_id": UUID,
         "node": "n1",
         "state": "running",
@@ -160,4 +162,4 @@ def test_progress_text_is_not_parsed_as_markup(monkeypatch):
     monkeypatch.setattr(Client, "request", lambda *_, **__: next(responses))
     monkeypatch.setattr(waiting, "OPERATION_POLL_SECONDS", 0)
 
-    assert app.run(["instance", "stop", "web", "--wait"]) == 0
+    assert app.run(["instance", "stop", UUID, "--wait"]) == 0

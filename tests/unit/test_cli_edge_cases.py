@@ -1,6 +1,7 @@
 """Exit codes and output of the command line for unusual input and responses."""
 
 import time
+from uuid import uuid4
 
 import pytest
 
@@ -31,7 +32,7 @@ def responses(monkeypatch):
 
 def test_interrupted_wait_exits_130(responses, capsys):
     responses += [{"uuid": "a", "operation_id": "b"}, KeyboardInterrupt()]
-    assert run(["instance", "stop", "web", "--wait"]) == 130
+    assert run(["instance", "stop", str(uuid4()), "--wait"]) == 130
     assert "fleet operation show b" in capsys.readouterr().err
 
 

@@ -360,7 +360,8 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
     carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
     carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
-    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.REBOOT).operation_id)
+    change_power(ctx, made.uuid, None, OperationKind.REBOOT)
+    finish_operations(db, worker, made.uuid)
     awake = created(ctx)
     carry_out(worker, awake.operation_id)
     adding = change_disk(ctx, awake.uuid, None, AddDisk(Disk("data", 1)))
