@@ -3,14 +3,13 @@
 import math
 import os
 import signal
-import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Final
 
-from fleet.cli.disk_import import conversion, formats, guest_folder
+from fleet.cli.disk_import import conversion, formats, guest_folder, work_folders
 from fleet.cli.outcome import Misused
 from fleet.cli.output import console
 from fleet.cli.steps import steps
@@ -99,7 +98,7 @@ def _work_folder(work_dir: Path | None) -> Iterator[Path]:
                 signal.signal(number, signal.default_int_handler)
                 stack.callback(signal.signal, number, signal.SIG_DFL)
         try:
-            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-import-", dir=parent))
+            folder = stack.enter_context(work_folders.new_folder(Path(parent)))
         except OSError as error:
             raise Misused(f"{parent} cannot be written: {reason(error)}", conversion.OTHER_FOLDER) from None
-        yield Path(folder)
+        yield folder
