@@ -2,8 +2,8 @@
 
 import gc
 
+from ansible.plugins import loader
 from ansible.plugins.callback import CallbackBase
-from ansible.plugins.loader import filter_loader, test_loader
 
 
 class CallbackModule(CallbackBase):
@@ -13,8 +13,8 @@ class CallbackModule(CallbackBase):
 
     def v2_playbook_on_play_start(self, play):
         # The first look-up loads all plugins of its kind.
-        filter_loader.get("bool")
-        test_loader.get("match")
+        loader.filter_loader.get("bool")
+        loader.test_loader.get("match")
         # A collection in a fork would copy every page that holds an object.
         gc.freeze()
         gc.set_threshold(20_000)
