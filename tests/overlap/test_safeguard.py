@@ -11,6 +11,7 @@ from fleet.services.operations import guests
 from fleet.services.recovery import domain_audit
 from tests.overlap import leftovers, steps
 from tests.overlap.runs import simulated_world, take
+from tests.overlap.settling import settle_and_check
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
 SHARED = "node n1 3 nfs; create a; run n1 a.create; node n2 3 nfs"
@@ -164,13 +165,26 @@ def test_a_restore_adds_no_disk_over_one_that_the_ledger_lacks(world, pool):
     assert {disk.name: disk.pool for disk in instance(world).data_disks} == {"logs": "default", "data": pool}
 
 
-def test_an_evacuation_sets_aside_an_unlisted_disk_where_it_adds_one(world):
+def evacuate_with_unlisted_disk(world):
     do(world, "node n1; pool n1 nfs; create_with_disks a; run n1 a.create; node n2; pool n2 nfs")
     do(world, "add_disk a new bulk; run n1 a.add_disk; snapshot a; run n1 a.snapshot")
     do(world, "remove_disk a data; run n1 a.remove_disk")
     lose(world, "add_disk a data bulk; run n1 a.add_disk")
+    do(world, "power_off n1; evacuate n1 restore; lead; lead")
 
-    do(world, "power_off n1; evacuate n1 restore; lead; lead; run n2 a.evacuate")
+
+def test_the_undoing_of_an_evacuation_spares_a_disk_that_it_did_not_add(world):
+    evacuate_with_unlisted_disk(world)
+    do(world, "disturb n2 a.evacuate refusal; run n2 a.evacuate; cancel_task evacuate")
+    do(world, "wait 130; evacuate n1 restore; lead; lead; run n2 a.evacuate")
+
+    assert settle_and_check(world) == {"a": "running on n1"}
+
+
+def test_an_evacuation_sets_aside_an_unlisted_disk_where_it_adds_one(world):
+    evacuate_with_unlisted_disk(world)
+
+    do(world, "run n2 a.evacuate")
 
     assert instance(world).node == "n2"
     assert ["data"] in [list(leftover.disks) for leftover in leftovers.listed(world)]

@@ -192,7 +192,8 @@ def begin(operation: HeldOperation) -> Leftover | Displacement | WorkResult:
 def _begin_put_back(operation: HeldOperation) -> Displacement | WorkResult:
     is_moving = migration.reservation(operation.db, operation.instance_uuid) is not None
     instance = operation.instance()  # read second, because the end of an evacuation changes both
-    displacement = displaced_disks.recorded_in(operation.leased)
+    recorded = displaced_disks.recorded_in(operation.leased)
+    displacement = displaced_disks.to_undo(operation.db, operation.instance_uuid, recorded)
     if instance is None or instance.state is not InstanceState.LOST:
         # No node reports these folders, so a pool's name stands for its path.
         folders = {f"{disk.pool}/{operation.instance_uuid}.{displacement.suffix}" for disk in displacement.set_aside}

@@ -11,7 +11,7 @@ Its destination can die at any moment. So before it touches them, a clean-up on 
 | the source is given up     | the next active node of their storage; the clean-up waits  |
 """
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 from uuid import UUID, uuid5
 
@@ -24,10 +24,11 @@ from fleet.model.disk_fates import Fate, Fates
 from fleet.model.disks import Disk, disks_from_json
 from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
-from fleet.model.operation import KEEP_DISKS, OperationView, StoredOperation
+from fleet.model.operation import KEEP_DISKS, RECEIVING_STEP, OperationView, StoredOperation
 
 PUT_BACK: Final = "put_back"  # the parameter of such a clean-up
 MOUNTS: Final = "mounts"  # a further parameter, once its node is given up: the disks' storages, by pool
+SEARCHED_MAX: Final = 1000  # of the newest operations of an instance
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +62,15 @@ def new_clean_up(move: Reservation, displacement: Displacement) -> NewOperation:
 def recorded_in(clean_up: StoredOperation) -> Displacement:
     stored = clean_up.params[PUT_BACK]
     return Displacement(stored["suffix"], disks_from_json(stored["set_aside"]), disks_from_json(stored["added"]))
+
+
+def to_undo(db: Database, instance_uuid: str, recorded: Displacement) -> Displacement:
+    """An evacuation that ended while it prepared has added no disk. A file of that name is an unlisted disk."""
+    for operation in operations.listing(db, SEARCHED_MAX, instance=instance_uuid):
+        is_its_evacuation = AsideReason.EVACUATED.suffix(operation.uuid) == recorded.suffix
+        if is_its_evacuation and operation.finished_at is not None and operation.step in {"", RECEIVING_STEP}:
+            return replace(recorded, added=())
+    return recorded
 
 
 def open_clean_ups(db: Database, instance_uuid: str) -> list[OperationView]:

@@ -104,13 +104,14 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         clean_up = displaced_disks.new_clean_up(reservation, displacement)
         if not submit(operation.ctx, Plan(changes=(is_still_lost,), operation=clean_up)):
             raise FencedOff
+    abandoned = [earlier for earlier in recorded if earlier != displacement]
     return EvacuationJob(
         definition=_definition(operation, instance, fates),
         shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         interruption=interruption.reason if interruption else None,
         displacement=displacement,
-        abandoned=tuple(earlier for earlier in recorded if earlier != displacement),
+        abandoned=tuple(displaced_disks.to_undo(operation.db, instance.uuid, earlier) for earlier in abandoned),
     )
 
 
