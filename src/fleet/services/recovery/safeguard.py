@@ -104,7 +104,7 @@ def check_other_nodes(
     ]
     if users:
         follows = not has_domain and len(users) == 1 and _may_follow(operation, instance, users[0].node)
-        why = f"node {users[0].node.name} has the guest's domain, {_KEPT}; {_REPEAT if follows else _REBUILD}"
+        why = f"node {users[0].node.name} has the guest's domain, so its disks stay; {_REPEAT if follows else _REBUILD}"
         is_here = has_domain and operation.leased.charged_node_id == operation.leased.node_id
         state = InstanceState.STOPPED if is_here else InstanceState.ERROR  # the worker reports a guest that runs
         result = _refuse(operation, why, state, is_replay=is_later(users[0].domain.record, revision))
