@@ -26,7 +26,7 @@ REMOVED = (
     # The locale and the time zone.
     r"LANGUAGE|LC_.*|LOCPATH|PYTHONIOENCODING|PYTHONUTF8|PYTHONCOERCECLOCALE|TZDIR",
     # What fleet reads.
-    r"_?FLEET_(?!TEST_).*|NOTIFY_SOCKET|PROMETHEUS_MULTIPROC_DIR",
+    r"_?FLEET_(?!TEST_).*|NOTIFY_SOCKET|PROMETHEUS_MULTIPROC_DIR|PYTEST_ADDOPTS",
     # The settings of the other programs that the tests run.
     r"(ANSIBLE|TF|SHAKENFIST|MYSQL|MARIADB|REDISCLI|LIBVIRT)_.*",
 )
