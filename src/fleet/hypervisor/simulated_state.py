@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -19,25 +19,20 @@ from fleet.model.sizes import GuestSizes, Size, live_size
 FORMAT: Final = 1
 # compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
 _FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
-# compat(0.1.0): it would likewise reject these in the details. No simulated domain is transient or has a network.
-_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
-_UNUSED: Final = (
-    "is_defined",
-    "macs",
-    "own_disk",
-    "has_uefi",
-    "seed_version",
-    "real_disk_gb",
-    "real_data_disks_gb",
-    "has_free_port",
+_DETAILS: Final = (
+    "rss_kb",
+    "free_page_reporting",
+    "stopped_by",
+    "adopted",
+    "hypervisor_name",
+    "request",
+    "image_sha256",
+    "pci_addresses",
 )
+# compat(0.1.0): it would likewise reject these in the details.
+_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
 _HARDWARE: Final = ("hardware", "allowed_cpus")  # compat(0.2.0): it would reject these in the records too
 _DISKS: Final = ("data_disks", "detached_disks")  # likewise
-_DETAILS: Final = tuple(
-    known.name
-    for known in fields(Domain)
-    if known.name not in {*_FIELDS, *_RECORD, *_UNUSED, *_HARDWARE, *_DISKS, "disk_ids"}
-)
 
 
 @dataclass(slots=True)
