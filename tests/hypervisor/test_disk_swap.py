@@ -100,6 +100,8 @@ class Site:
     def contents(self) -> dict[str, str]:
         found = {}
         for path in self.folder.glob(f"*/{UUID}/d*"):
+            if path.suffix == ".mark":
+                continue
             with path.open("rb") as file:
                 file.seek(-8, os.SEEK_END)
                 found[path.name] = file.read().strip(b"\0").decode() or "old"
