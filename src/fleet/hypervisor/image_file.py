@@ -142,10 +142,7 @@ def check_initrd(file: Readable, name: str, size: int) -> None:
 def check_new_initrd(file: Readable, name: str, size: int, *, head_only: bool = False) -> None:
     """Like `check_initrd`, but it reads the whole file."""
     check_initrd(file, name, size)
-    if head_only or size > initramfs.CHECKED_BYTES_MAX:
-        return
-    file.seek(0)
-    if initramfs.is_truncated(file.read(size)):
+    if not head_only and initramfs.is_truncated(file, size):
         raise BadImage(f"{name} is truncated: its last archive has no end; copy or download it again")
 
 
