@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError, never, no_progress
-from fleet.hypervisor.disk_unpacking import unpack_disk
+from fleet.hypervisor.contract import HypervisorError, IncomingFile, never, no_progress
+from fleet.hypervisor.disk_unpacking import peak_bytes, unpack_disk
 from fleet.hypervisor.image_file import MIB
 from fleet.hypervisor.qemu_img import compress_file
 
@@ -43,3 +43,8 @@ def test_cluster_that_does_not_unpack_is_not_the_fault_of_the_node(draft: Path) 
     with pytest.raises(HypervisorError) as caught:
         unpack_disk(draft, "bulk", 0, no_progress, never)
     assert caught.value.by_request
+
+
+@pytest.mark.parametrize(("unpacked_bytes", "peak"), [(0, 20), (100, 210)])
+def test_only_one_download_lies_beside_the_unpacked_disks(unpacked_bytes: int, peak: int) -> None:
+    assert peak_bytes([IncomingFile(10, "", list, unpacked_bytes)] * 2) == peak

@@ -40,7 +40,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     try:
         _require_unused(attempt, spec)
         attempt.fetch_image(spec)
-        restore.install_for_create(attempt, spec, job.definition.snapshot)
+        restore.install_for_create(attempt, spec, job.definition)
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:

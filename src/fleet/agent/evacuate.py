@@ -41,7 +41,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             has_begun = True
         if job.displacement:
             kept_paths = attempt.driver.set_aside_disks(spec.uuid, job.displacement.set_aside, job.displacement.suffix)
-        restore.install_for_create(attempt, spec, job.definition.snapshot)
+        restore.install_for_create(attempt, spec, job.definition)
         attempt.fault("worker_before_hypervisor_evacuate")
         attempt.driver.create(spec, attempt.progress)
     except HypervisorError as error:

@@ -7,10 +7,11 @@ from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
 from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never, refused
-from fleet.model.disk_snapshot import VARIABLES, DiskSnapshot
+from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.disks import ROOT
 from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, WorkResult
 from fleet.services.operations import restore
+from fleet.services.operations.held_operation import Definition
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -25,10 +26,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         has_domain = safeguard.require_current(attempt)
         spec = job.definition.require()
         safeguard.require_sole_user(attempt, spec.pools, has_domain=has_domain)
-        assert job.definition.snapshot is not None
         if ONLY_DISKS in attempt.leased.params and not job.is_partial:
             raise refused("a control host cannot restore single disks; upgrade all control hosts")
-        source = _source(attempt, job.definition.snapshot, partial(_mark_replacing, attempt))
+        source = _source(attempt, job.definition, partial(_mark_replacing, attempt))
         if not is_in_doubt:
             _require_added_disks_absent(attempt, source)
         attempt.fault("worker_before_hypervisor_replace_disk")
@@ -67,20 +67,22 @@ def _mark_replacing(attempt: OperationAttempt) -> None:
     attempt.fault("worker_after_restore_mark")
 
 
-def install_for_create(attempt: OperationAttempt, spec: DomainSpec, snapshot: DiskSnapshot | None) -> None:
+def install_for_create(attempt: OperationAttempt, spec: DomainSpec, definition: Definition) -> None:
     """Download the disks of a future domain, if it has a snapshot. The operation has no slot meanwhile."""
-    if snapshot is None:
+    if definition.snapshot is None:
         return
     attempt.worker.free_slot()
-    source = _source(attempt, snapshot, attempt.renew_lease)
+    source = _source(attempt, definition, attempt.renew_lease)
     attempt.driver.install_disk(spec, source, attempt.progress, attempt.cancelled)
     attempt.fault("worker_after_hypervisor_install_disk")
     attempt.take_slot()
     attempt.renew_lease()
 
 
-def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, prove_lease: Callable[[], None]) -> DiskSource:
+def _source(attempt: OperationAttempt, definition: Definition, prove_lease: Callable[[], None]) -> DiskSource:
     """Until `prove_lease` has returned, the driver has changed nothing."""
+    snapshot = definition.snapshot
+    assert snapshot is not None
     chosen = snapshot.chosen(attempt.leased.params.get(ONLY_DISKS))
     contents = {disk.name: snapshot.disk_contents[disk.name] for disk in chosen}
 
@@ -92,7 +94,9 @@ def _source(attempt: OperationAttempt, snapshot: DiskSnapshot, prove_lease: Call
             prove_lease()
 
     disks = {
-        name: IncomingFile(content.size_bytes, content.sha256, partial(pieces_of, name))
+        name: IncomingFile(
+            content.size_bytes, content.sha256, partial(pieces_of, name), definition.unpacked_bytes.get(name, 0)
+        )
         for name, content in contents.items()
     }
     variables = None

@@ -227,6 +227,7 @@ class IncomingFile:
     size_bytes: int
     sha256: str
     chunks: Callable[[], Iterable[bytes]]  # called at most once; its errors pass through the driver
+    unpacked_bytes: int = 0  # 0: unknown, or it is not compressed
 
 
 @dataclass(frozen=True, slots=True)

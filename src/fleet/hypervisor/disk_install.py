@@ -17,7 +17,7 @@ worker has left, also on another node that shares the pools (`guest_swaps.py`).
 | remove the intent | likewise | the new disks |
 """
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -42,7 +42,7 @@ from fleet.hypervisor.contract import (
 from fleet.hypervisor.disk_copy import CALL_SECONDS
 from fleet.hypervisor.disk_files import IMAGE_DISKS, allows_direct_io, path_for
 from fleet.hypervisor.disk_swap import DiskSwap, Intent, modified_ns
-from fleet.hypervisor.disk_unpacking import unpack_disk
+from fleet.hypervisor.disk_unpacking import peak_bytes, unpack_disk
 from fleet.hypervisor.disk_xml import DATA_TARGETS, ROOT_TARGET, DiskFile
 from fleet.hypervisor.domain_xml import GuestFiles, UefiFiles, domain_xml
 from fleet.hypervisor.firmware import VARIABLES, prepare_uefi
@@ -118,9 +118,10 @@ class DiskInstall:
         return intent is None or all(disk.name in self.source.disks for disk in intent.disks)
 
     def _receive(self, progress: Progress, cancelled: Cancelled) -> _Received:
-        needed_bytes: Counter[str] = Counter()
+        files_by_pool = defaultdict(list)
         for disk in self._disks:
-            needed_bytes[disk.pool] += self.source.disks[disk.name].size_bytes
+            files_by_pool[disk.pool].append(self.source.disks[disk.name])
+        needed_bytes = {pool: peak_bytes(files) for pool, files in files_by_pool.items()}
         with file_errors("the snapshot cannot be written"):
             self._drafts.begin(needed_bytes)
             for pool, size_bytes in needed_bytes.items():

@@ -1,11 +1,13 @@
 """Unpacking the compressed disks of a snapshot on a node."""
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from fleet.hypervisor import qemu_img
-from fleet.hypervisor.contract import Cancelled, Progress, file_errors, raise_if_cancelled
+from fleet.hypervisor.boot_sector import Readable
+from fleet.hypervisor.contract import Cancelled, IncomingFile, Progress, file_errors, raise_if_cancelled
 from fleet.hypervisor.guest_files import require_room
 from fleet.hypervisor.image_file import MIB
 from fleet.hypervisor.qcow2 import QCOW2_HEADER, Qcow2Header, Qcow2Tables
@@ -15,16 +17,34 @@ _CLUSTER_BYTES: Final = 64 * 1024  # of the files that qemu-img writes
 _DISK_BYTES_PER_TABLE_BYTE: Final = 4096  # a cluster needs 10 bytes of tables; this allows 16
 
 
+def unpacked_bytes(file: Readable, size: int) -> int:
+    """Return the room for the uncompressed copy of a checked qcow2, or 0 if it needs no such copy."""
+    file.seek(0)
+    header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+    allocation = Qcow2Tables(file, size, header).allocation()
+    if not allocation.is_compressed:
+        return 0
+    data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
+    return data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB
+
+
+def peak_bytes(files: Iterable[IncomingFile]) -> int:
+    """Return the room for downloading and unpacking the files in turn. A download goes once it is unpacked."""
+    finished_bytes = 0
+    peak = 0
+    for file in files:
+        peak = max(peak, finished_bytes + file.size_bytes + file.unpacked_bytes)
+        finished_bytes += file.unpacked_bytes or file.size_bytes
+    return peak
+
+
 def unpack_disk(draft: Path, pool: str, reserved_bytes: int, progress: Progress, cancelled: Cancelled) -> None:
     """Replace a checked draft with an uncompressed copy. Otherwise each small read would unpack a whole cluster."""
     problem = "the snapshot cannot be unpacked"
     with file_errors(problem), draft.open("rb") as file:
-        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-        allocation = Qcow2Tables(file, draft.stat().st_size, header).allocation()
-    if not allocation.is_compressed:
+        needed_bytes = unpacked_bytes(file, draft.stat().st_size)
+    if not needed_bytes:
         return
-    data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
-    needed_bytes = data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB
     unpacked = draft.with_suffix(".unpacked")
 
     def require_room_for_rest() -> None:

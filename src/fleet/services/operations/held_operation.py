@@ -6,7 +6,7 @@ A worker names its lease and reports what its hypervisor did. The plan comes fro
 import inspect
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Concatenate, Final, cast
 
 from pydantic import AfterValidator, Field
@@ -41,6 +41,7 @@ from fleet.model.operation import (
 )
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
+from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 from fleet.services.operations.hardware_moves import assignment_on
 
@@ -101,6 +102,7 @@ class Definition:
     spec: DomainSpec | None
     problem: str = ""
     snapshot: DiskSnapshot | None = None  # the node must install it as the disk
+    unpacked_bytes: Mapping[str, int] = field(default_factory=dict)  # of the snapshot's disks, where known
 
     def require(self) -> DomainSpec:
         if self.spec is None:
@@ -268,7 +270,7 @@ class HeldOperation:
         # compat(0.2.0): its API accepts the request without admitting the snapshot's data disks.
         if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
             return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
-        return replace(definition, snapshot=snapshot)
+        return replace(definition, snapshot=snapshot, unpacked_bytes=unpacked_sizes(self.ctx.settings, snapshot))
 
     def wake_next(self) -> None:
         """Read the queue after the commit: an operation that was requested during this call may be waiting already."""
