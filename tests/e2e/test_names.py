@@ -3,6 +3,7 @@
 import io
 import sys
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -78,6 +79,21 @@ def test_delete_of_a_foreign_instance_asks_on_a_terminal(fleet, new_name, monkey
 
     assert f"shop/{name}" in ended.err
     assert [state_of(fleet, own), state_of(fleet, foreign)] == [state, state]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "is_own_snapshot", "questions"), [("", True, 1), ("", False, 1), ("shop/", False, 1), ("shop/", True, 0)]
+)
+def test_restore_asks_at_most_once(fleet, new_name, monkeypatch, prefix, is_own_snapshot, questions):
+    name = new_name("db")
+    uuid = reserve(fleet, f"shop/{name}")
+    source = uuid if is_own_snapshot else "other"
+    snapshot = SimpleNamespace(uuid="s", name="s", instance_uuid=source, instance_name="db", imported=False)
+    monkeypatch.setattr("fleet.client.snapshots.Snapshots.get", lambda *_, **__: snapshot)
+    monkeypatch.setattr("fleet.cli.commands.instance.has_terminal", lambda: True)
+    answer_on_terminal(monkeypatch, "y\ny\n")
+
+    assert fleet("instance", "restore", prefix + name, "--snapshot", "s").err.count("[y/N]") == questions
 
 
 def test_unknown_name_does_not_stop_the_others(fleet):

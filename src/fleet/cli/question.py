@@ -2,7 +2,8 @@
 
 import sys
 
-from fleet.cli.output import note
+from fleet.cli.outcome import Misused
+from fleet.cli.output import note, warn
 
 
 def has_terminal() -> bool:
@@ -12,3 +13,12 @@ def has_terminal() -> bool:
 def agrees(question: str) -> bool:
     note(f"{question} [y/N]")
     return sys.stdin.readline().strip().lower() in {"y", "yes"}
+
+
+def confirm_loss(loss: str, question: str) -> None:
+    """For a command that needs `--yes` without a terminal."""
+    if not has_terminal():
+        raise Misused(f"{loss}, and there is no terminal to ask", "add --yes if you mean it")
+    warn(loss)
+    if not agrees(question):
+        raise Misused("nothing was changed")

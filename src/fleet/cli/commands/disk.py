@@ -10,7 +10,7 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.names import resolve_instance
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import warn
-from fleet.cli.question import agrees, has_terminal
+from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import DISK, NEW_DISK, Change
 from fleet.cli.waiting import WaitOptions, wait_for
@@ -117,19 +117,11 @@ def remove(
     found = cli.api.instances.get(resolve_instance(cli, instance))
     doomed = _data_disk(found, disk)
     if not yes:
-        _confirm_loss(found, doomed)
+        size = f"{doomed.size_gb} GiB in pool {doomed.pool}"
+        confirm_loss(f"this destroys all data on disk {doomed.name} of {found.name} ({size})", "Remove it?")
     change = cli.api.instances.remove_disk(found, disk)
     answer = _follow(cli, instance, change, waiting)
     _report(cli, instance, answer, waiting, "removed.")
-
-
-def _confirm_loss(instance: "Instance", disk: "DataDisk") -> None:
-    loss = f"this destroys all data on disk {disk.name} of {instance.name} ({disk.size_gb} GiB in pool {disk.pool})"
-    if not has_terminal():
-        raise Misused(f"{loss}, and there is no terminal to ask", "add --yes if you mean it")
-    warn(loss)
-    if not agrees("Remove it?"):
-        raise Misused("nothing was changed")
 
 
 def _data_disk(instance: "Instance", name: str) -> "DataDisk":

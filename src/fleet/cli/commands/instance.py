@@ -303,29 +303,35 @@ def restore(
     ] = None,
 ) -> None:
     """Give a stopped instance the disks of a snapshot, and discard its saved memory. Its other disks stay."""
-    instance = resolve_instance(cli, instance, question=None if yes else "Overwrite its disks?")
+    resolved = resolve_instance(cli, instance)
     snapshot = resolve_source(cli, snapshot)
     if not yes and has_terminal():
-        snapshot = _confirmed_snapshot(cli, instance, snapshot, disk)
+        snapshot = _confirmed_snapshot(cli, instance, resolved, snapshot, disk)
     body: dict[str, Any] = {"snapshot": snapshot}
     if disk:  # compat(0.3.0): its API refuses the field
         body["disks"] = disk
-    _change(cli, [instance], waiting.for_a_disk(), "/restore", body)
+    _change(cli, [resolved], waiting.for_a_disk(), "/restore", body)
 
 
-def _confirmed_snapshot(cli: CliContext, instance: str, snapshot: str, disks: list[str] | None) -> str:
-    """Ask if the snapshot is of another instance. Return its uuid, because its name may pass to another meanwhile."""
-    target = cli.api.instances.get(instance)
+def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:
+    """Ask once if the snapshot is of another instance, or a bare name has led to another namespace.
+
+    Return the snapshot's uuid, because its name may pass to another snapshot meanwhile.
+    """
+    target = cli.api.instances.get(resolved)
     found = cli.api.snapshots.get(snapshot, namespace=target.namespace)
+    full_name = qualified(target.namespace, target.name)
     if found.instance_uuid != target.uuid:
         other = f"taken of another instance, {found.instance_name} ({found.instance_uuid})"
         warn(f"snapshot {found.name} was {'imported' if found.imported else other}")
-        which = ", ".join(disks) if disks else "that the snapshot holds"
-        if not agrees(f"{target.name} will lose all data on the disks {which}. Replace them?"):
-            raise Misused(
-                "nothing was changed",
-                f"its own snapshots: fleet snapshot list --instance {qualified(target.namespace, target.name)}",
-            )
+        hint = f"its own snapshots: fleet snapshot list --instance {full_name}"
+    elif typed == target.name and target.namespace != cli.namespace:
+        hint = f"with the name {full_name}, fleet does not ask"
+    else:
+        return found.uuid
+    which = ", ".join(disks) if disks else "that the snapshot holds"
+    if not agrees(f"{full_name} will lose all data on the disks {which}. Replace them?"):
+        raise Misused("nothing was changed", hint)
     return found.uuid
 
 
