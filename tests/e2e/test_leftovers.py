@@ -1,11 +1,12 @@
 """`fleet storage`, through the client and the routes. No worker runs."""
 
 import io
+import socket
 from uuid import uuid4
 
 import pytest
 
-from fleet.cli.commands import storage
+from fleet.cli import question
 from tests.e2e.served import Fleet, Served
 
 
@@ -16,10 +17,11 @@ def test_purge_needs_a_yes_and_leaves_an_event(served: Served, admin, fleet: Fle
     (listed,) = fleet("--json", "storage", "leftovers").json["items"]
     assert (listed["path"], listed["age_seconds"] < 600) == (str(folder), True)
     assert f"{listed['id']} 1 MiB unknown_snapshot" in " ".join(fleet("storage", "leftovers").out.split())
+    assert f"only on control host {socket.gethostname()}" in fleet("storage", "leftovers").err
 
     assert "is not the id" in fleet("storage", "purge", folder.name, "--yes").err
     assert "add --yes" in fleet("storage", "purge", listed["id"]).err
-    monkeypatch.setattr(storage, "has_terminal", lambda: True)
+    monkeypatch.setattr(question, "has_terminal", lambda: True)
     monkeypatch.setattr("sys.stdin", io.StringIO("n\ny\n"))
     assert "nothing was changed" in fleet("storage", "purge", listed["id"]).err
     assert folder.exists()

@@ -8,6 +8,7 @@ from uuid import uuid4
 
 import pytest
 
+from fleet.hypervisor import adoption, pool_entries
 from fleet.hypervisor.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict, NotFound
@@ -90,6 +91,62 @@ def test_shared_disk_goes_only_when_no_node_can_use_it(rig, uris):
     assert_purged(rig, only_leftover(rig))
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_kept_disk_of_an_adopted_guest_goes_after_its_last_user(rig, uris, tmp_path, shared):
+    use_libvirt(rig, uris, shared=shared)
+    if shared:
+        rig.driver("n2").folder.mkdir()
+        rig.publish(storage="nfs")
+    libvirt, _ = import_libvirt()
+    disk = tmp_path / "mail.raw"
+    disk.write_bytes(b"mail" * 1024)
+
+    def define(name):
+        return libvirt.open(uris["n2"]).defineXML(f"""
+            <domain type="qemu"><name>{name}</name><memory>65536</memory><os><type>hvm</type></os>
+            <devices><disk type="file"><source file="{disk}"/><target dev="vda"/></disk></devices></domain>""")
+
+    mail = define("mail")
+    rescue = define("rescue")
+    adoption.mark(libvirt, mail, tmp_path, {"name": "mail", "namespace": "system"})
+    rig.driver("n2").delete(mail.UUIDString(), keep_disks=True)
+    leftover = only_leftover(rig)
+    assert (leftover.origin, leftover.path, leftover.nodes) == ("adopted_disk", str(disk), ("n2",))
+    assert_refused(rig, leftover, "rescue uses it too")
+    rescue.undefine()
+
+    original = disk.rename(tmp_path / "original")
+    disk.write_bytes(b"a namesake")
+    assert catalogue.survey(rig.context).leftovers == []
+    original.replace(disk)
+    assert_purged(rig, leftover)
+    assert list(rig.driver("n2").folder.glob("*.kept-*")) == []
+
+
+@pytest.mark.parametrize("next_step", ["withdrawn", "purging"])
+def test_purge_spares_the_disk_of_a_create_on_another_node(rig, uris, monkeypatch, next_step):
+    use_libvirt(rig, uris, shared=True)
+    rig.publish(storage="nfs")
+    folder = rig.driver("n2").folder / UUID
+    folder.mkdir(parents=True)
+    (folder / "old").touch()
+    leftover = only_leftover(rig)
+    rename = pool_entries.rename_durably
+
+    def create_and_rename(source, target):
+        if next_step in target.name:
+            rig.driver("n2").create(STOPPED)
+        rename(source, target)
+
+    monkeypatch.setattr(pool_entries, "rename_durably", create_and_rename)
+    if next_step == "withdrawn":
+        assert_refused(rig, leftover, "have changed")
+    else:
+        catalogue.purge(rig.context, leftover.id, by="ann")
+        assert not (folder / "old").exists()
+    assert (folder / "disk.raw").exists()
+
+
 def test_old_copy_goes_only_while_the_guest_rests_on_other_files(rig, uris):
     use_libvirt(rig, uris, shared=False)
     uuid = guest_on_n1(rig)
@@ -170,6 +227,9 @@ def test_unknown_image_and_snapshot_are_purged_unless_a_domain_needs_them(rig, u
     found = {leftover.origin: leftover for leftover in catalogue.survey(rig.context).leftovers}
 
     assert_refused(rig, found["unknown_image"], "boots from it")
+    rig.dead |= {"n1"}
+    assert_refused(rig, found["unknown_image"], "n1 is silent")
+    rig.dead -= {"n1"}
     rig.driver("n1").delete(UUID)
     assert_purged(rig, found["unknown_image"])
     assert_purged(rig, found["unknown_snapshot"])

@@ -342,6 +342,7 @@ class Maintenance(Record):
     ignore_pins: bool
     stop_unmovable: bool
     shutdown_seconds: int | None = None
+    warnings: list[str] = field(default_factory=list)
     expected_moves: int | None
     nodes: list[MaintenanceNode]
 
@@ -427,3 +428,4 @@ class PurgedLeftover(Leftover):
 class LeftoverList(Record):
     items: list[Leftover]
     unanswered: dict[str, str]
+    control_host: str | None

@@ -61,7 +61,7 @@ def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
     for disk in definition.disk_sources:
         if Path(disk) not in definition.files:
             kept[disk] = "it is not a local file"
-        elif reason := users.reason_to_keep(disk) or _delete_file(lib, domain.connect(), disk):
+        elif reason := users.reason_to_keep(disk) or delete_file(lib, domain.connect(), disk):
             kept[disk] = reason
     # libvirt deletes the UEFI variables with the domain, unless something is kept. A copied definition shares them.
     if definition.nvram and not kept and (reason := users.reason_to_keep(definition.nvram)):
@@ -69,7 +69,7 @@ def delete_disks(lib: Any, domain: Any) -> dict[str, str]:
     return kept
 
 
-def _delete_file(lib: Any, connection: Any, path: str) -> str | None:
+def delete_file(lib: Any, connection: Any, path: str) -> str | None:
     """Return the reason if it fails."""
     with suppress(lib.libvirtError):  # only libvirt may write to a storage pool
         connection.storageVolLookupByPath(path).delete(0)

@@ -1,12 +1,11 @@
 """The part of the libvirt driver that lists and purges leftovers. The control plane decides what is a leftover."""
 
-import os
 from collections.abc import Callable
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from fleet.hypervisor import disk_changes, disk_locks, pool_entries
+from fleet.hypervisor import adoption, disk_changes, disk_locks, kept_disks, pool_entries
 from fleet.hypervisor.aside_folder import AsideFolder
 from fleet.hypervisor.connection import Lane
 from fleet.hypervisor.contract import file_errors, refused
@@ -16,15 +15,18 @@ from fleet.hypervisor.file_users import FileUsers
 from fleet.hypervisor.footprints import files_below
 from fleet.hypervisor.guest_disks import GuestDisks
 from fleet.hypervisor.guest_swaps import GuestSwaps
-from fleet.model.disks import Disk
-from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolPage
+from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolPage, is_note
 from fleet.pool_folders import NO_ANSWER
-from fleet.storage_folder import ANSWER_SECONDS
+from fleet.storage_folder import ANSWER_SECONDS, StorageOffline
+from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 
 T = TypeVar("T")
 
 ERASE_SECONDS: Final = 2.0  # a large file takes longer to unlink than the control plane waits for an answer
+
+_log = get_logger(__name__)
 
 
 class GuestLeftovers(GuestDisks):
@@ -36,18 +38,21 @@ class GuestLeftovers(GuestDisks):
     def entry_user(self, pool: str, name: str) -> str | None:
         path = self._path_of_entry(pool, name)
         files = self._read_pool(pool, partial(files_below, path))
-        return self._link.call(partial(self._user_of, pool=pool, files=list(files)), lane=Lane.GUEST)
+        return self._link.call(partial(self._user_of, files=list(files)), lane=Lane.GUEST)
 
     def purge_entry(self, pool: str, name: str, stamp: str, leftover_id: str) -> bool:
         path = self._path_of_entry(pool, name)
         uuid = name[:UUID_CHARACTERS]
 
         def withdraw(connection: Any) -> Path:
-            self._require_unused(connection, pool, path)
+            self._require_unused(connection, path)
             return pool_entries.withdraw(self._folders.pools.path_of(pool), name, stamp, leftover_id)
 
         self._folders.pools.require_online(pool)
         with file_errors(f"{name} cannot be removed"):
+            if is_note(name):
+                self._link.call(partial(self._purge_kept, note=path, stamp=stamp), lane=Lane.JOB, uuid=uuid)
+                return True
             if path.name.startswith(STAGING_PREFIX):
                 pool_entries.require_unchanged(path, stamp)
                 GuestSwaps(self._link, self._folders, uuid).give_up(path.name)
@@ -67,7 +72,7 @@ class GuestLeftovers(GuestDisks):
         has_file = bool(self._read_pool(disk.pool, partial(files_of, aside.guest_folder, disk.name)))
 
         def take(domain: Any) -> None:
-            self._require_unused(domain.connect(), disk.pool, data_path(aside.guest_folder, disk.name))
+            self._require_unused(domain.connect(), data_path(aside.guest_folder, disk.name))
             disk_changes.undefine(self._link.libvirt, domain, disk.name)  # the metadata may still list it
             if has_file:
                 aside.take(disk.name)
@@ -80,24 +85,49 @@ class GuestLeftovers(GuestDisks):
         if self.has_own_copy(uuid, pool) and not self._folders.pools.is_shared(pool):
             self._folders.marks(uuid, pool).disown()
 
+    def _note_kept_disks(self, domain: Any) -> None:
+        """Call this before the domain is undefined: only its definition has the paths."""
+        definition = self._link.definition(domain)
+        if not definition.domain.adopted:
+            return
+        for disk in set(map(Path, definition.disk_sources)).intersection(definition.files):
+            try:
+                self._folders.pools.require_online(DEFAULT_POOL)
+                if disk.is_file():
+                    kept_disks.write_note(self._folders.pools.path_of(DEFAULT_POOL), domain.UUIDString(), disk)
+            except (OSError, StorageOffline) as error:  # a full pool must not prevent a delete
+                _log.warning("disk.not_noted", instance_id=domain.UUIDString(), path=str(disk), error=str(error))
+
+    def _purge_kept(self, connection: Any, note: Path, stamp: str) -> None:
+        lib = self._link.libvirt
+        disk = kept_disks.disk_of(note)
+        if disk is None:
+            raise refused(pool_entries.CHANGED)
+        if reason := FileUsers(lib, connection).reason_to_keep(str(disk)):
+            raise refused(reason)
+        disk_locks.require_unlocked([disk])
+        pool_entries.require_unchanged(disk, stamp)
+        failure = adoption.delete_file(lib, connection, str(disk))
+        if failure:
+            raise refused(f"{failure}; make its folder a storage pool of libvirt, and repeat the purge")
+        note.unlink(missing_ok=True)
+
     def _path_of_entry(self, pool: str, name: str) -> Path:
         if not ENTRY_NAME.fullmatch(name):
             raise refused(f"fleet has not made {name!r}")
         return self._folders.pools.path_of(pool) / name
 
-    def _user_of(self, connection: Any, pool: str, files: list[Path]) -> str | None:
+    def _user_of(self, connection: Any, files: list[Path]) -> str | None:
         users = FileUsers(self._link.libvirt, connection)
         for file in files:
             if user := users.user_of(str(file)):
                 return f"{user} uses {file.name}"
-        # A power cut leaves a local disk with QEMU's user, and such a closed file would count as locked for ever.
-        probed = [file for file in files if self._folders.pools.is_shared(pool) or os.access(file, os.R_OK)]
         with file_errors("the locks cannot be read"):
-            locked = disk_locks.locked_file(probed)
+            locked = disk_locks.locked_file(files)
         return None if locked is None else f"another host or process has locked {locked.name}"
 
-    def _require_unused(self, connection: Any, pool: str, path: Path) -> None:
-        if use := self._user_of(connection, pool, list(files_below(path))):
+    def _require_unused(self, connection: Any, path: Path) -> None:
+        if use := self._user_of(connection, list(files_below(path))):
             raise refused(use)
 
     def _read_pool(self, pool: str, action: Callable[[], T]) -> T:

@@ -290,6 +290,8 @@ class LibvirtHypervisor(GuestCreation):
                 if domain.isActive():
                     destroy(lib, domain)
                 if domain.isPersistent():
+                    if keep_disks:
+                        self._note_kept_disks(domain)
                     keep_tpm = adoption.spare_tpm(lib, domain) if keep_disks else 0
                     # The UEFI variables of fleet's own guests go with their folder.
                     drops_variables = not keep_disks and self._link.definition(domain).domain.adopted

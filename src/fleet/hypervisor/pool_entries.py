@@ -15,13 +15,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from fleet.hypervisor import kept_disks
 from fleet.hypervisor.contract import refused
 from fleet.hypervisor.disk_files import all_disk_files, disk_name_of, files_of
 from fleet.hypervisor.disk_swap import STAGING_PREFIX
 from fleet.hypervisor.durable_files import rename_durably
 from fleet.hypervisor.file_presence import files_in, is_present
 from fleet.hypervisor.footprints import footprint_of
-from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage
+from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage, is_note
 
 PAGE_FOLDERS: Final = 100
 CHANGED: Final = "its files have changed since they were listed"
@@ -33,6 +34,11 @@ def read_page(pool: Path, start: str) -> PoolPage:
     for name in names[:PAGE_FOLDERS]:
         top = pool / name
         if top.is_symlink():  # an operator made it, and it leads out of the pool
+            continue
+        kept = kept_disks.disk_of(top) if is_note(name) else None
+        if kept is not None:
+            with suppress(FileNotFoundError):  # it was removed just now
+                entries.append(PoolEntry(name, (), footprint_of(kept), str(kept)))
             continue
         is_folder = top.is_dir()
         disk_files = {top: all_disk_files(top) if is_folder else []}

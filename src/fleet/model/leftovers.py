@@ -15,6 +15,7 @@ UUID_CHARACTERS: Final = 36
 class LeftoverOrigin(StrEnum):
     EVACUATION = "evacuation"
     DROPPED_DISK = "dropped_disk"
+    ADOPTED_DISK = "adopted_disk"
     OLD_COPY = "old_copy"
     SET_ASIDE = "set_aside"  # for a reason that the suffix does not tell
     UNFINISHED_PURGE = "unfinished_purge"
@@ -34,6 +35,7 @@ class AsideReason(StrEnum):
     DROPPED = "dropped"
     UNLISTED = "unlisted"
     OUTDATED = "outdated"
+    KEPT = "kept"  # a note that names a file outside the pool
     WITHDRAWN = "withdrawn"  # this and the next are the steps of a purge, and their TAG is the leftover's id
     PURGING = "purging"
 
@@ -46,6 +48,7 @@ ASIDE_ORIGINS: Final[dict[str, LeftoverOrigin]] = {
     AsideReason.DROPPED: LeftoverOrigin.DROPPED_DISK,
     AsideReason.UNLISTED: LeftoverOrigin.UNKNOWN_DISK,
     AsideReason.OUTDATED: LeftoverOrigin.OLD_COPY,
+    AsideReason.KEPT: LeftoverOrigin.ADOPTED_DISK,
     AsideReason.WITHDRAWN: LeftoverOrigin.UNFINISHED_PURGE,
     AsideReason.PURGING: LeftoverOrigin.UNFINISHED_PURGE,
 }
@@ -87,6 +90,7 @@ class PoolEntry:
     name: str  # relative to the pool; see `ENTRY_NAME`
     disks: tuple[str, ...]
     footprint: Footprint
+    kept_path: str | None = None  # the file that a note names; only the host of that file reports it
 
     @property
     def instance_uuid(self) -> str:
@@ -134,6 +138,10 @@ class Leftover:
     namespace: str | None = None
     disks: tuple[str, ...] = ()
     in_use: str | None = None  # why it cannot be purged now
+
+
+def is_note(entry_name: str) -> bool:
+    return entry_name.startswith(f".{AsideReason.KEPT}-", UUID_CHARACTERS)
 
 
 def _digest(text: str, characters: int) -> str:

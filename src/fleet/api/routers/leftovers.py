@@ -42,6 +42,7 @@ class LeftoverAnswer(ResponseModel):
 class LeftoversAnswer(ResponseModel):
     items: list[LeftoverAnswer]
     unanswered: dict[str, str] = Field(description="the pools and stores that could not be read, each with the reason")
+    control_host: str | None = Field(description="the host whose images and snapshots were searched; null with `node`")
 
 
 class PurgeAnswer(LeftoverAnswer):
@@ -68,7 +69,7 @@ async def list_leftovers(
         survey = catalogue.survey(ctx, node)
         now_us = cluster.now_us(ctx.database)
         items = [LeftoverAnswer.of(leftover, **_measures(leftover, now_us)) for leftover in survey.leftovers]
-        return LeftoversAnswer(items=items, unanswered=dict(survey.unanswered))
+        return LeftoversAnswer(items=items, unanswered=dict(survey.unanswered), control_host=survey.control_host)
 
     return await run_sync(work, limiter=_searches)
 

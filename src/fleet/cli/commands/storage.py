@@ -9,8 +9,8 @@ from typer import Argument, Option
 from fleet.cli.completion import node_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import CliRefusal, Misused
-from fleet.cli.output import warn
-from fleet.cli.question import agrees, has_terminal
+from fleet.cli.output import note, warn
+from fleet.cli.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.model.input_errors import shown
 from fleet.model.leftovers import ID_PATTERN
@@ -43,6 +43,8 @@ def leftovers(
                 cli.output.text(f"  in use: {leftover.in_use}")
     else:
         cli.output.listing(found.raw["items"], COLUMNS)
+    if found.control_host and not cli.output.is_json:
+        note(f"images and snapshots were searched only on control host {found.control_host}")
     for place, reason in found.unanswered.items():
         warn(f"{place} was not searched: {reason}")
 
@@ -71,12 +73,7 @@ def _confirm(leftover: "Leftover") -> None:
     if leftover.in_use:
         raise CliRefusal({"code": "conflict", "detail": f"{leftover.path} cannot be purged: {leftover.in_use}"})
     facts = ", ".join(f"{name}: {value}" for name, value in _row(leftover).items() if value and name != "id")
-    loss = f"this destroys {leftover.path} ({facts})"
-    if not has_terminal():
-        raise Misused(f"{loss}, and there is no terminal to ask", "add --yes if you mean it")
-    warn(loss)
-    if not agrees("Purge it?"):
-        raise Misused("nothing was changed")
+    confirm_loss(f"this destroys {leftover.path} ({facts})", "Purge it?")
 
 
 def _row(leftover: "Leftover") -> dict[str, str | None]:

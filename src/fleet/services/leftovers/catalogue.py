@@ -3,6 +3,7 @@
 The ledger has no list of leftovers, because it may have been restored or lost. Each request reads the files anew.
 """
 
+import socket
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -34,6 +35,7 @@ Place = PoolPlace | ImagePlace | SnapshotPlace
 class Survey:
     leftovers: Sequence[Leftover]  # the oldest first
     unanswered: Mapping[str, str]  # the reason, by the pool or store that could not be read
+    control_host: str | None  # whose stores were searched; other control hosts may have other images
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +62,7 @@ def survey(ctx: Context, node: str | None = None) -> Survey:
     with ThreadPoolExecutor(PARALLEL_PLACES) as threads:
         found = [leftover for part in threads.map(search, places) for leftover in part]
     found.sort(key=lambda leftover: (leftover.footprint.changed_at_us, leftover.id))
-    return Survey(found, dict(sorted(unanswered.items())))
+    return Survey(found, dict(sorted(unanswered.items())), socket.gethostname() if node is None else None)
 
 
 def find(ctx: Context, leftover_id: str) -> tuple[Place, Leftover]:
@@ -79,7 +81,8 @@ def find(ctx: Context, leftover_id: str) -> tuple[Place, Leftover]:
             if leftover.id == leftover_id or leftover.in_use:
                 return place, leftover
             failure = Conflict(f"{leftover.path} has changed since it was listed; list it again", state="changed")
-    raise failure or NotFound(f"there is no leftover {leftover_id}; it is gone, or has an owner again")
+    where = f" on control host {socket.gethostname()}" if wanted.is_in(ImagePlace.key) else ""
+    raise failure or NotFound(f"there is no leftover {leftover_id}{where}; it is gone, or has an owner again")
 
 
 def purge(ctx: Context, leftover_id: str, *, by: str) -> Purged:

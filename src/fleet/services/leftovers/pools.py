@@ -19,7 +19,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict
-from fleet.model.leftovers import ASIDE_ORIGINS, AsideReason, Leftover, LeftoverOrigin, PoolEntry, PoolPage
+from fleet.model.leftovers import ASIDE_ORIGINS, AsideReason, Leftover, LeftoverOrigin, PoolEntry, PoolPage, is_note
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import OperationView
 from fleet.services.leftovers.questions import Inquiry
@@ -45,6 +45,9 @@ class PoolPlace:
         page = self._read()
         expected = observed_domains.named(self.db, {entry.instance_uuid for entry in page.entries})
         suspects = [entry for entry in page.entries if self._origin(entry, expected.get(entry.instance_uuid))]
+        kept = self._kept_disks() if any(is_note(entry.name) for entry in suspects) else {}
+        suspects = [entry for entry in suspects if not is_note(entry.name)]
+        suspects.extend(kept)
         if not suspects:
             return []
         domains = self.inquiry.domains(self._witnesses())
@@ -58,15 +61,16 @@ class PoolPlace:
             if origin is None:
                 continue
             instance = instances.get(self.db, uuid)
+            nodes = [kept[entry]] if entry.kept_path else self.nodes
             leftover = Leftover(
                 id=str(entry.id_in(self.key)),
                 origin=origin,
                 name=entry.name,
-                path=f"{page.folder}/{entry.name}",
+                path=entry.kept_path or f"{page.folder}/{entry.name}",
                 footprint=entry.footprint,
                 pool=self.pool,
-                storage=self.storage or None,
-                nodes=tuple(node.name for node in self.nodes),
+                storage=self.storage if self.storage and not entry.kept_path else None,
+                nodes=tuple(node.name for node in nodes),
                 instance_uuid=uuid,
                 instance_name=instance.name if instance else None,
                 namespace=instance.namespace if instance else None,
@@ -78,6 +82,8 @@ class PoolPlace:
 
     def purge(self, leftover: Leftover) -> bool:
         """False: the node is still deleting the files."""
+        if is_note(leftover.name):
+            return self.inquiry.purge(next(node for node in self.nodes if node.name in leftover.nodes), leftover)
         for node in self.nodes:
             if user := self.inquiry.user(node, self.pool, leftover.name):
                 raise Conflict(f"on node {node.name}, {user}", state="in_use")
@@ -94,6 +100,15 @@ class PoolPlace:
             with suppress(Conflict):
                 return self.inquiry.whole_pool(node, self.pool)
         return self.inquiry.whole_pool(last, self.pool)
+
+    def _kept_disks(self) -> dict[PoolEntry, PoolNode]:
+        """All nodes of a shared pool see a note, but only one node sees the disk that it names."""
+        kept = {}
+        for node in self.nodes:
+            with suppress(Conflict):
+                entries = self.inquiry.whole_pool(node, self.pool).entries
+                kept.update({entry: node for entry in entries if entry.kept_path})
+        return kept
 
     def _witnesses(self) -> Sequence[PoolNode]:
         """Return the nodes that may see these files. In a new ledger, that is each node without a sample too."""
@@ -144,6 +159,8 @@ class PoolPlace:
             for domain in domains[node.name]:
                 if domain.uuid == entry.instance_uuid and self._is_defined_in(domain, entry):
                     return f"domain {domain.name} on node {node.name} names it; see `fleet ctl audit-domains`"
+        if instance and entry.kept_path and instance.state is not InstanceState.DELETED:
+            return f"instance {instance.name} still exists, and may need it"
         if instance and not entry.suffix and instance.state not in {*_HAS_DISKS, InstanceState.DELETED}:
             return f"instance {instance.name} is in state {instance.state}, and may need it; recover or delete it first"
         return None

@@ -40,14 +40,17 @@ class ImagePlace:
         unknown = {path.name for path in registry.unknown_files(self.ctx)}
         if not unknown:
             return []
+        answers = self.inquiry.domains(self.cluster)
+        silent = [node.name for node in self.cluster if node.name not in answers]
+        doubt = f"node {silent[0]} is silent, and may need it; bring that node back, or remove it" if silent else None
         uses = {
             domain.image_sha256: f"domain {domain.name} on node {node} boots from it; add the image again"
-            for node, domains in self.inquiry.domains(self.cluster).items()
+            for node, domains in answers.items()
             for domain in domains
             if not domain.own_disk
         }
         found = _measured(self.key, LeftoverOrigin.UNKNOWN_IMAGE, self.store.folder, unknown)
-        return [replace(leftover, in_use=uses.get(leftover.name)) for leftover in found]
+        return [replace(leftover, in_use=uses.get(leftover.name, doubt)) for leftover in found]
 
     @_image_errors()
     def purge(self, leftover: Leftover) -> bool:
