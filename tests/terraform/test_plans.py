@@ -12,7 +12,7 @@ from fleet.terraform.attributes import NUMBER, Change
 from fleet.terraform.connection import Connection
 from fleet.terraform.image import ImageResource
 from fleet.terraform.instance import InstanceResource
-from fleet.terraform.instance_arguments import ADDRESSES, update_body
+from fleet.terraform.instance_arguments import ADDRESSES, request_body, update_body
 from fleet.terraform.problems import Problem
 from fleet.terraform.provider import RESOURCES
 from fleet.terraform.resource import applied
@@ -268,3 +268,14 @@ def test_image_is_replaced_only_for_another_content(tmp_path: Path) -> None:
     assert replaced_by(source=str(tmp_path / "other")) == ["source"]
     assert replaced_by(source="https://mirror.example/disk") == ["source"]
     assert replaced_by(sha256="0" * 64) == ["sha256"]
+
+
+@pytest.mark.parametrize(("before", "after", "sent"), [(None, 900, 900), (900, None, 60)])
+def test_shutdown_timeout_changes_in_place(before, after, sent) -> None:
+    prior = stored(shutdown_seconds=before)
+
+    plan = INSTANCE.plan_update(prior, config(shutdown_seconds=after))
+
+    assert request_body(prior).get("shutdown_seconds") == before  # compat(0.3.0): its API refuses the field
+    assert plan.state["id"] == prior["id"]
+    assert update_body(prior, plan.state) == {"shutdown_seconds": sent}

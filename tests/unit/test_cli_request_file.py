@@ -27,6 +27,12 @@ def test_variants_give_same_request(variant, tmp_path):
     assert read_request(tmp_path / "web") == {"cpus": 2, "memory_mb": 4096, "placement": {"node": "build-3"}}
 
 
+def test_shutdown_timeout_reaches_the_request(tmp_path):
+    (tmp_path / "web").write_text(f"{TEXT}shutdown_seconds: 900")
+
+    assert read_request(tmp_path / "web")["shutdown_seconds"] == 900
+
+
 def test_node_and_host_must_agree():
     _, errors = to_body({"placement": {"node": "a", "host": "b"}})
 
