@@ -55,6 +55,7 @@ class Maintenance:
     task: Task
     members: Sequence[Member]
     expected_moves: int | None = None  # only in a dry run
+    warnings: Sequence[str] = ()  # a sentence for each power cut
 
 
 def wave_size(nodes_at_once: int | str, node_count: int) -> int:

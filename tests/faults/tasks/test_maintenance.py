@@ -112,6 +112,30 @@ def test_its_shutdown_timeout_overrides_that_of_the_guest(site: Outage) -> None:
     assert task.id in [blocker.uuid for blocker in rollback.blockers(site.db, "r0022")]
 
 
+def test_it_names_the_guest_whose_power_was_cut(site: Outage) -> None:
+    slow = site.instance(running(site, "n1", shutdown_seconds=1))
+    running(site, "n1")
+    site.set_faults("n1", {"delays": {"shutdown": 1.01}})
+    start_n1(site, stop_unmovable=True)
+    advance(site)
+    (warning,) = maintenance.latest(site.context).warnings
+    assert f"{slow.name} on n1: the guest did not shut down within its shutdown timeout of 1 s" in warning
+
+
+def test_deadline_of_its_drain_grows_once_by_a_shutdown(site: Outage) -> None:
+    uuid = running(site, "n1", shutdown_seconds=900)
+    power(site, uuid, "reboot")
+    site.elect()
+    site.step(start_n1(site, ignore_pins=True))
+    task = steps.get(site.context, n1(site).drain_id)
+    site.step(task)
+
+    for passed_seconds, state in ((7200, "running"), (800, "running"), (100, "failed")):
+        execute(site.db, f"UPDATE tasks SET deadline_at = deadline_at - {passed_seconds * 10**6}")
+        site.step(task)
+        assert steps.get(site.context, task.id).state == state
+
+
 def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str) -> None:
     with pytest.raises(Conflict, match="in maintenance"):
         drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)

@@ -69,6 +69,7 @@ class MaintenanceAnswer(ResponseModel):
     shutdown_seconds: int | None = Field(None, description="null: each guest has its own timeout")
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
+    warnings: list[str] = Field(description="names each guest whose stop had to cut the power")
 
 
 DEFAULTS: Final = MaintenanceBody()
@@ -76,7 +77,13 @@ DEFAULTS: Final = MaintenanceBody()
 
 def _answer(found: Maintenance) -> MaintenanceAnswer:
     nodes = [MaintenanceNodeAnswer.of(member) for member in found.members]
-    return MaintenanceAnswer.of(found.task, nodes=nodes, expected_moves=found.expected_moves, **found.task.details)
+    return MaintenanceAnswer.of(
+        found.task,
+        nodes=nodes,
+        expected_moves=found.expected_moves,
+        warnings=list(found.warnings),
+        **found.task.details,
+    )
 
 
 @router.post(

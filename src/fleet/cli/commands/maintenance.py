@@ -8,7 +8,7 @@ from typer import Argument, Option
 from fleet.cli import completion
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup, pairs
-from fleet.cli.output import Output
+from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext
 from fleet.client import NotFound
 from fleet.client.records import Maintenance
@@ -105,5 +105,7 @@ def _print(output: Output, maintenance: Maintenance, only: str | None = None) ->
     output.text(f"maintenance: {summary}", style="bold")
     if maintenance.reason:
         output.text(maintenance.reason)
+    for warning in maintenance.warnings:
+        warn(warning)
     if counts["ready"]:
         output.text("after your work on a ready node: fleet maintenance done NODE")

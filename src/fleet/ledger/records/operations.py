@@ -24,7 +24,7 @@ from fleet.ledger.db.statements import (
     to_json,
 )
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
+from fleet.model.operation import POWER_CUT, REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
 from fleet.model.storage_pools import pool_of
 
 ERROR_CHARACTERS_MAX = 2000
@@ -100,6 +100,14 @@ STARTABLE = Sql(f"""
     GROUP BY node_id, namespace
 """)
 OPEN_ON = Sql(f"{_PAGE} AND node_id = :node_id AND o.state IN ('pending', 'running') AND kind = :kind")
+SHUTDOWNS_ON = Sql(f"""
+    {_PAGE} AND n.name = :node AND kind IN ('stop', 'reboot') AND (finished_at IS NULL OR finished_at >= :since)
+""")
+POWER_CUTS = Sql(f"""
+    {_PAGE} AND o.state = 'done' AND created_at BETWEEN :since AND :until AND kind = 'stop'
+        AND JSON_EXTRACT(params, '$.{POWER_CUT}') IS NOT NULL
+    ORDER BY created_at
+""")
 RUNNING_BEFORE = Sql("""
     SELECT COUNT(*) FROM operations mine
     JOIN operations o ON o.node_id = mine.node_id AND o.state = 'running' AND o.kind = mine.kind
@@ -396,6 +404,16 @@ def all_open(db: Database, instance_uuid: str) -> list[OperationView]:
 
 def open_on(db: Database, node_id: int, kind: OperationKind) -> list[OperationView]:
     return OPEN_ON.load(OperationView, db, after="", node_id=node_id, kind=kind)
+
+
+def shutdowns_on(db: Database, node: str, since_us: int) -> list[OperationView]:
+    """Return the stops and reboots that have been open at any time since then."""
+    return SHUTDOWNS_ON.load(OperationView, db, after="", node=node, since=since_us)
+
+
+def power_cuts(db: Database, since_us: int, until_us: int) -> list[OperationView]:
+    """Return the graceful stops of that period that had to cut the power."""
+    return POWER_CUTS.load(OperationView, db, after="", since=since_us, until=until_us)
 
 
 def running_before(db: Database, leased: LeasedOperation) -> int:

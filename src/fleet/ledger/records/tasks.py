@@ -66,6 +66,10 @@ CHANGE = Sql("""
     UPDATE tasks SET [params = :params,] [details = :details,] updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
+SET_DEADLINE = Sql("""
+    UPDATE tasks SET deadline_at = :deadline_at, params = :params, updated_at = {now}
+    WHERE id = :id AND state = 'running' AND lease_number = :lease_number
+""")
 SET_REASON = Sql("""
     UPDATE tasks SET reason = :reason WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
@@ -133,6 +137,11 @@ def change(batch: Batch, wanted: TaskChange) -> None:
 def set_reason(conn: Connection, task: Task, reason: str) -> bool:
     """Say what a running task waits for. False: it has ended, or another reconciler leads."""
     return bool(SET_REASON.run(conn, vars(task), reason=reason[:TEXT_MAX]).rowcount)
+
+
+def save_deadline(conn: Connection, task: Task) -> None:
+    """Store the deadline together with the parameters, which say how far it has grown."""
+    SET_DEADLINE.run(conn, vars(task), params=to_json(task.params))
 
 
 def take_over(conn: Connection, task_id: str, lease_number: int) -> None:

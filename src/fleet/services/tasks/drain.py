@@ -100,6 +100,25 @@ def set_scheduling(ctx: Context, name: str, scheduling: Scheduling, caller: Call
     return node
 
 
+def allow_for_shutdowns(ctx: Context, task: Task) -> Task:
+    """A move waits behind a graceful stop or reboot, so the deadline grows by the longest timeout of these.
+
+    Guests shut down side by side. A sum would also let a tenant put the deadline off for ever.
+    """
+    assert task.created_at is not None
+    assert task.deadline_at is not None
+    leaving = {move.instance_uuid for move in task.moves}
+    shutdowns = operations.shutdowns_on(ctx.database, task.node, task.created_at)
+    seconds = max((stop.shutdown_seconds for stop in shutdowns if stop.instance_uuid in leaving), default=0)
+    further_seconds = seconds - task.params.get("grown_seconds", 0)
+    if further_seconds <= 0:
+        return task
+    deadline_at = task.deadline_at + further_seconds * 1_000_000
+    grown = replace(task, deadline_at=deadline_at, params={**task.params, "grown_seconds": seconds})
+    ctx.database.unit(lambda conn: tasks.save_deadline(conn, grown))
+    return grown
+
+
 def step(ctx: Context, task: Task) -> None:
     node = node_registry.get(ctx.database, task.node)
     if node is None or node.scheduling is not Scheduling.DRAINING:

@@ -12,12 +12,13 @@ from typing import Final
 
 from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import instances, tasks
+from fleet.ledger.records import instances, operations, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import IN_WAVE, Maintenance, MaintenanceState, Member, wave_size
+from fleet.model.names import qualified
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
@@ -77,8 +78,23 @@ def start(
 
 def latest(ctx: Context) -> Maintenance:
     for task in tasks.listing(ctx.database, 1, kind=TaskKind.MAINTENANCE):
-        return Maintenance(task, maintenance_nodes.listing(ctx.database))  # an ended task has its nodes' last states
+        members = maintenance_nodes.listing(ctx.database)  # an ended task has its nodes' last states
+        return Maintenance(task, members, warnings=_power_cuts(ctx, task, members))
     raise NotFound("no maintenance has been started; `fleet maintenance start --dry-run` plans one")
+
+
+def _power_cuts(ctx: Context, task: Task, members: Sequence[Member]) -> list[str]:
+    if not task.details["stop_unmovable"]:
+        return []
+    drained = {member.node for member in members if member.drain_id}
+    cuts = operations.power_cuts(ctx.database, task.created_at or 0, task.finished_at or task.read_at)
+    stops = [stop for stop in cuts if stop.node in drained]
+    names = instances.names_by_uuid(ctx.database, {stop.instance_uuid for stop in stops})
+    return [
+        f"{qualified(stop.namespace, names.get(stop.instance_uuid, stop.instance_uuid))} on {stop.node}: {warning}"
+        for stop in stops
+        for warning in stop.warnings
+    ]
 
 
 def done(ctx: Context, node: str, *, by: str = "") -> None:

@@ -96,6 +96,8 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             task = steps.get(ctx, task_id)  # the former leader could write until now
         if task.state is not TaskState.RUNNING or task.lease_number != lease.number:
             return
+        if task.overdue and task.kind is TaskKind.DRAIN:
+            task = drain.allow_for_shutdowns(ctx, task)
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)

@@ -16,6 +16,12 @@
   loop_control:
     loop_var: sf_tls_for
 
+- name: Install the script that tells libvirt-guests how long to wait
+  ansible.builtin.copy:
+    src: sf-shutdown-seconds
+    dest: /usr/local/sbin/sf-shutdown-seconds
+    mode: "0755"
+
 - name: Configure libvirt
   ansible.builtin.blockinfile:
     path: "{{ item.key }}"

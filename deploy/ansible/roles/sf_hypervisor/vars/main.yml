@@ -35,7 +35,10 @@ sf_hypervisor_settings:
     ON_BOOT: ignore
     ON_SHUTDOWN: shutdown
     PARALLEL_SHUTDOWN: 1000
-    SHUTDOWN_TIMEOUT: "{{ sf_guest_shutdown_seconds | int }}"
+    # A shell reads this file when the host shuts down.
+    SHUTDOWN_TIMEOUT: >-
+      $(timeout 30 /usr/local/sbin/sf-shutdown-seconds {{ sf_guest_shutdown_seconds | int }}
+      || echo {{ sf_guest_shutdown_seconds | int }})
 
 # The unit is last: while it exists, a later run completes an interrupted removal.
 sf_hypervisor_ksm_files:
