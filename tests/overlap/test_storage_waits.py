@@ -80,6 +80,14 @@ def test_forced_stop_behind_an_operation_that_waits_for_a_stalled_fork(world, be
     assert latest(world, "b.fork")["state"] == "done"
 
 
+def test_forced_stop_does_not_depend_on_the_wording_of_a_wait(world, monkeypatch):
+    monkeypatch.setattr("fleet.services.operations.disk_waits._WORDING", {"storage": "other words"})
+    do(world, "fork a b; lose_storage n1; run n1 b.fork; resize a disk_gb=5; power a force-stop")
+    work(world)
+
+    assert not guest(world).is_active
+
+
 def test_forced_stop_behind_a_migration_that_waits_for_a_stalled_clean_up(world):
     stall(world, "migrate a n2; run n2 a.migrate; cancel a.migrate; run n1 a.migrate; migrate a n2", "n2", "a.clean")
     do(world, "power a force-stop")

@@ -38,6 +38,11 @@ WAITS_FOR_LOCK: Final = "waits for the lock on its disk"
 WAITS_FOR_STORAGE: Final = "waits for its node's storage"
 
 
+class DiskWait(StrEnum):
+    LOCK = "lock"
+    STORAGE = "storage"
+
+
 def disk_wait(error: str | None) -> str:
     """Return an operation's error if it says that the operation waits for its disk."""
     return error if error and error.startswith((WAITS_FOR_LOCK, WAITS_FOR_STORAGE)) else ""
@@ -118,6 +123,7 @@ class OperationView(StoredOperation):
     updated_at: int
     finished_at: int | None
     progress: str
+    waits_for: str | None = None  # the `DiskWait` with which its last attempt ended
 
     @property
     def progress_percent(self) -> int | None:

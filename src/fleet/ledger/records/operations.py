@@ -24,7 +24,7 @@ from fleet.ledger.db.statements import (
     to_json,
 )
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import POWER_CUT, REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
+from fleet.model.operation import POWER_CUT, REPLACING_STEP, RESTORE_IN_DOUBT, DiskWait, LeasedOperation, OperationView
 from fleet.model.storage_pools import pool_of
 
 ERROR_CHARACTERS_MAX = 2000
@@ -35,7 +35,7 @@ WAITING_PER_NAMESPACE_MAX = 8  # so that one tenant cannot fill the queue that c
 _COLUMNS = "o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max, deadline_at"
 _DOCUMENTS = ("o.params",)
 _VIEW = f"""{_COLUMNS}, o.state, lease_owner, lease_number, lease_expires_at, next_attempt_at, error, progress,
-    created_at, o.updated_at, finished_at, cancel_requested_at"""
+    created_at, o.updated_at, finished_at, cancel_requested_at, waits_for"""
 _LEASED = f"""{_COLUMNS}, lease_owner AS owner, lease_number AS number,
     n.state AS node_state, n.scheduling AS node_scheduling, cancel_requested_at,
     (SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary') AS charged_node_id,
@@ -144,7 +144,7 @@ NOTE_FAILURE = Sql(f"""
 """)
 _END_LEASE = "UPDATE operations SET lease_owner = NULL, lease_expires_at = NULL, progress = '', updated_at = {now}"
 CHANGE = Sql(f"""
-    {_END_LEASE}, state = :state, error = :error, attempts = attempts - :uncounted,
+    {_END_LEASE}, state = :state, error = :error, waits_for = :waits_for, attempts = attempts - :uncounted,
         [node_id = :node_id,] [step = :step,]
         next_attempt_at = CASE WHEN :state = 'pending' THEN {{now}} + :delay_us ELSE next_attempt_at END,
         finished_at = CASE WHEN :state = 'pending' THEN NULL ELSE {{now}} END
@@ -158,7 +158,7 @@ RETRY = Sql(f"""
 """)
 # A restore can reach the step at which it swaps the disks until this very statement, so only the row can decide.
 END = Sql(f"""
-    {_END_LEASE}, state = :state, lease_number = lease_number + 1, finished_at = {{now}},
+    {_END_LEASE}, state = :state, lease_number = lease_number + 1, finished_at = {{now}}, waits_for = NULL,
         error = CASE WHEN kind = 'restore' AND step = '{REPLACING_STEP}' THEN :error_in_doubt ELSE :error END,
         cancel_requested_at = CASE WHEN :by_operator = 1 THEN COALESCE(cancel_requested_at, {{now}})
             ELSE cancel_requested_at END
@@ -167,7 +167,7 @@ END = Sql(f"""
 """)
 HAND_OVER = Sql(f"""
     {_END_LEASE}, state = 'pending', lease_number = lease_number + 1, next_attempt_at = {{now}},
-        [step = :step,] node_id = :node_id
+        [step = :step,] node_id = :node_id, waits_for = NULL
     WHERE uuid = :uuid AND state IN ('pending', 'running') AND node_id = :on_node AND lease_number = :lease_number
 """)
 SET_PARAMS = Sql("UPDATE operations SET params = :params WHERE uuid = :uuid")
@@ -206,6 +206,7 @@ class OperationChange:
     unless_step: str | None = None
     retry_seconds: float = 0  # with the state PENDING
     counted: bool = True  # False: the operation only waits, and does not use up an attempt
+    waits_for: DiskWait | None = None
 
 
 @dataclass(frozen=True)

@@ -6,11 +6,12 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WAITS_FOR_LOCK, WorkResult, disk_wait
+from fleet.model.operation import WAITS_FOR_LOCK, WAITS_FOR_STORAGE, DiskWait, WorkResult
 from fleet.services.operations.held_operation import HeldOperation, Text, operation_call
 
 RETRY_SECONDS: Final = 5.0
 START_WAIT_SECONDS_MAX: Final = 600  # a start has no deadline; NFS 4 keeps a dead host's locks for 90 s by default
+_WORDING: Final = {DiskWait.LOCK: WAITS_FOR_LOCK, DiskWait.STORAGE: WAITS_FOR_STORAGE}
 
 
 @operation_call("operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START)
@@ -20,20 +21,25 @@ def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
         stored = operations.get(operation.db, operation.leased.uuid)
         if stored is not None and now_us(operation.db) - stored.created_at >= START_WAIT_SECONDS_MAX * 1_000_000:
             return None
-    return wait(operation, WAITS_FOR_LOCK, problem)
+    return wait(operation, DiskWait.LOCK, problem)
 
 
 def current_wait(operation: HeldOperation) -> str:
     """Return what the previous attempt has left the operation waiting for, if anything."""
     stored = operations.get(operation.db, operation.leased.uuid)
-    return "" if stored is None else disk_wait(stored.error)
+    if stored is None or stored.waits_for is None:
+        return ""
+    return stored.error or ""
 
 
-def wait(operation: HeldOperation, cause: str, problem: str) -> WorkResult:
+def wait(operation: HeldOperation, cause: DiskWait, problem: str) -> WorkResult:
     """Only the first of many tries records an event."""
-    why = f"{cause}: {problem}"
-    is_new = not current_wait(operation).startswith(cause)
+    why = f"{_WORDING[cause]}: {problem}"
+    stored = operations.get(operation.db, operation.leased.uuid)
+    is_new = stored is None or stored.waits_for != cause
     event = operation.event("operation waits", "warning", kind=str(operation.leased.kind), error=why)
     plan = Plan(events=(event,) if is_new else ())
-    operation.commit(plan, OperationState.PENDING, error=why, retry_seconds=RETRY_SECONDS, counted=False)
+    operation.commit(
+        plan, OperationState.PENDING, error=why, waits_for=cause, retry_seconds=RETRY_SECONDS, counted=False
+    )
     return WorkResult.WAITS

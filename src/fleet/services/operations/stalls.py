@@ -9,7 +9,7 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import copies, operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WAITS_FOR_STORAGE, OperationView
+from fleet.model.operation import DiskWait, OperationView
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import NodeAccess
 from fleet.services.operations.held_operation import HeldOperation
@@ -52,4 +52,4 @@ def wake_forced_stops(ctx: NodeAccess, instance_uuid: str) -> None:
 
 
 def _any_waits(unfinished: Iterable[OperationView]) -> bool:
-    return any((operation.error or "").startswith(WAITS_FOR_STORAGE) for operation in unfinished)
+    return any(operation.waits_for == DiskWait.STORAGE for operation in unfinished)

@@ -21,7 +21,7 @@ Only the nodes of a migration know where its guest is, so `agent/migrate.py` act
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import REPLACING_STEP, WAITS_FOR_STORAGE, Interruption, MigrationStep, WorkResult
+from fleet.model.operation import REPLACING_STEP, DiskWait, Interruption, MigrationStep, WorkResult
 from fleet.services.operations import clean, disk_waits, migrate, resize, restore, stalls, undo
 from fleet.services.operations.held_operation import HeldOperation, Text, current_kind, operation_call
 
@@ -38,7 +38,7 @@ def wait_for_storage(operation: HeldOperation, problem: Text) -> WorkResult:
     result = _end_without_storage(operation, ending)
     if result is not None:
         return result
-    result = disk_waits.wait(operation, WAITS_FOR_STORAGE, public_problem)
+    result = disk_waits.wait(operation, DiskWait.STORAGE, public_problem)
     stalls.wake_forced_stops(operation.ctx, leased.instance_uuid)
     if leased.kind is OperationKind.FORK:
         stalls.wake_forced_stops(operation.ctx, leased.params["source"])
