@@ -24,9 +24,10 @@ from fleet.cli.output import Output, OutputFormat, console, print_error
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
-from fleet.client.credentials import SYSTEM, URL_DEFAULT
+from fleet.client.credentials import URL_DEFAULT
 from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
+from fleet.model.names import SYSTEM
 from fleet.model.spelling import did_you_mean
 
 COMMANDS: Final = {

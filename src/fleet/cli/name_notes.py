@@ -6,8 +6,8 @@ from typing import Any, Final
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
 from fleet.client import ClientError, NotFound
-from fleet.client.credentials import SYSTEM
 from fleet.client.routes import segment
+from fleet.model.names import SYSTEM
 from fleet.model.spelling import did_you_mean, nearest
 
 OWN_INSTANCES_MAX: Final = 500

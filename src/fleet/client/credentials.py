@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from fleet.client.errors import InvalidArgument, MissingKey, reason
+from fleet.model.names import SYSTEM
 
 URL_DEFAULT: Final = "http://127.0.0.1:13000"
-SYSTEM: Final = "system"
 DEV_KEY: Final = Path("var/admin.key")
 INSTALLED_KEY: Final = Path("/var/lib/sf/admin.key")
 TOKEN_SYNTAX: Final = re.compile(r"[!-~]+")  # http.client would quote anything else in its error

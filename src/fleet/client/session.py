@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from fleet.client import credentials, routes
-from fleet.client.credentials import SYSTEM, TOKEN_SYNTAX, URL_DEFAULT, TokenFile
+from fleet.client.credentials import TOKEN_SYNTAX, URL_DEFAULT, TokenFile
 from fleet.client.errors import (
     ApiError,
     ClientError,
@@ -35,6 +35,7 @@ from fleet.client.errors import (
 from fleet.client.file_body import FileBody
 from fleet.client.response import Response, decoded
 from fleet.client.transport import Host, NoAnswer, chunks
+from fleet.model.names import SYSTEM
 
 ANSWER_SECONDS: Final = 30.0
 FAILOVER_CONNECT_SECONDS: Final = 5.0

@@ -52,7 +52,7 @@ def all_disk_files(folder: Path) -> list[Path]:
 
 
 def data_disk_names(folder: Path) -> list[str]:
-    return sorted(path.stem.removeprefix("data.") for path in files_of(folder, "*"))
+    return sorted(map(disk_name_of, files_of(folder, "*")))
 
 
 def make_folder(folder: Path) -> None:

@@ -16,11 +16,11 @@ from fleet.cli import output
 from fleet.cli.outcome import Unexpected
 from fleet.cli.steps import steps
 from fleet.client import ClientError, Unreachable
-from fleet.client.credentials import SYSTEM
 from fleet.loadtest import openb, plots, report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, LoadEvent, events_of
 from fleet.loadtest.options import ReplayOptions
+from fleet.model.names import SYSTEM
 from fleet.model.resources import Amounts
 from fleet.simulation.scenario import SECOND_US, Arrival, NodeSpec, fill
 from fleet.simulation.tally import Tally

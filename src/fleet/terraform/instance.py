@@ -22,10 +22,10 @@ from tf.types import Unknown
 from tf.utils import Diagnostics
 
 from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTaken, NotFound, WaitFailed, waiting
-from fleet.client.credentials import SYSTEM
 from fleet.model.custom_resources import without_zeros
 from fleet.model.disks import ROOT
 from fleet.model.input_errors import refusal_of
+from fleet.model.names import SYSTEM
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
 from fleet.terraform import data_disks, instance_arguments, protection

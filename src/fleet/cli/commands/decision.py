@@ -10,9 +10,7 @@ from typer import Argument, Exit, Option
 from fleet.cli.completion import instance_option, strategies
 from fleet.cli.event_text import print_events
 from fleet.cli.flags import CommandGroup
-from fleet.cli.names import (
-    resolve_instance,
-)
+from fleet.cli.names import resolve_instance
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, printable
 from fleet.cli.refusal_text import remedy_lines

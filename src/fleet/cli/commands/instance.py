@@ -17,12 +17,7 @@ from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup
 from fleet.cli.instance_text import print_instance, print_keyless_login, print_login
 from fleet.cli.name_notes import namesake_warnings, note_unknown_node
-from fleet.cli.names import (
-    instance_path,
-    resolve_instance,
-    resolve_source,
-    split,
-)
+from fleet.cli.names import instance_path, resolve_instance, resolve_source, split
 from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits

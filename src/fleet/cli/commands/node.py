@@ -17,11 +17,7 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
 from fleet.cli.hardware_text import print_hardware
-from fleet.cli.names import (
-    announce_foreign,
-    resolve_instance,
-    resolve_source,
-)
+from fleet.cli.names import announce_foreign, resolve_instance, resolve_source
 from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, OutputFormat, abridge, note, print_error
 from fleet.cli.pool_text import print_pools
@@ -29,8 +25,8 @@ from fleet.cli.resource_option import resource_fields, resource_option
 from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
 from fleet.client import ClientError
-from fleet.client.credentials import SYSTEM
 from fleet.client.routes import segment, without_none
+from fleet.model.names import SYSTEM
 from fleet.model.resources import DIMENSIONS
 
 app = CommandGroup()

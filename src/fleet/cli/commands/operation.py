@@ -7,9 +7,7 @@ from typer import Argument, Option
 from fleet.cli.completion import instance_option, node_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
-from fleet.cli.names import (
-    resolve_instance,
-)
+from fleet.cli.names import resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.model.lifecycle import OperationState
 

@@ -14,11 +14,7 @@ from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.flags import pairs
 from fleet.cli.loss_report import show_survival
-from fleet.cli.names import (
-    find_snapshot,
-    resolve_instance,
-    split,
-)
+from fleet.cli.names import find_snapshot, resolve_instance, split
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
@@ -39,11 +35,11 @@ from fleet.cli.sizes import (
     parse_sizes,
 )
 from fleet.client import NotFound
-from fleet.client.credentials import SYSTEM
 from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.names import SYSTEM
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
 from fleet.model.spelling import suggestion
 

@@ -9,11 +9,7 @@ from typer import Argument, Option
 from fleet.cli import completion, sizes
 from fleet.cli.commands.instance import Instance
 from fleet.cli.flags import CommandGroup
-from fleet.cli.names import (
-    find_snapshot,
-    instance_path,
-    split,
-)
+from fleet.cli.names import find_snapshot, instance_path, split
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.progress import StatusLine

@@ -25,15 +25,14 @@ from fleet.ledger.nodes import node_tokens
 from fleet.ledger.records import namespaces
 from fleet.ledger.records.namespaces import Credential, NamespaceView
 from fleet.ledger.records.secrets import shared
-from fleet.model import names
 from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
+from fleet.model.names import SYSTEM
 from fleet.model.request import is_name
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:
     from fleet.services.access.failed_logins import FailedLogins
 
-SYSTEM: Final = names.SYSTEM
 TOKEN_SECONDS: Final = 3600
 CACHE_SECONDS: Final = 1.0
 REVOCATION_SECONDS: Final = 1.1  # exceeds CACHE_SECONDS by more than the clocks of two hosts drift in that time

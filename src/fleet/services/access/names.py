@@ -27,6 +27,6 @@ def matches(ctx: Context, kind: str, scope: str | None, search: Callable[[str | 
     foreign = search(None)
     if foreign and ctx.configuration().strict_names:
         full_names = sorted({qualified(found.namespace, found.name) for found in foreign})
-        problem = f"namespace {SYSTEM} has no {kind} {foreign[0].name}, and STRICT_NAMES keeps a bare name to it"
+        problem = f"namespace {SYSTEM} has no {kind} {foreign[0].name}; with STRICT_NAMES, others need NAMESPACE/NAME"
         raise NotFound(problem, missing=kind, nearest=full_names)
     return foreign

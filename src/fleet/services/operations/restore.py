@@ -163,17 +163,16 @@ def _require_growth_possible(db: Database, instance: InstanceView, queue: Sequen
 
 
 def _require_replaceable(instance: InstanceView) -> None:
+    full_name = qualified(instance.namespace, instance.name)
     if instance.protected:
-        full_name = qualified(instance.namespace, instance.name)
         remedy = f"`fleet instance update {full_name} --unprotect` allows the restore"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
     if instance.state is not InstanceState.STOPPED:
         problem = f"the instance is in state {instance.shown_state}; only a stopped one can be restored"
         if instance.state is InstanceState.RUNNING:
-            full_name = qualified(instance.namespace, instance.name)
             problem += f": `fleet instance stop {full_name} --wait`"
         elif instance.state is InstanceState.LOST:
-            problem += f"; the admin can give it a snapshot with `fleet node evacuate --snapshot {instance.name}=NAME`"
+            problem += f"; the admin can give it a snapshot with `fleet node evacuate --snapshot {full_name}=NAME`"
         raise Conflict(problem, state=str(instance.shown_state))
 
 
@@ -181,7 +180,8 @@ def require_fit(
     db: Database, snapshot: DiskSnapshot, instance: InstanceView, disks: Collection[str] | None = None
 ) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
-    remedy = f"create a new instance from it: `fleet instance create NAME --snapshot {snapshot.name}`"
+    new_name = qualified(snapshot.namespace, "NAME")
+    remedy = f"create a new instance from it: `fleet instance create {new_name} --snapshot {snapshot.name}`"
     own = images.by_id(db, instance.image_id or "")
     other = catalogue.image_of(db, snapshot)
     is_other_arch = own is not None and other is not None and own.arch != other.arch
