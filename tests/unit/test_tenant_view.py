@@ -109,3 +109,9 @@ def test_explain_prints_the_counts_by_reason(capsys: pytest.CaptureFixture[str])
     placement.print_explanation(Output(OutputFormat.HUMAN), answer)
 
     assert capsys.readouterr().out.split()[-3:] == ["2", "scheduling_state", "cordoned"]
+
+
+def test_tenant_sees_which_disks_a_restore_has_replaced():
+    payload = {"only_disks": ["data"], "namesakes_overwritten": ["data"], "disks_left": ["root"]}
+
+    assert redaction.event({"payload": payload})["payload"] == payload
