@@ -15,7 +15,7 @@ from fastapi.routing import APIRoute
 
 from fleet import bootstrap
 from fleet.api import overload, problems, quotas
-from fleet.api.shakenfist import deletes, errors, guests, instances, lists
+from fleet.api.shakenfist import deletes, errors, instances, lists, waiting
 from fleet.api.shakenfist.routes import router
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
@@ -422,7 +422,7 @@ def test_bug_is_reported_with_its_incident(api, monkeypatch):
 
 
 def test_power_says_when_the_node_has_not_finished(api, monkeypatch):
-    monkeypatch.setattr(guests, "WAIT_SECONDS_MAX", 0)
+    monkeypatch.setattr(waiting, "WAIT_SECONDS_MAX", 0)
     api.set_running(api.create()["uuid"])
 
     assert "goes on; see `fleet operation show" in api.refused(409, "POST", "/sf/instances/web/poweroff")

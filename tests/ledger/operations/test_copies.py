@@ -21,4 +21,5 @@ def test_only_a_delete_behind_a_copy_keeps_its_state_and_blocks_a_rollback(db):
     assert states == ["running", "deleting"]
     assert copies.requested_of(db, source.uuid) == copies.forks_of(db, source.uuid) == [forked.operation_id]
     assert [blocker.uuid for blocker in rollback.blockers(db, "r0022")] == [source.uuid]
+    assert copies.with_waiting_delete(db, [source.uuid, other.uuid]) == {source.uuid}
     assert copies.deleted_unrecorded(db) == []

@@ -14,6 +14,7 @@ from fleet.api.schemas import json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.instance_view import why_not_as_sent
 from fleet.api.shakenfist.instances import ANYWHERE, Reference, Within, find, instance_response, pages
+from fleet.api.shakenfist.waiting import wait_for
 from fleet.ledger.records import shakenfist_requests
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
@@ -25,6 +26,8 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.delete import delete_instance, require_unprotected
+from fleet.services.operations.held_operation import GONE
+from fleet.services.operations.submit import AcceptedRequest
 
 router = make_router("shakenfist", PREFIX)
 AT_ONCE_MAX: Final = 1000
@@ -45,14 +48,24 @@ def _require_deletable(ctx: Context, views: Sequence[InstanceView]) -> None:
             raise Conflict(f"instance {view.name} {reason}, so /sf deletes nothing; {remedy}")
 
 
+async def _wait_behind_copies(ctx: Context, deletes: Sequence[AcceptedRequest]) -> None:
+    """A delete fails with the copy that it waits for. The client would ask for the state `deleted` in vain."""
+    held_up = [accepted.operation_id for accepted in deletes if accepted.operation_id and accepted.state not in GONE]
+    await wait_for(ctx.database, held_up)
+
+
 @router.delete("/instances/{uuid}")
-def delete(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
-    view = find(ctx, caller, uuid, within)
-    if view.state is InstanceState.DELETED:
-        raise NoSuch("instance")
-    _require_deletable(ctx, [view])
-    delete_instance(ctx, view.uuid, caller.scope, by=caller.by)
-    return instance_response(ctx, caller, visible_instance(ctx, caller, view.uuid))
+async def delete(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
+    def request() -> AcceptedRequest:
+        view = find(ctx, caller, uuid, within)
+        if view.state is InstanceState.DELETED:
+            raise NoSuch("instance")
+        _require_deletable(ctx, [view])
+        return delete_instance(ctx, view.uuid, caller.scope, by=caller.by)
+
+    accepted = await run_sync(request)
+    await _wait_behind_copies(ctx, [accepted])
+    return await run_sync(lambda: instance_response(ctx, caller, visible_instance(ctx, caller, accepted.uuid)))
 
 
 def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[str]:
@@ -70,14 +83,16 @@ def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[
 @router.delete("/instances")
 async def delete_all(ctx: ContextDep, caller: CallerDep, body: Everything) -> Response:
     """Delete a namespace's instances, or none if one of them may not be deleted."""
+    deletes = []
 
     def delete_one(uuid: str) -> None:
         with suppress(NoSuch):  # another request has deleted it
-            delete_instance(ctx, uuid, caller.scope, by=caller.by)
+            deletes.append(delete_instance(ctx, uuid, caller.scope, by=caller.by))
 
     uuids = await run_sync(_all_deletable, ctx, caller, body.namespace)
     for uuid in uuids:  # other requests get the thread in between
         await run_sync(delete_one, uuid)
+    await _wait_behind_copies(ctx, deletes)
     return json_response(uuids)
 
 

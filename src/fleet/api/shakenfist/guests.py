@@ -3,7 +3,6 @@
 from functools import partial
 from typing import Final
 
-from anyio import move_on_after, sleep
 from anyio.to_thread import run_sync
 from fastapi import Request
 from pydantic import Field
@@ -14,18 +13,16 @@ from fleet.api.routers import instances as own
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.api.shakenfist import PREFIX
-from fleet.backoff import Backoff
-from fleet.ledger.records import operations
+from fleet.api.shakenfist.waiting import WAIT_SECONDS_MAX, wait_for
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict
-from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import LIMIT_MAX
 from fleet.services.operations.power import change_power
 
 router = make_router("shakenfist", PREFIX + "/instances/{uuid}")
-WAIT_SECONDS_MAX: Final = 60
 CONSOLE_BYTES_MAX: Final = 2**20
 CONSOLE_READS_MAX: Final = 2 * CONSOLE_BYTES_MAX // LIMIT_MAX  # a node may send short parts
 WHOLE_LOG: Final = -1
@@ -41,19 +38,8 @@ LAST_LINES: Final = ConsoleOptions()
 async def _change_power(ctx: Context, caller: Caller, uuid: str, kind: OperationKind, *, force: bool) -> Response:
     """Answer when the node has done it. The client does not wait by itself, and its next call expects the result."""
     accepted = await run_sync(partial(change_power, ctx, uuid, caller.scope, kind, force=force, by=caller.by))
-    if accepted.operation_id is None:
+    if accepted.operation_id is None or await wait_for(ctx.database, [accepted.operation_id]):
         return json_response(None)
-    pauses = Backoff(first_seconds=0.1, max_seconds=1.0)
-    with move_on_after(WAIT_SECONDS_MAX):
-        while True:
-            await sleep(pauses.failed())
-            operation = await run_sync(operations.get, ctx.database, accepted.operation_id)
-            if operation is None:
-                raise Conflict(f"the {kind} has ended, and its result is not kept")
-            if operation.state is OperationState.DONE:
-                return json_response(None)
-            if operation.state in {OperationState.FAILED, OperationState.CANCELLED}:
-                raise Conflict(f"the {kind} has ended as {operation.state}: {operation.error}")
     command = f"fleet operation show {accepted.operation_id}"
     raise Conflict(f"the {kind} has not finished within {WAIT_SECONDS_MAX} s and goes on; see `{command}`")
 

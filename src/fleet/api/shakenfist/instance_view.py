@@ -64,13 +64,17 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
     return None
 
 
-def document(view: InstanceView, sent: Sent | None, *, with_user_data: bool) -> dict[str, Any]:
+def document(
+    view: InstanceView, sent: Sent | None, *, with_user_data: bool, awaits_delete: bool = False
+) -> dict[str, Any]:
     request = sent or _as_if_sent(view)
     size = view.sizes.target
     present_size: dict[str, Any] = {"cpus": size.cpus, "memory": size.memory_mb, "disk": size.disk_gb}
     if view.data_disks:
         present_size["data_disks"] = {disk.name: disk.size_gb for disk in view.data_disks}
     state, power_state = STATES[view.shown_state]
+    if awaits_delete:
+        state, _ = STATES[InstanceState.DELETING]
     return {
         "uuid": view.uuid,
         "name": view.name,

@@ -23,7 +23,7 @@ from fleet.api.shakenfist import PREFIX, instance_view
 from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
 from fleet.api.shakenfist.instance_request import CreateBody
 from fleet.api.shakenfist.lists import PAGE, whole_list
-from fleet.ledger.records import instances, shakenfist_requests
+from fleet.ledger.records import copies, instances, shakenfist_requests
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
@@ -67,8 +67,15 @@ def find(ctx: Context, caller: Caller, reference: UUID | str, within: Within) ->
 
 
 def _documents(ctx: Context, caller: Caller, views: Sequence[InstanceView]) -> list[dict[str, Any]]:
-    sent = shakenfist_requests.of_instances(ctx.database, [view.uuid for view in views])
-    return [instance_view.document(view, sent.get(view.uuid), with_user_data=not caller.read_only) for view in views]
+    uuids = [view.uuid for view in views]
+    sent = shakenfist_requests.of_instances(ctx.database, uuids)
+    waiting = copies.with_waiting_delete(ctx.database, uuids)
+    return [
+        instance_view.document(
+            view, sent.get(view.uuid), with_user_data=not caller.read_only, awaits_delete=view.uuid in waiting
+        )
+        for view in views
+    ]
 
 
 def instance_response(ctx: Context, caller: Caller, view: InstanceView, **further: Any) -> Response:

@@ -1,5 +1,7 @@
 """The open snapshots and forks of an instance, and the deletes that have waited for them."""
 
+from collections.abc import Sequence
+
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.model.operation import AWAITED_COPIES, SCHEDULED
@@ -14,6 +16,10 @@ _REQUESTED = f"""
 """
 REQUESTED = Sql(_REQUESTED)
 HOLDING_UP = Sql(f"{_REQUESTED} UNION ALL {_OPEN} AND instance_uuid = :source AND kind = 'delete'")
+WITH_WAITING_DELETE = Sql(f"""
+    SELECT instance_uuid FROM operations WHERE instance_uuid IN :instances AND state IN ('pending', 'running')
+        AND kind = 'delete' AND INSTR(params, '{AWAITED_COPIES}') > 0
+""")
 DELETED_UNRECORDED = Sql(f"""
     SELECT i.uuid FROM instances i LEFT JOIN charges c ON c.instance_uuid = i.uuid
     WHERE i.state IN ('running', 'stopped') AND c.id IS NULL AND (SELECT COUNT(*) FROM operations o
@@ -36,6 +42,10 @@ def requested_of(db: Database, source: str) -> list[str]:
 def hold_up_delete(db: Database, source: str) -> bool:
     """Whether a requested copy is open, or a delete that has not read its result yet. Every delete asks this."""
     return bool(HOLDING_UP.scalars(db, source=source))
+
+
+def with_waiting_delete(db: Database, instance_uuids: Sequence[str]) -> set[str]:
+    return set(WITH_WAITING_DELETE.scalars(db, instances=instance_uuids)) if instance_uuids else set()
 
 
 def deleted_unrecorded(db: Database) -> list[str]:
