@@ -528,7 +528,7 @@ table(
     column("cancel_requested_at", Moment, null=True, since=12),
     column("deadline_at", Moment, null=True, since=12),
     column("failed_lease", Amount, null=True, since=13),  # the last lease whose failure counted against the node
-    column("waits_for", String(16), null=True, since=23),  # a `DiskWait`; the end of each attempt sets it
+    column("waits_for", String(16), null=True, since=24),  # a `DiskWait`; the end of each attempt sets it
     index("state", "next_attempt_at"),
     index("node_id", "state"),
     index("namespace", "created_at"),

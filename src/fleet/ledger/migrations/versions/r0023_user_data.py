@@ -1,12 +1,12 @@
 """Safeguards for the data of users. Earlier releases leave the new columns NULL."""
 
 from alembic import op
-from sqlalchemy import JSON, Column, String
+from sqlalchemy import JSON, Column
 
 revision = "r0023"
 down_revision = "r0022"
 
-COLUMNS = (("instances", "disk_ids", JSON), ("operations", "waits_for", String(16)))
+COLUMNS = (("instances", "disk_ids", JSON),)
 
 
 def upgrade() -> None:

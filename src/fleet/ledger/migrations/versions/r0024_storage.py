@@ -1,0 +1,19 @@
+"""What an operation waits for. Earlier releases leave the new column NULL."""
+
+from alembic import op
+from sqlalchemy import Column, String
+
+revision = "r0024"
+down_revision = "r0023"
+
+COLUMNS = (("operations", "waits_for", String(16)),)
+
+
+def upgrade() -> None:
+    for table, name, kind in COLUMNS:
+        op.add_column(table, Column(name, kind, nullable=True))
+
+
+def downgrade() -> None:
+    for table, name, _ in COLUMNS:
+        op.drop_column(table, name)
