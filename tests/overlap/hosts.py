@@ -2,49 +2,37 @@
 
 A disk has its own size and content (`disks.py`), and a domain its own vCPUs and memory. A definition from the ledger
 gives them to a new disk or domain. After that, only the calls of the driver change them, as the real ones would.
-
-libvirt carries a migration out by itself, so it continues when the worker dies:
-
-| phase    | source            | destination       | if the source dies   | if the destination dies |
-|----------|-------------------|-------------------|----------------------|-------------------------|
-| copying  | runs              | paused, transient | the copy disappears  | the guest continues     |
-| switched | paused, defined   | runs, defined     | both stay defined    | the source undefines it |
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
     Abilities,
     ConsolePart,
-    CopiedDisk,
-    DiskCopyOut,
     DomainSpec,
     Fault,
     GuestInfo,
     HypervisorError,
-    MigrationSpec,
     never,
-    no_progress,
     raise_if_cancelled,
     refused,
 )
-from fleet.hypervisor.incoming_disk import check_disk, receive_file
 from fleet.model.disks import DEFAULT_POOL, ROOT
-from fleet.model.domain import Domain, DomainState, MigrationEndpoint, PauseReason, StopCause
+from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.features import Feature
-from fleet.model.hardware import NO_HARDWARE, Assignment, HardwareOffer
+from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from tests.overlap import hardware
-from tests.overlap.disks import Disk, History, read_file, write_file
-from tests.overlap.host_disks import HostDisks
+from tests.overlap.disks import Disk, History
+from tests.overlap.guests import Guest, Shape
+from tests.overlap.host_copies import HostCopies
+from tests.overlap.host_migrations import HostMigrations, Transfer
 from tests.overlap.pools import Folder, Pool
 
 # The pauses inside long calls.
@@ -54,95 +42,8 @@ LEASE_SECONDS = 90  # of NFS 4
 LOCKED = "another host has locked the disk"
 
 
-class Shape(NamedTuple):
-    cpus: int
-    memory_mb: int
-
-
-@dataclass(kw_only=True)
-class Guest:
-    """A domain in libvirt."""
-
-    spec: DomainSpec  # counts only as its metadata, of which `disk_gb` is a part
-    live: Shape  # of its process or its saved memory; without either, the same as `defined`
-    defined: Shape
-    state: DomainState = DomainState.SHUT_OFF
-    stopped_by: StopCause | None = StopCause.HOST
-    paused_by: PauseReason | None = None  # counts only while it is paused
-    is_defined: bool = True  # False: it disappears when it stops
-    owned: bool = True
-    adopted: bool = False
-    saved_spec: DomainSpec | None = None  # the definition in its saved memory, which a restore brings back
-    is_carrier: bool = False  # its process exists only for the move of a stopped guest
-    detached: frozenset[str] = frozenset()  # the data disks that its process lacks
-    asked_for: frozenset[str] = frozenset()  # those that it was asked to release
-    holds_disks: bool = False  # it does not react to that yet
-    has_free_port: bool = True
-
-    @property
-    def used_hardware(self) -> Assignment:
-        return NO_HARDWARE if self.is_carrier else self.spec.hardware
-
-    @property
-    def is_active(self) -> bool:
-        return self.state is not DomainState.SHUT_OFF
-
-    @property
-    def is_saved(self) -> bool:
-        return self.stopped_by is StopCause.SAVED
-
-    def disk_named(self, name: str):
-        return next((disk for disk in self.spec.disks if disk.name == name), None)
-
-    def define(self, disk) -> None:
-        disks = {present.name: present for present in self.spec.disks} | {disk.name: disk}
-        root, *data_disks = disks.values()
-        self.spec = replace(self.spec, disk_gb=root.size_gb, data_disks=tuple(data_disks))
-
-    def release_disks(self) -> None:
-        self.holds_disks = False
-        self.detached |= self.asked_for
-        self.asked_for = frozenset()
-
-    def describe(self) -> Domain:
-        return Domain(
-            uuid=self.spec.uuid,
-            name=self.spec.name,
-            state=self.state,
-            vcpus=min(self.live.cpus, self.defined.cpus),
-            memory_mb=self.live.memory_mb,
-            disk_gb=self.spec.disk_gb,
-            owned=self.owned,
-            data_disks=self.spec.data_disks,
-            detached_disks=tuple(sorted(self.detached)) if self.is_active else (),
-            has_free_port=self.has_free_port,
-            disk_occupied_mb=0,
-            stopped_by=self.stopped_by,
-            is_defined=self.is_defined if self.state is DomainState.PAUSED else None,
-            paused_by=self.paused_by if self.state is DomainState.PAUSED else None,
-            adopted=self.adopted,
-            hypervisor_name=self.spec.name,
-            request={**self.spec.request, "namespace": self.spec.namespace},
-            revision=self.spec.revision,
-            protected=self.spec.protected,
-            disk_ids=self.spec.disk_ids,
-            hardware=self.spec.hardware,
-        )
-
-
-@dataclass
-class Transfer:
-    """libvirt's job for an outgoing migration."""
-
-    destination: "Host"
-    original: Guest
-    copy: Guest
-    copied: list  # the disks that the two hosts do not share
-    has_switched: bool = False
-
-
 @dataclass(eq=False, kw_only=True)
-class Host(HostDisks):
+class Host(HostCopies, HostMigrations):
     name: str
     pools: dict[str, Pool]
     peers: dict[str, "Host"]  # by migration URI
@@ -208,28 +109,6 @@ class Host(HostDisks):
             guest.asked_for = frozenset()
         if not guest.is_defined:
             del self.guests[uuid]
-
-    def advance_transfer(self, uuid: str) -> None:
-        transfer = self.transfers[uuid]
-        destination = transfer.destination
-        if transfer.has_switched:
-            del self.transfers[uuid]
-            if transfer.original.is_active:  # otherwise this host has lost its power in between
-                del self.guests[uuid]
-        elif transfer.original.is_active and transfer.copy.is_active and uuid in destination.folders:
-            transfer.has_switched = True
-            for disk in transfer.copied:
-                destination.put_file(uuid, disk, self.file(uuid, disk))
-            transfer.copy.is_defined = True
-            transfer.copy.state = transfer.original.state
-            transfer.copy.paused_by = PauseReason.USER  # libvirt's reason for a guest that arrives paused
-            if transfer.original.state is DomainState.RUNNING:
-                transfer.original.paused_by = None
-            transfer.original.state = DomainState.PAUSED
-            if transfer.copy.state is DomainState.RUNNING:
-                destination.write(uuid)
-        else:
-            self._abort_transfer(uuid)
 
     def disk(self, uuid: str) -> Disk | None:
         return self.folders[uuid].disk if uuid in self.folders else None
@@ -324,89 +203,6 @@ class Host(HostDisks):
         self.guests[spec.uuid] = Guest(spec=spec, live=shape, defined=shape)
         if spec.starts:
             self.start(spec.uuid)
-
-    def copy_disk(self, source, spec, progress, cancelled):
-        self.require_online(*spec.pools)
-        if source in self.guests and min(self.guests[source].spec.disk_gb, self.disk_gb(source)) > spec.disk_gb:
-            raise refused("the source's disk is larger than the fork has reserved")
-        self._mark_creating(spec)
-        if self.disk(spec.uuid) is not None:
-            return
-        if source not in self.guests:
-            raise refused("the source's domain is no longer on this node")
-        raise_if_cancelled(cancelled)
-        self.poll("copying")
-        if source not in self.guests:
-            raise HypervisorError(Fault.REFUSED, "the copy of the disk ended early", transient=True)
-        if not all(self.file(source, disk) for disk in spec.disks):
-            raise refused("the source lacks a disk")
-        for disk in spec.disks:
-            self.put_file(spec.uuid, disk, self.file(source, disk))
-        self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
-
-    def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
-        self.require_online(*(disk.pool for disk in self._existing(uuid).spec.disks if disk.name in names))
-        self._require_lock(uuid)
-        self.copies.add(uuid)
-        copies = {}
-        try:
-            self.poll("copying")
-            raise_if_cancelled(cancelled)
-            disks = list(map(self._existing(uuid).disk_named, names))
-            if not all(disk and self.file(uuid, disk) for disk in disks):
-                raise refused("the guest's disk is missing")
-            self.write(uuid, "snapshot")
-            for disk in disks:
-                file = self.file(uuid, disk)
-                copies[disk.name] = CopiedDisk(self.scratch / f"{next(self.numbers)}.qcow2", file.size_gb)
-                write_file(copies[disk.name].path, file)
-            check_size(sum(copy.path.stat().st_size for copy in copies.values()))
-        except HypervisorError:
-            self.discard_copy(uuid)
-            raise
-        return DiskCopyOut(disks=copies, variables=None, frozen=False)
-
-    def discard_copy(self, uuid):
-        self.copies.discard(uuid)
-
-    def thaw_guests(self):
-        self.copies.clear()
-
-    def install_disk(self, spec, source, progress, cancelled, *, replaces=False):
-        uuid = spec.uuid
-        if not replaces and uuid in self.guests:
-            return
-        disks = [disk for disk in spec.disks if disk.name in source.disks]
-        self.require_online(*(disk.pool for disk in disks))
-        files = {}
-        for disk in disks:
-            draft = self.scratch / f"{next(self.numbers)}.qcow2"
-            receive_file(source.disks[disk.name], draft, no_progress, never)  # it would call these by the real clock
-            check_disk(draft, disk.size_gb)
-            files[disk.name] = replace(read_file(draft), size_gb=disk.size_gb).after(self._entry("install"))
-        source.before_swap()
-        raise_if_cancelled(cancelled)
-        self.poll("copying")
-        for disk in disks:
-            self._require_unlocked(uuid, disk.pool, disk.name)
-        if replaces:
-            guest = self._existing(uuid)
-            if guest.is_active:
-                raise refused("the guest is running")
-            self.before_restore(self, uuid, files[ROOT].history if ROOT in files else self.history(uuid))
-            self.stop(uuid, force=True)  # discards its saved memory
-            if ROOT in files:
-                guest.spec = replace(guest.spec, own_disk=True)
-            for disk in disks:
-                guest.define(disk)
-        elif uuid in self.guests:
-            return
-        else:
-            self._mark_creating(spec)
-        for disk in disks:
-            self.put_file(uuid, disk, files[disk.name])
-        if ROOT in files:
-            self.folders[uuid].own_disk = True
 
     def save(self, uuid, progress, cancelled):
         if uuid in self.guests and self.guests[uuid].state is DomainState.RUNNING and not cancelled():
@@ -527,93 +323,6 @@ class Host(HostDisks):
                 self._require_unlocked(uuid, pool)
             for pool in pools:
                 self.pools[pool].folders.pop(uuid, None)
-
-    def receive(self, spec, progress=None, *, shared_pools=frozenset()):
-        if spec.uuid in self.guests:
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
-        self.require_online(*spec.pools)
-        for pool in spec.pools:
-            names = [disk.name for disk in spec.disks if disk.pool == pool and disk.name not in spec.unconfirmed_disks]
-            self.pools[pool].mark_receiving(spec.uuid, names, shared=pool in shared_pools)
-        for pool in set(spec.pools) - shared_pools:
-            folder = self.pools[pool].folder(spec.uuid)
-            self.pools[pool].clear_disks(spec.uuid)
-            folder.own_disk = spec.own_disk
-        for disk in spec.disks:
-            if disk.pool not in shared_pools:
-                self.write_blank(spec.uuid, disk)
-
-    def migrate(self, spec: MigrationSpec):
-        uuid = spec.uuid
-        has_begun = False
-        failure = None
-        while uuid in self.guests:
-            if failure is None and spec.cancelled():
-                failure = HypervisorError(Fault.CANCELLED, "cancelled")
-            if uuid in self.transfers:
-                if failure is None or self.transfers[uuid].has_switched:
-                    self.advance_transfer(uuid)
-                else:
-                    self._abort_transfer(uuid)
-            elif failure is None and not has_begun:
-                has_begun = True
-                with suppress(HypervisorError):  # the next round finds no job
-                    self._begin_transfer(spec)
-            elif uuid in self.guests:
-                if not spec.running and self.guests[uuid].state is DomainState.PAUSED:
-                    self.halt(uuid, StopCause.FORCED)
-                raise failure or refused("the migration failed")
-            self.poll("migrating")
-
-    def _begin_transfer(self, spec: MigrationSpec) -> None:
-        destination = self.peers[spec.landing.uri]
-        original = self._existing(spec.uuid)
-        transfers = [transfer for host in self.peers.values() for transfer in host.transfers.values()]
-        if original.is_active and any(
-            transfer.copy is original and not transfer.has_switched for transfer in transfers
-        ):
-            raise refused("the domain is still arriving")
-        arriving = hardware_rules.hardware_on_arrival(original.describe(), spec, is_saved=original.is_saved)
-        hardware.require_present(destination.offer, arriving)
-        self.require_online(*original.spec.pools)
-        for pool in original.spec.pools:
-            self.pools[pool].mark_sending(spec.uuid, destination.name, shared=pool in spec.shared_pools)
-        if original.detached:
-            raise refused("the running guest lacks a disk that may hold data")
-        if original.state is DomainState.CRASHED:
-            if spec.running:
-                raise refused("the guest's kernel has just panicked")
-            self.halt(spec.uuid, StopCause.FORCED)
-        if not original.is_active:
-            if spec.running or self.disk(spec.uuid) is None:
-                raise refused("the guest has just stopped")
-            self._require_lock(spec.uuid)
-            original.state = DomainState.PAUSED
-            original.paused_by = PauseReason.USER
-            original.stopped_by = None
-            original.is_carrier = True
-        present = destination.guests.get(spec.uuid)
-        if not destination.is_on or destination.disk(spec.uuid) is None or (present and present.is_active):
-            raise refused("the destination does not take the guest")
-        if destination.folders[spec.uuid].own_disk != original.spec.own_disk:
-            raise refused("the destination has prepared another kind of disk")
-        for disk in original.spec.disks:
-            target = destination.file(spec.uuid, disk)
-            if target is None or target.size_gb != self.file(spec.uuid, disk).size_gb:
-                raise refused("the source and the target of the copy have different sizes")
-        copy = replace(original, state=DomainState.PAUSED, paused_by=None, is_defined=present is not None)
-        copy.spec = replace(copy.spec, hardware=arriving)
-        destination.guests[spec.uuid] = copy
-        copied = [disk for disk in original.spec.disks if disk.pool not in spec.shared_pools]
-        for disk in copied:
-            partial = replace(self.file(spec.uuid, disk), history=(self._entry("partial"),))
-            destination.put_file(spec.uuid, disk, partial)
-        self.transfers[spec.uuid] = Transfer(destination, original, copy, copied)
-
-    def _abort_transfer(self, uuid: str) -> None:
-        transfer = self.transfers.pop(uuid)
-        if transfer.destination.guests.get(uuid) is transfer.copy:
-            transfer.destination.halt(uuid, StopCause.FORCED)
 
     def _existing(self, uuid: str) -> Guest:
         if uuid not in self.guests:

@@ -15,7 +15,8 @@ from hypothesis.database import InMemoryExampleDatabase, choices_to_bytes
 
 from fleet.model.errors import FleetError
 from tests.overlap.settling import settle_and_check
-from tests.overlap.steps import STEPS, Impossible
+from tests.overlap.steps.base import Impossible
+from tests.overlap.steps.catalogue import STEPS
 from tests.overlap.swarm import random_lines
 from tests.overlap.themes import GENERAL, Theme
 from tests.overlap.violation import Violation

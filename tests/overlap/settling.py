@@ -18,8 +18,13 @@ from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay
 from fleet.services.operations.held_operation import has_own_disk, record_of
-from tests.overlap import choices, leftovers, steps
+from tests.overlap import choices, leftovers
 from tests.overlap.hosts import LOCKED
+from tests.overlap.steps.backups import delete_domain, rebuild_ledger
+from tests.overlap.steps.base import Impossible
+from tests.overlap.steps.instances import delete, update
+from tests.overlap.steps.nodes import power_on, regain_storage, run, start_worker, transfer
+from tests.overlap.steps.reconciler import lead, reconcile, wait
 from tests.overlap.violation import Violation
 from tests.overlap.world import World
 
@@ -40,17 +45,17 @@ def settle_and_check(world: World) -> dict[str, str]:
     """Return how each instance had settled before it was deleted, such as `running on n1`."""
     for name, node in world.nodes.items():
         if node.is_registered and not node.host.is_on:
-            steps.power_on(world, name)
+            power_on(world, name)
         elif node.is_registered and not node.worker:
-            steps.start_worker(world, name)
+            start_worker(world, name)
     _check_ways_out(world)
     for name, node in world.nodes.items():
-        steps.regain_storage(world, name)
+        regain_storage(world, name)
         if node.is_registered:
             node.sample()
     settle(world)
     if world.was_restored and choices.registered_nodes(world):
-        steps.rebuild_ledger(world)
+        rebuild_ledger(world)
         settle(world)
     settled = [instances.get(world.db, row["uuid"]) for row in world.instances()]
     if world.was_restored:  # the other checks need the history that the ledger has lost
@@ -87,8 +92,8 @@ def _check_ways_out(world: World) -> None:
         ]
         if not waiting:
             return
-        steps.wait(world, seconds)
-        steps.reconcile(world, "stranded")
+        wait(world, seconds)
+        reconcile(world, "stranded")
         _finish_jobs(world)
     raise Violation(NO_WAY_OUT, ", ".join(waiting))
 
@@ -100,19 +105,19 @@ def settle(world: World) -> None:
         before = _summary(world)
         for name, node in world.nodes.items():
             if node.is_registered:
-                steps.run(world, name, "watcher")
-                steps.run(world, name, "comparison")
+                run(world, name, "watcher")
+                run(world, name, "comparison")
         world.reconciler.sweep()
         for duty in ("missing", "returned", "stranded", "stalled", "waiting"):
-            steps.reconcile(world, duty)
+            reconcile(world, duty)
         if world.running_tasks():
-            steps.lead(world)
+            lead(world)
         world.end_step()
         if not _open_work(world) and _summary(world) == before:
             return
         _finish_jobs(world)
         if _open_work(world):
-            steps.wait(world, seconds)
+            wait(world, seconds)
     raise Violation("work stays open", ", ".join(_open_work(world)) or "the ledger keeps changing")
 
 
@@ -126,13 +131,13 @@ def _check_replays_with_mix(world: World) -> None:
 def _finish_jobs(world: World) -> None:
     for _ in range(50):
         for name, instance in map(str.split, choices.transfers(world)):
-            steps.transfer(world, name, instance)
+            transfer(world, name, instance)
         jobs = choices.jobs(world)
         if not jobs:
             return
         for job in jobs:
-            with suppress(steps.Impossible):
-                steps.run(world, *job.split())
+            with suppress(Impossible):
+                run(world, *job.split())
             world.end_step()
     raise Violation("operations keep waking each other", ", ".join(choices.jobs(world)))
 
@@ -258,8 +263,8 @@ def _request_deletes(world: World) -> None:
     for row in world.instances():
         try:
             if instances.get(world.db, row["uuid"]).protected:
-                steps.update(world, row["name"], "unprotect")
-            steps.delete(world, row["name"])
+                update(world, row["name"], "unprotect")
+            delete(world, row["name"])
         except FleetError as error:
             raise Violation("an instance cannot be deleted", f"{row['name']}: {error.detail}") from error
         world.end_step()
@@ -273,7 +278,7 @@ def _delete_everything(world: World) -> None:
     for row in world.instances():
         for name in choices.registered_nodes(world):
             with suppress(FleetError):
-                steps.delete_domain(world, name, row["name"])
+                delete_domain(world, name, row["name"])
                 may_repeat = True
                 settle(world)
     if may_repeat:

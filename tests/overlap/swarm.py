@@ -10,7 +10,7 @@ from functools import partial
 from itertools import islice
 
 from tests.overlap.choices import jobs
-from tests.overlap.steps import STEPS
+from tests.overlap.steps.catalogue import STEPS
 from tests.overlap.themes import Theme
 from tests.overlap.world import World
 

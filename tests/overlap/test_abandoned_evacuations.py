@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.overlap.hosts import Guest
+from tests.overlap.guests import Guest
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle_and_check
 

@@ -20,7 +20,7 @@ from fleet.services.tasks import drain, evacuate, make_room
 from fleet.services.tasks.fence_findings import plan_evacuation
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle
-from tests.overlap.steps import ADMIN, Impossible
+from tests.overlap.steps.base import ADMIN, Impossible
 
 SECOND_NODE = "node n2 4 nfs; equip n2"
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.overlap.runs import explore, shrink
-from tests.overlap.steps import STEPS
+from tests.overlap.steps.catalogue import STEPS
 from tests.overlap.themes import theme_of
 from tests.support.sizes import SOAK, sized
 

@@ -9,9 +9,10 @@ from fleet.model.errors import InstanceProtected, InvalidRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.operations import guests
 from fleet.services.recovery import domain_audit
-from tests.overlap import leftovers, steps
+from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle_and_check
+from tests.overlap.steps.backups import delete_domain
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
 SHARED = "node n1 3 nfs; create a; run n1 a.create; node n2 3 nfs"
@@ -111,7 +112,7 @@ def test_a_delete_works_once_the_stray_domain_of_a_cancelled_clean_up_is_gone(wo
     do(world, "run n1 watcher; run n1 comparison; delete a; run n2 a.delete")
     assert "node n1 has the guest's domain" in last_operation(world).error
 
-    steps.delete_domain(world, "n1", "a")
+    delete_domain(world, "n1", "a")
     do(world, "run n1 a.clean; delete a; run n2 a.delete")
 
     assert not world.instances()

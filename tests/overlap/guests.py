@@ -1,0 +1,86 @@
+"""A domain of a simulated host."""
+
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from fleet.hypervisor.contract import (
+    DomainSpec,
+)
+from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.hardware import NO_HARDWARE, Assignment
+
+
+class Shape(NamedTuple):
+    cpus: int
+    memory_mb: int
+
+
+@dataclass(kw_only=True)
+class Guest:
+    """A domain in libvirt."""
+
+    spec: DomainSpec  # counts only as its metadata, of which `disk_gb` is a part
+    live: Shape  # of its process or its saved memory; without either, the same as `defined`
+    defined: Shape
+    state: DomainState = DomainState.SHUT_OFF
+    stopped_by: StopCause | None = StopCause.HOST
+    paused_by: PauseReason | None = None  # counts only while it is paused
+    is_defined: bool = True  # False: it disappears when it stops
+    owned: bool = True
+    adopted: bool = False
+    saved_spec: DomainSpec | None = None  # the definition in its saved memory, which a restore brings back
+    is_carrier: bool = False  # its process exists only for the move of a stopped guest
+    detached: frozenset[str] = frozenset()  # the data disks that its process lacks
+    asked_for: frozenset[str] = frozenset()  # those that it was asked to release
+    holds_disks: bool = False  # it does not react to that yet
+    has_free_port: bool = True
+
+    @property
+    def used_hardware(self) -> Assignment:
+        return NO_HARDWARE if self.is_carrier else self.spec.hardware
+
+    @property
+    def is_active(self) -> bool:
+        return self.state is not DomainState.SHUT_OFF
+
+    @property
+    def is_saved(self) -> bool:
+        return self.stopped_by is StopCause.SAVED
+
+    def disk_named(self, name: str):
+        return next((disk for disk in self.spec.disks if disk.name == name), None)
+
+    def define(self, disk) -> None:
+        disks = {present.name: present for present in self.spec.disks} | {disk.name: disk}
+        root, *data_disks = disks.values()
+        self.spec = replace(self.spec, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+
+    def release_disks(self) -> None:
+        self.holds_disks = False
+        self.detached |= self.asked_for
+        self.asked_for = frozenset()
+
+    def describe(self) -> Domain:
+        return Domain(
+            uuid=self.spec.uuid,
+            name=self.spec.name,
+            state=self.state,
+            vcpus=min(self.live.cpus, self.defined.cpus),
+            memory_mb=self.live.memory_mb,
+            disk_gb=self.spec.disk_gb,
+            owned=self.owned,
+            data_disks=self.spec.data_disks,
+            detached_disks=tuple(sorted(self.detached)) if self.is_active else (),
+            has_free_port=self.has_free_port,
+            disk_occupied_mb=0,
+            stopped_by=self.stopped_by,
+            is_defined=self.is_defined if self.state is DomainState.PAUSED else None,
+            paused_by=self.paused_by if self.state is DomainState.PAUSED else None,
+            adopted=self.adopted,
+            hypervisor_name=self.spec.name,
+            request={**self.spec.request, "namespace": self.spec.namespace},
+            revision=self.spec.revision,
+            protected=self.spec.protected,
+            disk_ids=self.spec.disk_ids,
+            hardware=self.spec.hardware,
+        )

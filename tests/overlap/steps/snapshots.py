@@ -1,0 +1,92 @@
+"""Taking, restoring and losing snapshots."""
+
+from fleet.ledger.records import cluster_config
+from fleet.model.request import InstanceRequest
+from fleet.model.update import InstanceUpdate
+from fleet.services.disk_snapshots import catalogue
+from fleet.services.disk_snapshots.store import DiskSnapshotStore, file_name
+from fleet.services.operations import snapshot_schedule
+from fleet.services.operations.create import create_instance
+from fleet.services.operations.restore import restore_instance
+from fleet.services.operations.snapshot import take_snapshot
+from fleet.services.operations.update import update_instance
+from tests.overlap import choices
+from tests.overlap.choices import one_of
+from tests.overlap.steps.base import ADMIN, instance_named, placed, require, snapshot_named, step
+from tests.overlap.steps.instances import power
+from tests.overlap.steps.nodes import disturb
+
+
+@step(3, choices.guests_to_snapshot, one_of("", "stopped", "scheduled"))
+def snapshot(world, name, how=""):
+    """`stopped`: a stop comes first, so that a restore can follow. `scheduled`: the time of its schedule has come."""
+    instance = instance_named(world, name)
+    if how == "stopped":
+        power(world, name, "stop")
+    if how != "scheduled":
+        requested = take_snapshot(world.ctx, instance.uuid, instance.namespace, None)
+        world.losses.copy(instance.uuid, requested.uuid, requested.operation_id)
+        return
+    schedule = InstanceUpdate(snapshot_every_seconds=60, snapshot_keep=1)
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, schedule))
+    world.wait(60)
+    snapshot_schedule.start_due(world.ctx)
+
+
+@step(8, choices.restores, is_optional=False)
+def restore(world, name, source, *disks):
+    instance = instance_named(world, name)
+    found = snapshot_named(world, source)
+    accepted = placed(restore_instance(world.ctx, instance.uuid, instance.namespace, found.name, disks=disks or None))
+    world.invariants.contents.asked_for[accepted.operation_id] = found.uuid
+    world.invariants.contents.named_disks[accepted.operation_id] = disks
+    world.losses.restore(instance, accepted.operation_id, found, disks)
+
+
+@step(0, choices.restores, one_of("root", "data", "data", "logs", "root data"))
+def restore_disks(world, name, source, *disks):
+    restore(world, name, source, *disks)
+
+
+@step(2, choices.new_names, choices.snapshots, is_optional=False)
+def create_from(world, name, source):
+    require(name not in world.uuids)
+    found = snapshot_named(world, source)
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.name)
+    world.uuids[name] = placed(create_instance(world.ctx, found.namespace, request)).uuid
+    world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
+
+
+@step(1, choices.snapshots, is_optional=False)
+def delete_snapshot(world, source):
+    found = snapshot_named(world, source)
+    catalogue.delete(world.ctx, found, by=ADMIN.by)
+    world.invariants.deleted_snapshots.add(found.uuid)
+    world.losses.give_up(world.invariants.written.snapshots[found.uuid])
+
+
+@step(0, one_of("0", "0", "unlimited"))
+def limit_snapshots(world, size_gb):
+    """With a limit of 0, each open snapshot fails."""
+    cluster_config.store(world.db, "SNAPSHOT_GB_MAX", size_gb)
+    world.ctx.configuration.forget()
+
+
+@step(0, choices.copying_jobs)
+def fail_copy(world, name, job):
+    disturb(world, name, job, "refusal")
+
+
+@step(0.7, choices.snapshots, one_of("altered", "altered", "cut", "missing"), is_optional=False)
+def damage(world, source, how):
+    """The store loses a snapshot's file or a part of it. An altered file is still a valid disk of the same size."""
+    found = snapshot_named(world, source)
+    path = DiskSnapshotStore(world.ctx.settings).folder / found.uuid / file_name(found.part_of(found.disks[-1].name))
+    require(path.exists())
+    content = path.read_bytes()
+    if how == "altered":
+        path.write_bytes(content.replace(b"snapshot", b"garbage!"))
+    elif how == "cut":
+        path.write_bytes(content[:-1])
+    else:
+        path.unlink()
