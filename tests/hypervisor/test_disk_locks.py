@@ -1,8 +1,13 @@
 """Telling a lock conflict from QEMU's other errors. `test_shared_folder.py` meets a real lock."""
 
+import os
+from pathlib import Path
+from unittest.mock import Mock, patch
+
 import pytest
 
-from fleet.hypervisor.disk_locks import lock_conflict
+from fleet.hypervisor.contract import HypervisorError
+from fleet.hypervisor.disk_locks import lock_conflict, require_unlocked
 
 EXITED = "internal error: process exited while connecting to monitor: qemu-system-x86_64: -device virtio-blk-pci: "
 HINT = "\nIs another process using the image [/mnt/nfs-1/instances/8d1c7b1e/disk.qcow2]?"
@@ -26,3 +31,17 @@ def test_conflict_names_file_and_lock(text: str, hint: str, file: str) -> None:
 @pytest.mark.parametrize("text", ["Failed to lock byte 100: No locks available", "Could not open 'disk.qcow2'"])
 def test_other_errors_are_no_conflict(text: str) -> None:
     assert lock_conflict(EXITED + text) is None
+
+
+def check_unreadable_disk(owner_uid: int) -> None:
+    disk = Mock(Path)
+    disk.stat.return_value.st_uid = owner_uid
+    with patch.object(os, "open", side_effect=PermissionError):
+        require_unlocked([disk])
+
+
+def test_unreadable_disk_stays_until_libvirt_has_given_it_back() -> None:
+    with pytest.raises(HypervisorError, match="may be locked"):
+        check_unreadable_disk(owner_uid=64055)
+
+    check_unreadable_disk(owner_uid=0)

@@ -119,6 +119,10 @@ class HostDisks(Hypervisor):
         self.require_online(pool)
         return self.pools[pool].set_aside(uuid, suffix)
 
+    def require_unlocked(self, uuid, pools):
+        for pool in pools:
+            self._require_unlocked(uuid, pool)
+
     def set_aside_disks(self, uuid, disks, suffix):
         self.require_online(*(disk.pool for disk in disks))
         if uuid not in self.guests:

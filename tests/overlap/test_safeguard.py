@@ -9,10 +9,11 @@ from fleet.model.errors import InstanceProtected, InvalidRequest
 from fleet.services.base.calls import NodeScope
 from fleet.services.operations import guests
 from fleet.services.recovery import domain_audit
+from fleet.services.recovery.safeguard import REFUSED
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world, take
 from tests.overlap.settling import settle_and_check
-from tests.overlap.steps.backups import delete_domain
+from tests.overlap.steps.backups import RESTORE_SECONDS, delete_domain
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
 SHARED = "node n1 3 nfs; create a; run n1 a.create; node n2 3 nfs"
@@ -21,6 +22,9 @@ TO_N1 = "migrate a n1; run n1 a.migrate; run n2 a.migrate; run n1 a.migrate"
 STOPPED_ON_N2 = f"{TO_N2}; run n1 a.clean; power a stop; run n2 a.stop"
 PROTECT = "update a protect; run n1 a.record"
 DELETE = "delete a; run n1 a.delete"
+WITH_SNAPSHOT = f"{LOCAL}; add_disk a data; run n1 a.add_disk; snapshot a stopped; run n1 a.stop; run n1 a.snapshot"
+REQUESTS = {"restore": "restore a a", "remove_disk": "remove_disk a data"}
+FENCE = "power_off n1; evacuate n1; lead; wait 20; lead; wait 20; lead"
 
 
 @pytest.fixture
@@ -42,13 +46,14 @@ def lose(world, script):
     world.was_restored = True
     for node in world.nodes.values():
         node.kill_worker()
-        node.start_worker()
+        if node.host.is_on:
+            node.start_worker()
         node.wake_ups.clear()
     wake_all(world)
 
 
 def wake_all(world):
-    world.wait(20)
+    world.wait(RESTORE_SECONDS)
     for operation in world.operations("pending", "running"):
         world.node_with(operation["node_id"]).wake_ups[operation["uuid"]] = None
 
@@ -75,6 +80,15 @@ def assert_refused(world, script, cause, name="a"):
     assert cause in last_operation(world, name).error
 
 
+def assert_job_refused(world, node, kind, cause):
+    """Like `assert_refused`, for an operation that need not be the last."""
+    before = contents(world)
+    do(world, f"run {node} a.{kind}")
+    assert contents(world) == before
+    (refusal,) = world.db.rows("SELECT payload FROM events WHERE message = ?", REFUSED)
+    assert cause in refusal["payload"]
+
+
 def test_the_ledger_takes_lost_updates(world):
     do(world, LOCAL)
     lose(world, f"update a tag; update a rename; {PROTECT}")
@@ -89,6 +103,7 @@ def test_a_delete_meets_a_lost_protection(world, earlier):
     lose(world, PROTECT)
     assert_refused(world, f"{earlier}; {DELETE}", "newer than the ledger")
     assert instance(world).state == "running"
+    assert instance(world).error.startswith("its delete failed")
     with pytest.raises(InstanceProtected):
         do(world, "delete a")
     do(world, f"update a unprotect; {DELETE}")  # the domain still says `protected`
@@ -199,10 +214,78 @@ def test_a_removal_spares_a_later_disk_of_that_name(world):
     assert instance(world).disk_ids == world.nodes["n1"].host.guests[world.uuids["a"]].spec.disk_ids
 
 
-def test_a_cancelled_removal_is_not_carried_out(world):
-    do(world, f"{LOCAL}; add_disk a data; run n1 a.add_disk; remove_disk a data")
-    lose(world, "cancel a.remove_disk; run n1 watcher")
-    assert_refused(world, "run n1 a.remove_disk", "newer than the ledger")
+@pytest.mark.parametrize("change", ["update a tag", "leave_out a data"])
+def test_a_change_before_the_replay_does_not_hide_it(world, change):
+    do(world, f"{WITH_SNAPSHOT}; restore a a")
+    lose(world, "run n1 a.restore")
+    do(world, f"{change}; run n1 watcher")
+    assert_job_refused(world, "n1", "restore", "newer than the ledger")
+
+
+def test_updates_from_before_and_after_the_loss_both_stay(world):
+    do(world, f"{WITH_SNAPSHOT}; restore a a")
+    lose(world, f"run n1 a.restore; {PROTECT}")
+    do(world, "update a tag; run n1 a.restore; run n1 watcher")
+    record = world.nodes["n1"].host.read_record(world.uuids["a"])
+    assert (record.protected, record.request["tags"]) == (True, {"noisy": ""})
+
+
+@pytest.mark.parametrize("kind", REQUESTS)
+@pytest.mark.parametrize(
+    "ending",
+    [
+        "cancel {job}",
+        "disturb n1 {job} refusal; run n1 {job}",
+        f"{FENCE}; power_on n1; run n1 comparison; reconcile returned",
+    ],
+)
+def test_work_that_ended_without_a_change_is_not_carried_out(world, kind, ending):
+    do(world, f"{WITH_SNAPSHOT}; {REQUESTS[kind]}; wait 1")
+    lose(world, ending.format(job=f"a.{kind}") + "; run n1 watcher")
+    do(world, "update a tag")
+    assert_job_refused(world, "n1", kind, "newer than the ledger")
+
+
+def test_the_cancel_of_a_replay_keeps_lost_updates(world):
+    do(world, f"{WITH_SNAPSHOT}; restore a a")
+    lose(world, "wait 1; run n1 a.restore; update a tag; run n1 a.record")
+    do(world, "cancel a.restore; run n1 watcher")
+    assert instance(world).tags == {"noisy": ""}
+
+
+def test_a_repair_makes_no_disk_anew_that_was_removed_since(world):
+    do(world, f"{LOCAL}; power a stop; run n1 a.stop; add_disk a new; {FENCE}; power_on n1")
+    do(world, "run n1 comparison; reconcile returned; run n1 a.stop; run n1 watcher")
+    lose(world, "run n1 a.repair_disks; remove_disk a new; run n1 a.remove_disk")
+    assert_job_refused(world, "n1", "repair_disks", "newer than the ledger")
+
+
+def begin_evacuation_from_snapshot(world):
+    do(world, "node n1; pool n1 nfs; create_with_disks a; run n1 a.create; snapshot a; run n1 a.snapshot")
+    do(world, "node n2; pool n2 nfs; power_off n1; evacuate n1 restore; lead; lead")
+
+
+def test_an_evacuation_replaces_the_disks_only_once(world):
+    begin_evacuation_from_snapshot(world)
+    lose(world, "run n2 a.evacuate")
+    assert_job_refused(world, "n2", "evacuate", "newer than the ledger")
+
+
+def test_no_disk_is_put_back_over_a_guest_that_was_evacuated_since(world):
+    begin_evacuation_from_snapshot(world)
+    do(world, "disturb n2 a.evacuate refusal; run n2 a.evacuate; cancel_task evacuate; wait 130")
+    do(world, "node n3; pool n3 nfs; cordon n2")
+    lose(world, "evacuate n1 restore; lead; lead; run n3 a.evacuate; power a stop; run n3 a.stop")
+    do(world, "power_on n1")
+    wake_all(world)
+    assert_job_refused(world, "n1", "clean", "node n3 has the guest's domain")
+
+
+def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
+    do(world, "node n1; create a; node n2")
+    lose(world, f"run n1 a.create; {TO_N2}; run n1 a.clean")
+    assert_refused(world, "run n1 a.create", "node n2 has the guest's domain")
+    assert_refused(world, "retry a.create; run n1 a.create", "node n2 has the guest's domain")
 
 
 def test_an_overdue_fork_is_not_undone_after_its_success(world):
@@ -227,6 +310,15 @@ def test_a_delete_sets_an_unlisted_disk_aside(world):
     ((name, folder),) = world.nodes["n1"].host.folders.items()
     assert name.startswith(f"{world.uuids['a']}.unlisted-")
     assert set(folder.files) == {"data"}
+
+
+def test_an_unlisted_disk_is_not_set_aside_under_its_guest(world, monkeypatch):
+    do(world, SHARED)
+    lose(world, f"add_disk a data; run n1 a.add_disk; {TO_N2}")
+    monkeypatch.setattr("fleet.agent.safeguard.require_sole_user", lambda *_args, **_kwargs: None)  # leaves the lock
+    before = contents(world)
+    do(world, DELETE)
+    assert contents(world) == before
 
 
 def test_only_its_own_node_gives_an_instance_a_record_and_only_a_valid_record(world):

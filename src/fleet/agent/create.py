@@ -76,7 +76,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def _require_unused(attempt: OperationAttempt, spec: DomainSpec) -> None:
     """A restored ledger can repeat the create of a guest that has moved since."""
     marks = attempt.driver.foreign_marks(spec.uuid, spec.pools)
-    if marks and attempt.driver.read_record(spec.uuid) is None:
+    if (marks or attempt.leased.is_late_create) and attempt.driver.read_record(spec.uuid) is None:
         safeguard.require_sole_user(attempt, spec.pools, has_domain=False)
 
 

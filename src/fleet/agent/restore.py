@@ -21,6 +21,12 @@ def run(attempt: OperationAttempt) -> WorkResult:
     job = attempt.begin(restore.begin)
     if isinstance(job, WorkResult):
         return job
+    result = _replace_disks(attempt, job)
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
+    return result
+
+
+def _replace_disks(attempt: OperationAttempt, job: restore.RestoreJob) -> WorkResult:
     is_in_doubt = attempt.leased.step == REPLACING_STEP
     try:
         has_domain = safeguard.require_current(attempt)
@@ -46,9 +52,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
             is_in_doubt = True
         return attempt.call(restore.failed, error.detail, attempt.guest(), is_in_doubt=is_in_doubt)
     attempt.fault("worker_after_hypervisor_replace_disk")
-    result = attempt.settle(restore.done, attempt.guest())
-    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
-    return result
+    return attempt.settle(restore.done, attempt.guest())
 
 
 def _require_added_disks_absent(attempt: OperationAttempt, source: DiskSource) -> None:

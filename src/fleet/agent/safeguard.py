@@ -4,6 +4,7 @@
 |------------------------------|-------------------------------------------------------------------|
 | the domain's record          | it has a later revision than the ledger, or is protected          |
 | the marks in a shared folder | another node has marked the folder, or this node lacks the domain |
+| the domains of other nodes   | a delete finds no domain, or a create begins late                 |
 | QEMU's lock                  | never: the driver refuses by itself                               |
 
 Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
@@ -55,7 +56,7 @@ def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_
     marks = attempt.driver.foreign_marks(attempt.instance_uuid, pools)
     # A delete that has overtaken a create expects no domain, and neither does its repeat.
     expects_domain = leased.kind is OperationKind.DELETE and leased.number == 1 and not leased.others
-    is_in_doubt = any(marks.values()) if has_domain else bool(marks) or expects_domain
+    is_in_doubt = any(marks.values()) if has_domain else bool(marks) or expects_domain or leased.is_late_create
     if is_in_doubt:
         _stop_if(attempt.call(safeguard.check_other_nodes, marks, has_domain=has_domain))
 
@@ -67,6 +68,7 @@ def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Col
     if not unlisted:
         return []
     attempt.driver.delete(uuid, keep_disks=True)
+    attempt.driver.require_unlocked(uuid, pools)
     paths = attempt.driver.set_aside_disks(uuid, unlisted, AsideReason.UNLISTED.suffix(attempt.leased.uuid))
     return list(paths.values())
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
-from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
+from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
 from fleet.model.errors import FleetError
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
@@ -105,7 +105,7 @@ def file_errors(problem: str, fault: Fault = Fault.REFUSED, *, transient: bool |
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DomainSpec:
+class DomainSpec(HasRecord):
     uuid: str  # of the instance
     name: str
     cpus: int
@@ -153,17 +153,6 @@ class DomainSpec:
     @property
     def disks_with_data(self) -> tuple[Disk, ...]:
         return tuple(disk for disk in self.disks if self.reuses_disk or disk.name in self.reused_disks)
-
-    @property
-    def record(self) -> DomainRecord:
-        return DomainRecord(
-            name=self.name,
-            request=self.request,
-            revision=self.revision,
-            protected=self.protected,
-            user_data_sha256=self.user_data_sha256,
-            disk_ids=self.disk_ids,
-        )
 
     @property
     def needed_image(self) -> Image | None:
@@ -513,6 +502,10 @@ class Hypervisor(Protocol):
     def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
         """Rename the folder of a deleted domain, so that only a purge removes it. Return its new path."""
         return None
+
+    def require_unlocked(self, uuid: str, pools: Collection[str]) -> None:
+        """Raise DISK_LOCKED if a guest, on any host, may use a shared disk in these pools."""
+        return
 
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
         """Likewise move single disks of a guest that has no domain here. Return their new paths by name.

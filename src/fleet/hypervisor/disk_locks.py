@@ -17,6 +17,7 @@ from fleet.hypervisor.contract import Fault, HypervisorError, file_errors
 # ENOLCK means that the storage has no locks at all, so waiting would not help.
 _CONFLICT: Final = re.compile(r'Failed to (?:get (?:shared )?"[^"]+" lock|lock byte \d+\b)(?!: No locks available)')
 _FILE: Final = re.compile(r"Is another process using the image \[(.+?)\]\?")
+_ROOT_UID: Final = 0
 _FLOCK: Final = struct.Struct("hhqqi4x")  # type, whence, start, length, pid
 
 
@@ -34,21 +35,28 @@ def lock_conflict(message: str) -> HypervisorError | None:
 def require_unlocked(paths: Iterable[Path]) -> None:
     """Call this before the files are removed or replaced. The kernel would allow both under a running guest."""
     with file_errors("the locks on the guest's disks cannot be read", transient=True):
-        locked = locked_file(paths)
-    if locked is not None:
-        detail = f"another host or process has locked {locked.name}, so the file stays"
-        raise HypervisorError(Fault.DISK_LOCKED, detail, transient=True, by_request=True)
+        use = possible_use(paths)
+    if use is not None:
+        raise HypervisorError(Fault.DISK_LOCKED, f"{use}, so the file stays", transient=True, by_request=True)
 
 
-def locked_file(paths: Iterable[Path]) -> Path | None:
-    """Return the first locked file. The test takes no lock, so it cannot make a guest's start fail."""
-    return next(filter(_is_locked, paths), None)
+def possible_use(paths: Iterable[Path]) -> str | None:
+    """Say why a guest may be using one of the files. The test takes no lock, so it cannot make a start fail."""
+    for path in paths:
+        try:
+            if _is_locked(path):
+                return f"another host or process has locked {path.name}"
+        except PermissionError:
+            # libvirt gives a disk to QEMU's user for as long as its guest runs, and then to root.
+            if path.stat().st_uid != _ROOT_UID:
+                return f"{path.name} may be locked, and the admin must let the worker read it to find out"
+    return None
 
 
 def _is_locked(path: Path) -> bool:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-    except (FileNotFoundError, PermissionError):  # a file that libvirt has given to root would stay for ever
+    except FileNotFoundError:
         return False
     try:
         whole_file = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)

@@ -95,6 +95,9 @@ class GuestDisks(GuestCopies):
             aside.take_all()
             return str(aside.path) if is_present(aside.path) else None
 
+    def require_unlocked(self, uuid: str, pools: Collection[str]) -> None:
+        self._folders.require_unlocked(uuid, pools)
+
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
         folders = self._folders.online(uuid, {disk.pool for disk in disks})
         self._finish_restore(uuid, folders.keys())

@@ -1,5 +1,6 @@
 """The part of the libvirt driver that lists and purges leftovers. The control plane decides what is a leftover."""
 
+import os
 from collections.abc import Callable
 from functools import cached_property, partial
 from pathlib import Path
@@ -38,14 +39,14 @@ class GuestLeftovers(GuestDisks):
     def entry_user(self, pool: str, name: str) -> str | None:
         path = self._path_of_entry(pool, name)
         files = self._read_pool(pool, partial(files_below, path))
-        return self._link.call(partial(self._user_of, files=list(files)), lane=Lane.GUEST)
+        return self._link.call(partial(self._user_of, pool=pool, files=list(files)), lane=Lane.GUEST)
 
     def purge_entry(self, pool: str, name: str, stamp: str, leftover_id: str) -> bool:
         path = self._path_of_entry(pool, name)
         uuid = name[:UUID_CHARACTERS]
 
         def withdraw(connection: Any) -> Path:
-            self._require_unused(connection, path)
+            self._require_unused(connection, pool, path)
             return pool_entries.withdraw(self._folders.pools.path_of(pool), name, stamp, leftover_id)
 
         self._folders.pools.require_online(pool)
@@ -72,7 +73,7 @@ class GuestLeftovers(GuestDisks):
         has_file = bool(self._read_pool(disk.pool, partial(files_of, aside.guest_folder, disk.name)))
 
         def take(domain: Any) -> None:
-            self._require_unused(domain.connect(), data_path(aside.guest_folder, disk.name))
+            self._require_unused(domain.connect(), disk.pool, data_path(aside.guest_folder, disk.name))
             disk_changes.undefine(self._link.libvirt, domain, disk.name)  # the metadata may still list it
             if has_file:
                 aside.take(disk.name)
@@ -117,17 +118,18 @@ class GuestLeftovers(GuestDisks):
             raise refused(f"fleet has not made {name!r}")
         return self._folders.pools.path_of(pool) / name
 
-    def _user_of(self, connection: Any, files: list[Path]) -> str | None:
+    def _user_of(self, connection: Any, pool: str, files: list[Path]) -> str | None:
         users = FileUsers(self._link.libvirt, connection)
         for file in files:
             if user := users.user_of(str(file)):
                 return f"{user} uses {file.name}"
+        # A power cut leaves a local disk with QEMU's user. Only this node's domains could use that unreadable file.
+        probed = [file for file in files if self._folders.pools.is_shared(pool) or os.access(file, os.R_OK)]
         with file_errors("the locks cannot be read"):
-            locked = disk_locks.locked_file(files)
-        return None if locked is None else f"another host or process has locked {locked.name}"
+            return disk_locks.possible_use(probed)
 
-    def _require_unused(self, connection: Any, path: Path) -> None:
-        if use := self._user_of(connection, list(files_below(path))):
+    def _require_unused(self, connection: Any, pool: str, path: Path) -> None:
+        if use := self._user_of(connection, pool, list(files_below(path))):
             raise refused(use)
 
     def _read_pool(self, pool: str, action: Callable[[], T]) -> T:

@@ -33,7 +33,7 @@ from fleet.model.domain import DomainRecord
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import Break
-from fleet.model.newer_record import DESTRUCTIVE_KINDS, is_later, request_with
+from fleet.model.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
 from fleet.model.operation import CHANGING_STEP, EvacuationMethod
 from fleet.model.request import parse_stored_request
 from fleet.model.update import PLACEMENT_FIELDS, SCHEDULE_FIELDS, InstanceUpdate, changeable_values
@@ -53,6 +53,10 @@ WRITE = Sql(f"""
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id IN :nodes")
 DELETE_TAGS = Sql("DELETE FROM instance_tags WHERE instance_uuid = :uuid")
 SET_RECORDED = Sql("UPDATE instances SET [disk_ids = :disk_ids,] revision = :revision WHERE uuid = :uuid")
+CHANGED_SINCE = Sql(f"""
+    SELECT JSON_EXTRACT(payload, '$.changed') FROM events
+    WHERE object_type = 'instance' AND object_id = :uuid AND message = '{UPDATED}' AND at > :since
+""")
 PROTECTION_CHANGED_AT = Sql(f"""
     SELECT at FROM events WHERE object_type = 'instance' AND object_id = :uuid
         AND message IN ('{UPDATED}', '{RECORD_TAKEN}') AND JSON_EXTRACT(payload, '$.after.protected') IS NOT NULL
@@ -135,15 +139,16 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
         if any(operation.kind in DESTRUCTIVE_KINDS for operation in operations.unfinished(conn, uuid)):
             return False  # its worker recognizes outdated work by the old revision
         takes_all = is_later(record, before.revision)
-        after = replace(before, protected=record.protected)
+        taken = _merged(conn, before, record) if takes_all else record
+        after = replace(before, protected=taken.protected)
         if takes_all:
-            after = replace(after, name=record.name, request=request_with(before.request, record))
+            after = replace(after, name=taken.name, request=request_with(before.request, taken))
         result = UpdateResult(before=before, after=after, changed=_differing(before, after))
         _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning")])
         if takes_all:
             disk_ids = None if record.disk_ids is None else to_json(record.disk_ids)
             # Not the present time, because another copy of the domain may be newer still.
-            SET_RECORDED.run(conn, uuid=uuid, revision=record.revision, disk_ids=disk_ids)
+            SET_RECORDED.run(conn, uuid=uuid, revision=taken.revision, disk_ids=disk_ids)
         RAISE_GENERATION.run(conn, nodes=[charge.node_id for charge in held])
         return True
 
@@ -151,6 +156,14 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
         return db.unit(work)
     except (Rollback, Conflict, NoSuch):  # it is being moved or deleted
         return False
+
+
+def _merged(conn: Connection, instance: InstanceView, record: DomainRecord) -> DomainRecord:
+    since = min(record.revision or 0, REVISION_MAX)
+    later_updates = CHANGED_SINCE.scalars(conn, uuid=instance.uuid, since=since)
+    changed = {name for names in later_updates for name in json.loads(names)}
+    present = replace(record, name=instance.name, request=instance.request, protected=instance.protected)
+    return with_later_updates(record, present, changed)
 
 
 def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceView, list[Charge]]:

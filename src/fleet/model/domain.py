@@ -1,7 +1,7 @@
 """Domains: the virtual machines that a hypervisor runs."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from enum import StrEnum
 from typing import Any, Self
 
@@ -68,8 +68,18 @@ class DomainRecord:
     disk_ids: DiskIds | None = None  # compat(0.3.0): its API sends none
 
 
+class HasRecord:
+    """A base of the classes that have each field of `DomainRecord`. The fields are flat, as node calls send them."""
+
+    __slots__ = ()
+
+    @property
+    def record(self) -> DomainRecord:
+        return DomainRecord(**{part.name: getattr(self, part.name) for part in fields(DomainRecord)})
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Domain:
+class Domain(HasRecord):
     uuid: str
     name: str  # the instance's name if owned
     state: DomainState
@@ -113,17 +123,6 @@ class Domain:
     @property
     def pools(self) -> tuple[str, ...]:
         return tuple(gb_by_pool(self.disks))
-
-    @property
-    def record(self) -> DomainRecord:
-        return DomainRecord(
-            name=self.name,
-            request=self.request,
-            revision=self.revision,
-            protected=self.protected,
-            user_data_sha256=self.user_data_sha256,
-            disk_ids=self.disk_ids,
-        )
 
     @property
     def restarts(self) -> bool:

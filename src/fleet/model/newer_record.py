@@ -1,6 +1,17 @@
-"""A domain's record can be newer than the ledger, if that was restored from a backup."""
+"""A domain's record can be newer than the ledger, if that was restored from a backup.
 
-from collections.abc import Mapping
+Outdated work is recognized by that newer revision, so the ledger must not overtake it before a worker has compared:
+
+| change                                                  | the revision                                       |
+|---------------------------------------------------------|----------------------------------------------------|
+| a move; the success of a restore, fork or disk change   | becomes the present time                           |
+| any other, while no destructive work is queued          | likewise                                           |
+| any other, while destructive work is queued             | grows by 1                                         |
+| work of `VOIDED_KINDS` ends without success             | grows by `VOIDING_STEP`, at most up to the present |
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from fleet.model.disk_change import DISK_KINDS
@@ -22,6 +33,10 @@ DESTRUCTIVE_KINDS: Final = frozenset(
 )
 """These can remove or replace a disk of an existing domain, if only when they are undone."""
 
+VOIDED_KINDS: Final = frozenset({OperationKind.RESTORE, OperationKind.REMOVE_DISK, OperationKind.DELETE})
+"""After a failure or a cancel, the user relies on the data that these would destroy. A backup may hold them open."""
+
+VOIDING_STEP: Final = 10_000  # microseconds: more than updates add meanwhile, and less than such work takes
 REVISION_MAX: Final = 2**62
 _UPDATED_FIELDS: Final = InstanceUpdate.model_fields.keys() - {"name", "protected", "force", "dry_run"}
 _CHARGED_DISK_FIELDS: Final = frozenset({"name", "pool", "size_gb"})
@@ -49,6 +64,22 @@ def request_with(stored: Mapping[str, Any], record: DomainRecord) -> dict[str, A
         by_name = {disk["name"]: disk for disk in recorded_disks}
         request["data_disks"] = [_with_options(disk, by_name.get(disk["name"], disk)) for disk in stored["data_disks"]]
     return request
+
+
+def with_later_updates(record: DomainRecord, present: DomainRecord, changed: Collection[str]) -> DomainRecord:
+    """Keep the values that users have `changed` in the restored ledger. In doubt, the instance is protected."""
+    if not changed:
+        return record
+    fields = {name.partition(".")[0] for name in changed}
+    request = {name: value for name, value in record.request.items() if name not in fields}
+    request |= {name: value for name, value in present.request.items() if name in fields}
+    return replace(
+        record,
+        name=present.name if "name" in fields else record.name,
+        request=request,
+        protected=record.protected or ("protected" in fields and present.protected),
+        revision=(record.revision or 0) + 1,  # the domain lacks these values
+    )
 
 
 def _with_options(stored: Mapping[str, Any], recorded: Mapping[str, Any]) -> dict[str, Any]:

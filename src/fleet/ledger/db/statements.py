@@ -33,6 +33,7 @@ _PARTS = {
         "(CAST(strftime('%s', 'now') AS INTEGER) * 1000000 + CAST(substr(strftime('%f', 'now'), 4) AS INTEGER) * 1000)",
     ),
     "greatest": ("GREATEST", "MAX"),
+    "least": ("LEAST", "MIN"),
     "merge_patch": ("JSON_MERGE_PATCH", "json_patch"),
     "for_update": ("FOR UPDATE", ""),
     "skip_locked": ("SKIP LOCKED", ""),

@@ -24,6 +24,7 @@ from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
 from fleet.model.neighbour_rules import NeighbourRules
+from fleet.model.newer_record import DESTRUCTIVE_KINDS, VOIDING_STEP
 from fleet.model.node import NodeState
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
@@ -77,7 +78,13 @@ RESTORE_USER_DATA = Sql("""
     UPDATE instances SET request = JSON_SET(request, '$.user_data', :user_data), user_data_sha256 = NULL
     WHERE uuid = :uuid AND node_id = :node_id AND user_data_sha256 = :sha256
 """)
-NEXT_REVISION = "{greatest}(revision + 1, {now})"
+# `model/newer_record.py` has the table of these steps.
+_PRESENT_REVISION = "{greatest}(revision + 1, {now})"
+_VOIDING_REVISION = f"{{least}}(revision + {VOIDING_STEP}, {_PRESENT_REVISION})"
+_DESTRUCTIVE = ", ".join(f"'{kind}'" for kind in sorted(DESTRUCTIVE_KINDS))
+NEXT_REVISION = f"""CASE WHEN EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = instances.uuid
+        AND o.finished_at IS NULL AND o.kind IN ({_DESTRUCTIVE}) AND o.kind <> 'clean')
+    THEN revision + 1 ELSE {_PRESENT_REVISION} END"""
 # The new revision makes the worker write the request into the domain, from which a rebuild of the ledger takes it.
 SET_OPTIONS = Sql(f"""
     UPDATE instances SET revision = {NEXT_REVISION}, updated_at = {{now}},
@@ -93,12 +100,13 @@ _WITH_PIN = f"""CASE WHEN {_PIN_MOVES}
 CHANGE = Sql(f"""
     UPDATE instances SET [state = :to_state, sleeping = :sleeping, pause_reason = :pause_reason,
         panicked = :panicked,]
-        [revision = CASE WHEN node_id <> :node_id THEN {NEXT_REVISION} ELSE revision END, request = {_WITH_PIN},
-        node_id = :node_id,]
         [request = {{merge_patch}}(request, :disks_patch), revision = {NEXT_REVISION},]
-        [revision = CASE WHEN :revises = 1 THEN {NEXT_REVISION} ELSE revision END,]
-        [unconfirmed_disks = :unconfirmed_disks,]
         [disk_ids = :disk_ids, revision = {NEXT_REVISION},]
+        [revision = CASE WHEN node_id <> :node_id THEN {_PRESENT_REVISION} ELSE revision END, request = {_WITH_PIN},
+        node_id = :node_id,]
+        [revision = CASE WHEN :revises = 1 THEN {_PRESENT_REVISION} ELSE revision END,]
+        [revision = CASE WHEN :voids_work = 1 THEN {_VOIDING_REVISION} ELSE revision END,]
+        [unconfirmed_disks = :unconfirmed_disks,]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
         [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
@@ -294,6 +302,7 @@ class InstanceChange:
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     revises: bool | None = None  # raise the revision, so that the domain refuses a replay of this work
+    voids_work: bool | None = None  # likewise, for work that ends without success
     optional: bool = False  # write the rest of the plan even if this change does not apply
 
 

@@ -30,6 +30,7 @@ from fleet.model.storage_pools import pool_of
 ERROR_CHARACTERS_MAX = 2000
 PROGRESS_CHARACTERS_MAX = 255
 ATTEMPTS_MAX = 5
+LATE_CREATE_SECONDS = 30  # too short to create a guest, move it, and restore the database
 WAITING_PER_NAMESPACE_MAX = 8  # so that one tenant cannot fill the queue that closes a node
 
 _COLUMNS = "o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max, deadline_at"
@@ -40,6 +41,9 @@ _LEASED = f"""{_COLUMNS}, lease_owner AS owner, lease_number AS number,
     n.state AS node_state, n.scheduling AS node_scheduling, cancel_requested_at,
     (SELECT c.node_id FROM charges c WHERE c.instance_uuid = o.instance_uuid AND c.role = 'primary') AS charged_node_id,
     (SELECT i.revision FROM instances i WHERE i.uuid = o.instance_uuid) AS revision,
+    (o.kind = 'create' AND n.backend <> 'simulated' AND EXISTS (SELECT 1 FROM instances i
+        WHERE i.uuid = o.instance_uuid AND i.created_at <= {{now}} - {LATE_CREATE_SECONDS} * 1000000))
+        AS is_late_create,
     (SELECT COUNT(*) FROM operations p
         WHERE p.instance_uuid = o.instance_uuid AND p.uuid <> o.uuid AND p.finished_at IS NULL) AS others"""
 _HOLDINGS = """(SELECT c.holdings FROM charges c

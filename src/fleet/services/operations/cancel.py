@@ -12,7 +12,6 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import CancelRequest, Ending
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
@@ -21,7 +20,7 @@ from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations import clean, undo
 from fleet.services.operations.displaced_disks import PUT_BACK
-from fleet.services.operations.held_operation import cancel_reason
+from fleet.services.operations.held_operation import cancel_reason, voiding
 from fleet.services.operations.kinds import KINDS, Cancel
 from fleet.services.operations.submit import submit
 
@@ -98,10 +97,6 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
     plan = undo_plan(db, operation, why)
     if plan is None:
         return None
-    if state is OperationState.CANCELLED and operation.kind in {OperationKind.RESTORE, OperationKind.REMOVE_DISK}:
-        # A backup may hold the operation without its cancel.
-        revised = InstanceChange(uuid=operation.instance_uuid, revises=True, optional=True)
-        plan = replace(plan, changes=(*plan.changes, revised))
     ending = Ending(
         operation.uuid,
         why,
@@ -117,7 +112,7 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
         event = event._replace(payload={**event.payload, "old": old, "new": {"state": str(state)}, "reason": why})
     else:
         event = event._replace(level="error")
-    return replace(plan, changes=(*plan.changes, ending), events=(*plan.events, event))
+    return replace(plan, changes=(*plan.changes, *voiding(operation), ending), events=(*plan.events, event))
 
 
 def event_of(operation: OperationView, message: str, by: str, **details: Any) -> Event:

@@ -211,9 +211,7 @@ def _await_copies(operation: HeldOperation) -> WorkResult | None:
         if not instance.protected and stalls.precedes_forced_stop(operation):
             stalls.wake_forced_stops(operation.ctx, instance.uuid)
             return operation.wait_while(lambda: stalls.precedes_forced_stop(operation))
-        noted = InstanceChange(
-            uuid=instance.uuid, states=POWERED, error=f"its delete failed: {problem}", revises=True, optional=True
-        )
+        noted = InstanceChange(uuid=instance.uuid, states=POWERED, error=f"its delete failed: {problem}", optional=True)
         return operation.end(OperationState.FAILED, problem, Plan(changes=(noted,)))
     if open_copy is not None:
         stalls.wake_forced_stops(operation.ctx, instance.uuid)

@@ -21,6 +21,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
 from fleet.model import cpu_features
 from fleet.model.admission import Busy, Refused
+from fleet.model.disk_change import CHANGE_KINDS
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.domain import DomainRecord
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
@@ -29,6 +30,7 @@ from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports
 from fleet.model.hardware import NO_HARDWARE
 from fleet.model.image import Firmware, Image, without_queries
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.newer_record import VOIDED_KINDS
 from fleet.model.operation import (
     CREATING_STEP,
     ONLY_DISKS,
@@ -37,6 +39,7 @@ from fleet.model.operation import (
     LeasedOperation,
     MigrationStep,
     OperationView,
+    StoredOperation,
     WorkResult,
 )
 from fleet.queue.jobs import WakeUp
@@ -151,6 +154,8 @@ class HeldOperation:
     def settle(self, plan: Plan, state: OperationState = OperationState.DONE, *, step: str | None = None) -> WorkResult:
         """Commit a successful result."""
         before, after = settle_points(self.leased)
+        if self.leased.kind in CHANGE_KINDS:
+            plan = replace(plan, changes=(*plan.changes, self.change(revises=True)))
         self.commit(replace(plan, fault=before), state, step=step)
         self.ctx.fault(after)
         if plan.operation is not None:
@@ -174,11 +179,21 @@ class HeldOperation:
         self.ctx.wake(WakeUp(self.leased.uuid, node_id, self.leased.number))
         return WorkResult.REDIRECTED
 
-    def end(self, state: OperationState, why: str, plan: Plan | None = None, *, step: str | None = None) -> WorkResult:
-        """End the operation as FAILED or CANCELLED."""
+    def end(
+        self,
+        state: OperationState,
+        why: str,
+        plan: Plan | None = None,
+        *,
+        step: str | None = None,
+        is_replay: bool = False,
+    ) -> WorkResult:
+        """End the operation as FAILED or CANCELLED. After a replay, the ledger stays behind the domain's record."""
         level = "error" if state is OperationState.FAILED else "info"
         event = self.event(f"operation {state}", level, kind=str(self.leased.kind), error=why)
         plan = plan or Plan()
+        if not is_replay:
+            plan = replace(plan, changes=(*plan.changes, *voiding(self.leased)))
         self.commit(replace(plan, events=(*plan.events, event)), state, error=why, step=step)
         return WorkResult(state)
 
@@ -282,6 +297,12 @@ class HeldOperation:
         for uuid in uuids:
             for following in operations.next_of(self.db, uuid):
                 self.ctx.wake(WakeUp(**following))
+
+
+def voiding(*ended: StoredOperation) -> list[InstanceChange]:
+    """Return the changes after which a domain refuses a replay of these unsuccessful operations."""
+    voided = [operation for operation in ended if operation.kind in VOIDED_KINDS]
+    return [InstanceChange(uuid=operation.instance_uuid, voids_work=True, optional=True) for operation in voided]
 
 
 def operation_call(

@@ -31,6 +31,7 @@ from fleet.model.operation import (
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations import clean, displaced_disks, evacuate, migrate, orphaned_disks, resize
+from fleet.services.operations.held_operation import voiding
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.node_queries import Copy, copy_on
 from fleet.services.operations.submit import submit
@@ -107,7 +108,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         next_size=resize.unreported_sizes(instance, queue),
     )
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
-    return Plan(changes=(lost, *endings), events=(event,))
+    return Plan(changes=(lost, *voiding(*queue), *endings), events=(event,))
 
 
 def has_no_guest(instance: InstanceView, queue: Sequence[OperationView]) -> bool:

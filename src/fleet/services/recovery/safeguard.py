@@ -135,7 +135,8 @@ def _possible_hosts(
     if shared_pools:
         return nodes_sharing(operation.db, node_id, shared_pools)
     others = [node for node in observed_domains.nodes(operation.db) if node.node_id != node_id]
-    if instance is not None and instance.guest:  # a real guest, whose loss no comparison has seen yet
+    # A comparison skips an instance with an open create, and may not have seen the loss of a real guest yet.
+    if operation.leased.kind is OperationKind.CREATE or (instance is not None and instance.guest):
         return [node for node in others if node.backend not in WITHOUT_DRIVER]
     return [node for node in others if operation.instance_uuid in node.reported]
 
@@ -157,7 +158,7 @@ def _refuse(operation: HeldOperation, why: str, state: InstanceState, *, is_repl
     plan = Plan()
     match leased.kind:
         case OperationKind.DELETE:
-            error = why if state is InstanceState.ERROR else None
+            error = why if state is InstanceState.ERROR else f"its delete failed: {why}"
             plan = Plan(changes=(operation.change(states={InstanceState.DELETING}, to_state=state, error=error),))
         case OperationKind.CREATE | OperationKind.FORK:  # the comparison of domains gives it its real state
             failed = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=why)
@@ -174,7 +175,7 @@ def _refuse(operation: HeldOperation, why: str, state: InstanceState, *, is_repl
             plan = _disks_as_before(operation)
     payload = {"instance": uuid, "operation": leased.uuid, "kind": str(leased.kind), "error": why}
     event = Event("node", leased.node or "", REFUSED, payload, "warning")
-    result = operation.end(OperationState.FAILED, why, replace(plan, events=(*plan.events, event)))
+    result = operation.end(OperationState.FAILED, why, replace(plan, events=(*plan.events, event)), is_replay=is_replay)
     notify(operation.ctx, leased.node_id)
     return result
 
