@@ -20,7 +20,7 @@ from fleet.agent.drivers import (
 )
 from fleet.agent.sampler import Measurer, RealNode, Resources, SimulatedNodes
 from fleet.config import Settings, load_settings
-from fleet.hypervisor.pki import certificate_paths
+from fleet.hypervisor.libvirt.pki import certificate_paths
 from fleet.ledger.db.database import Database
 from fleet.measure import MachineGpus, Paths, SimulatedFleet, ThisMachine, read_gpu_file, read_nodes, this_driver
 from fleet.measure.certificates import HOST_CERTIFICATE
@@ -28,9 +28,9 @@ from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
 from fleet.measure.load_meter import LoadMeter
 from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
-from fleet.pool_folders import PoolFolders
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
+from fleet.storage.directory.folders import PoolFolders
 
 
 def options(parser: argparse.ArgumentParser) -> None:

@@ -26,7 +26,6 @@ from fleet.agent.storage import WorkerStorage
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
-from fleet.pool_folders import PoolFolders
 from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
@@ -39,7 +38,8 @@ from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
-from fleet.storage_folder import StorageFolder
+from fleet.storage.directory.folders import PoolFolders
+from fleet.storage.mounted_folder import MountedFolder
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import TimeLimit
 
@@ -146,7 +146,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
 
 def _watch_storage(settings: Settings, driver: Hypervisor, stop: Event) -> WorkerStorage:
     """Thaw the guests now, or as soon as the storage answers."""
-    folder = StorageFolder(settings.instances_path, shared_as=settings.node_storage, notes=settings.blobs_path)
+    folder = MountedFolder(settings.instances_path, shared_as=settings.node_storage, notes=settings.blobs_path)
     storage = WorkerStorage(folder, driver)
     with suppress(TimeoutError):
         if TimeLimit(THAW_SECONDS).run(storage.is_online):

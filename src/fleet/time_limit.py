@@ -28,6 +28,20 @@ class TimeLimit:
         return result.result()
 
 
+def in_thread(name: str, action: Callable[[], T]) -> Future[T]:
+    """Run `action` in a daemon thread. A hanging thread of an executor would block the exit of the process."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(action())
+        except BaseException as error:  # noqa: BLE001 - the future raises it again
+            future.set_exception(error)
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+    return future
+
+
 def _complete(result: Future[T], action: Callable[[], T]) -> None:
     try:
         result.set_result(action())

@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.libvirt.connection import import_libvirt
 
 KEY = b"%"  # in no other output of the guest
 PAUSE_SECONDS = (0.05, 0.5)  # from fast typing to single keys

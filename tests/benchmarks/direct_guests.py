@@ -16,15 +16,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.disk_xml import DiskFile
-from fleet.hypervisor.domain_xml import GuestFiles, domain_xml
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.guest_files import seed
-from fleet.hypervisor.host import Host, read_host
-from fleet.hypervisor.image_file import GIB
+from fleet.hypervisor.libvirt.boot.guest_files import seed
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.host import Host, read_host
+from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.model.network import parse_networks
+from fleet.model.units import GIB
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.libvirt_node import NETWORKS
 
 MEMORY_MB = 16

@@ -9,14 +9,14 @@ from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.disk_files import all_disk_files
-from fleet.hypervisor.domain_xml import domain_xml
-from fleet.hypervisor.guest_files import write_guest_files
-from fleet.hypervisor.host import newer_flag, read_host
-from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.xml_parts import remove
+from fleet.hypervisor.images.cache import CachedFiles
+from fleet.hypervisor.libvirt.boot.guest_files import write_guest_files
+from fleet.hypervisor.libvirt.host import newer_flag, read_host
+from fleet.hypervisor.libvirt.xml.domain import domain_xml
+from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.network import parse_networks
+from fleet.storage.directory.disk_files import all_disk_files
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.guests import IMAGE, host_packages
 from tests.benchmarks.snapshots import MIB, seconds_of

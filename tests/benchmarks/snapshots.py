@@ -14,7 +14,7 @@ from typing import Any
 
 import psutil
 
-from fleet.hypervisor.qemu_img import COMPRESSED_QCOW2
+from fleet.storage.formats.qemu_img import COMPRESSED_QCOW2
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.guests import BOOT_SECTOR
 from tests.benchmarks.stage import serving

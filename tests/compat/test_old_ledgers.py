@@ -15,7 +15,7 @@ import pytest
 from sqlalchemy import inspect
 from starlette.testclient import TestClient
 
-from fleet.hypervisor.simulated_state import read_state
+from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database

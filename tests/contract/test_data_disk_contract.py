@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError, never, no_progress
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.contract import Hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import ROOT, Disk
+from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.progress import never, no_progress
 from tests.hypervisor.host_pair import GUEST, UUID
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver
 

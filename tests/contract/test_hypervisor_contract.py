@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, Fault, GuestInfo, Hypervisor, HypervisorError
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.domain import DomainRecord, DomainState
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import Assignment
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 

@@ -8,14 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, Hypervisor, HypervisorError, never, no_progress
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.image_file import GIB, read_facts
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.contract import DiskSource, DomainSpec, Hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.features import Feature
 from fleet.model.image import ImageFormat
+from fleet.model.progress import never, no_progress
+from fleet.model.units import GIB
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.formats.image_file import read_facts
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.hypervisor.snapshot_files import BOOT_SECTOR, content_of, incoming, take_snapshot
 

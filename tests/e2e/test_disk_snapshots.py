@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.image_file import GIB, read_facts
+from fleet.model.units import GIB
+from fleet.storage.formats.image_file import read_facts
 from tests.e2e.served import Fleet, Served, clean_environment
 from tests.support.forked_daemons import ForkedDaemon
 

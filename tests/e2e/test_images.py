@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.agent.image_copies import RETRY_SECONDS, CopySender
-from fleet.hypervisor.image_cache import ImageCache
+from fleet.hypervisor.images.cache import ImageCache
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.e2e.served import As, Fleet, Names, Served, assert_problem
 from tests.hypervisor.image_files import CLUSTER, bzimage, digest, qcow2, raw, serving

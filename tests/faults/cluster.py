@@ -13,9 +13,9 @@ from uuid import uuid4
 
 import psutil
 
-from fleet.hypervisor.contract import HypervisorError
 from fleet.ledger.nodes import abilities, samples
 from fleet.ledger.records import cluster_config
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.node import Scheduling
 from fleet.trial.control_plane import command_path

@@ -11,7 +11,7 @@ import pytest
 
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.questions import answer_question
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.model.domain import Domain, DomainState
 from fleet.services.access.authentication import Caller

@@ -18,8 +18,8 @@ from fleet.agent.dispatch import carry_out
 from fleet.agent.drivers import simulated_drivers
 from fleet.config import load_settings
 from fleet.hypervisor.contract import Hypervisor
-from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.hypervisor.simulated_faults import FaultPlan
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples

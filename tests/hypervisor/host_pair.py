@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, MigrationEndpoint
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver

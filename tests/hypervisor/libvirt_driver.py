@@ -9,14 +9,14 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.image_cache import ImageCache
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.network import parse_networks
 from fleet.model.pool_setting import PoolLocation
-from fleet.pool_folders import PoolFolders, PoolMark
+from fleet.storage.directory.folders import PoolFolders, PoolMarker
 from tests.hypervisor.conftest import TinyImage
 
 LIBRARIES = ("nl-", "ssh", "yajl", "tirpc", "numa", "virt")
@@ -60,7 +60,7 @@ def open_driver(
 def marked_pool(folder: Path, storage: str = "") -> PoolLocation:
     """Make a further pool that has the name of its folder."""
     folder.mkdir(parents=True, exist_ok=True)
-    PoolMark(folder.name, fixed_size_gb=100).write(folder)
+    PoolMarker(folder.name, fixed_size_gb=100).write(folder)
     return PoolLocation(str(folder), storage)
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from fleet.agent.questions import answer_question
-from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import WorkerSilent
 from fleet.model.image import Image, ImageFile, ImageFormat

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, StopCause
 
 BOOT_SECONDS_MAX = 120

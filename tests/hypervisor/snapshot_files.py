@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import DiskSource, Hypervisor, IncomingFile, never, no_progress
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import DiskSource, Hypervisor
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.progress import never, no_progress
+from fleet.storage.incoming import IncomingFile
 from tests.hypervisor.image_files import digest
 
 # Prints U on the serial port and halts.

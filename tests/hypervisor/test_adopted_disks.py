@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor import file_users, host
 from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt import host
+from fleet.hypervisor.libvirt.disks import file_users
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver
 from tests.provision import SWTPM, required
@@ -219,7 +220,7 @@ def loop_device(site, monkeypatch):
 def network_file_system(site, monkeypatch):
     mounts = f"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:50 / {site.folder} rw shared:1 - nfs4 files:/guests rw\n"
     (site.folder / "mountinfo").write_text(mounts)
-    monkeypatch.setattr("fleet.storage_folder.MOUNTS", site.folder / "mountinfo")
+    monkeypatch.setattr("fleet.storage.mounted_folder.MOUNTS", site.folder / "mountinfo")
     return "it is on nfs4"
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from fleet.agent.guests import GuestWatcher
 from fleet.agent.questions import answer_question
-from fleet.hypervisor.xml_parts import NAMESPACE
+from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.services.base.calls import NodeScope

@@ -6,8 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.hypervisor.aside_folder import AsideFolder
 from fleet.model.disks import ROOT
+from fleet.storage.directory.aside import AsideFolder
 
 ORIGINALS = {"disk.qcow2": "old", "nvram.fd": "old", "data.logs.qcow2": "old"}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from pathlib import Path
 
-from fleet.hypervisor.image_file import read_facts
+from fleet.storage.formats.image_file import read_facts
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.image_files import partitioned, qcow2, raw
 

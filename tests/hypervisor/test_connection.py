@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.hypervisor.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from tests.hypervisor.libvirt_driver import load_binding
 
 NODE = "<node><domain type='test'><name>web</name><memory>16384</memory><os><type>hvm</type></os></domain></node>"

@@ -7,8 +7,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
 from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model import cpu_features
 from fleet.model.errors import Conflict

@@ -11,12 +11,14 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor import disk_changes, domain_xml, guest_disks
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import HypervisorError, MigrationSpec
-from fleet.hypervisor.disk_files import data_path, is_blank
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.disks import changes as disk_changes
+from fleet.hypervisor.libvirt.disks import data_disks as guest_disks
+from fleet.hypervisor.libvirt.xml import domain as domain_xml
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
-from fleet.storage_folder import StorageOffline
+from fleet.model.driver_errors import HypervisorError, StorageOffline
+from fleet.storage.directory.disk_files import data_path, is_blank
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny

@@ -5,10 +5,10 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError
 from fleet.measure.hardware.devices import judge_devices
 from fleet.measure.hardware.facts import HostFacts, Setup
 from fleet.model.device_file import parse_device_file
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from fleet.sysfs.pci import read_bus
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver

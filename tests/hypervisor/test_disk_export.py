@@ -9,14 +9,15 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor import qemu_img
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import Fault, HypervisorError, never, no_progress, unfit_request
-from fleet.hypervisor.disk_copy import DiskCopy
-from fleet.hypervisor.disk_export import DiskExport, sockets_folder
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.disks.fork import DiskCopy
+from fleet.hypervisor.libvirt.disks.snapshot import DiskExport, sockets_folder
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import DomainState
+from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
+from fleet.model.progress import never, no_progress
+from fleet.storage.formats import qemu_img
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state

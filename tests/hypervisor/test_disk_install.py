@@ -6,14 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError, MigrationSpec, never, no_progress
-from fleet.hypervisor.disk_files import OWN_DISK
-from fleet.hypervisor.firmware import VARIABLES
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.boot.firmware import VARIABLES
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.features import Feature
 from fleet.model.image import Firmware
+from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
+from fleet.storage.directory.disk_files import OWN_DISK
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.host_pair import Node, nodes
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_firmware, put_tiny, remove_domains

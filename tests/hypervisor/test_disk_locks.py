@@ -6,8 +6,8 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError
-from fleet.hypervisor.disk_locks import lock_conflict, require_unlocked
+from fleet.model.driver_errors import HypervisorError
+from fleet.storage.directory.locks import lock_conflict, require_unlocked
 
 EXITED = "internal error: process exited while connecting to monitor: qemu-system-x86_64: -device virtio-blk-pci: "
 HINT = "\nIs another process using the image [/mnt/nfs-1/instances/8d1c7b1e/disk.qcow2]?"

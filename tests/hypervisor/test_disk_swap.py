@@ -10,15 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import DiskSource, Fault, HypervisorError, MigrationSpec, never, no_progress
-from fleet.hypervisor.disk_swap import DiskSwap
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import DiskSource, MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import ROOT, Disk
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
-from fleet.pool_folders import MARK_FILE
-from fleet.storage_folder import StorageOffline
+from fleet.storage.directory.folders import MARKER_FILE
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.swap import DiskSwap
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, marked_pool, open_driver, remove_domains
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import incoming
@@ -236,7 +237,7 @@ def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(site: Site, m
 
 def test_guest_waits_for_an_offline_pool_of_its_restore(site: Site) -> None:
     site.fail_after_commit()
-    (site.folder / "fast" / MARK_FILE).unlink()
+    (site.folder / "fast" / MARKER_FILE).unlink()
     before = set(site.folder.rglob("*"))
 
     site.driver.thaw_guests()
@@ -251,7 +252,7 @@ def test_guest_waits_for_an_offline_pool_of_its_restore(site: Site) -> None:
 
 def test_offline_pool_and_damaged_last_disk_change_nothing(site: Site) -> None:
     before = set(site.folder.glob(f"*/{UUID}/**/*"))
-    (site.folder / "fast" / MARK_FILE).unlink()
+    (site.folder / "fast" / MARKER_FILE).unlink()
     with pytest.raises(StorageOffline):
         site.restore()
     assert list((site.folder / "fast").iterdir()) == []

@@ -8,10 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError, IncomingFile, never, no_progress
-from fleet.hypervisor.disk_unpacking import peak_bytes, unpack_disk
-from fleet.hypervisor.image_file import MIB
-from fleet.hypervisor.qemu_img import compress_file
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.progress import never, no_progress
+from fleet.model.units import MIB
+from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
+from fleet.storage.formats.qemu_img import compress_file
+from fleet.storage.incoming import IncomingFile
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.disk_xml import DiskFile
-from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
-from fleet.hypervisor.host import Host
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.model.interfaces import version_1_macs
 from fleet.model.network import parse_networks
 

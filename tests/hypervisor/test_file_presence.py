@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError
-from fleet.hypervisor.file_presence import files_in, is_present
-from fleet.hypervisor.guest_files import for_present_disk
+from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk
+from fleet.model.driver_errors import HypervisorError
+from fleet.storage.files import files_in, is_present
 from tests.hypervisor.host_pair import GUEST
 
 

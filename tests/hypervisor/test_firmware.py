@@ -11,10 +11,18 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor import travelling_variables
-from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX, DomainSpec, HypervisorError
-from fleet.hypervisor.firmware import VARIABLES, find_firmware, prepare_uefi, read_variables, with_code, write_variables
-from fleet.hypervisor.host import Host
+from fleet.hypervisor.contract import PACKED_VARIABLES_BYTES_MAX, DomainSpec
+from fleet.hypervisor.libvirt.boot import travelling_variables
+from fleet.hypervisor.libvirt.boot.firmware import (
+    VARIABLES,
+    find_firmware,
+    prepare_uefi,
+    read_variables,
+    with_code,
+    write_variables,
+)
+from fleet.hypervisor.libvirt.host import Host
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="pc-q35-7.2", max_vcpus=8)

@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, HypervisorError, no_progress
-from fleet.hypervisor.disk_copy import DiskCopy
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt.disks.fork import DiskCopy
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.progress import no_progress
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor.domain_xml import read_definition
-from fleet.hypervisor.guest_addresses import ADDRESSES_MAX, read_guest
-from fleet.hypervisor.xml_parts import NAMESPACE
+from fleet.hypervisor.libvirt.guest.addresses import ADDRESSES_MAX, read_guest
+from fleet.hypervisor.libvirt.xml.domain import read_definition
+from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from tests.hypervisor.libvirt_driver import load_binding
 
 MAC = "52:54:00:00:00:01"

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor import guest_freeze
-from fleet.hypervisor.guest_freeze import GuestFreeze
+from fleet.hypervisor.libvirt.guest import freeze as guest_freeze
+from fleet.hypervisor.libvirt.guest.freeze import GuestFreeze
 from tests.servers import wait_until
 
 SECONDS_MAX = 60

@@ -8,15 +8,16 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.confinement import shared_cpus_of
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
-from fleet.hypervisor.disk_xml import DiskFile
-from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
-from fleet.hypervisor.hardware_check import core_problems, device_problems, page_problems
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.hardware_rules import hardware_on_arrival, require_assignable
-from fleet.hypervisor.hardware_xml import ALL_CPUS, NO_GPUS, SharedCpus, with_hardware
-from fleet.hypervisor.host import Host
+from fleet.hypervisor.libvirt.hardware.check import core_problems, device_problems, page_problems
+from fleet.hypervisor.libvirt.hardware.confinement import shared_cpus_of
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, NO_GPUS, SharedCpus, with_hardware
 from fleet.model.domain import MigrationEndpoint
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY

@@ -6,9 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import HypervisorError, MigrationSpec, never, no_progress
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.progress import never, no_progress
 from tests.hypervisor import host_pair
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID
 from tests.hypervisor.libvirt_driver import put_tiny

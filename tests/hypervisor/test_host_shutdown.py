@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST
 from tests.hypervisor.libvirt_driver import open_driver

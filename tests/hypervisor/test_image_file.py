@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.image_file import BadImage, Facts, check_initrd, read_facts, read_new_facts
 from fleet.model.image import ImageFormat
+from fleet.storage.formats.image_file import BadImage, Facts, check_initrd, read_facts, read_new_facts
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.image_files import arm64_kernel, bzimage, partitioned, qcow2, raw
 

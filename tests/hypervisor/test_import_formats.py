@@ -14,7 +14,8 @@ import pytest
 
 from fleet.cli.disk_import import conversion, formats, run
 from fleet.cli.outcome import Misused
-from fleet.hypervisor.image_file import GIB, MIB, BadImage
+from fleet.model.units import GIB, MIB
+from fleet.storage.formats.image_file import BadImage
 from tests.hypervisor.image_files import partitioned, raw
 
 DATA = random.Random(1).randbytes(2 * MIB)

@@ -8,8 +8,8 @@ import struct
 
 import pytest
 
-from fleet.hypervisor import initramfs
-from fleet.hypervisor.image_file import BadImage, check_new_initrd
+from fleet.storage.formats import initramfs
+from fleet.storage.formats.image_file import BadImage, check_new_initrd
 from fleet.trial.embedded_hosts.tiny import newc_archive
 
 ARCHIVE = newc_archive({"bin/init": (0o755, b"#!/bin/sh")})

@@ -8,8 +8,8 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor import adoption, pool_entries
-from fleet.hypervisor.connection import import_libvirt
+from fleet.hypervisor.libvirt import adoption
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.leftovers import Leftover
@@ -17,6 +17,7 @@ from fleet.model.operation import WorkResult
 from fleet.services.leftovers import catalogue
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery import domain_audit
+from fleet.storage.directory import entries as pool_entries
 from tests.faults.operation_steps import begin, carry_on
 from tests.faults.sites import Outage
 from tests.hypervisor import libvirt_rig

@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.console_log import FILES
-from fleet.hypervisor.contract import DomainSpec, Fault, Grace, HypervisorError
-from fleet.hypervisor.image_cache import ImageCache
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.contract import DomainSpec, Grace
+from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.guest.console_log import FILES
 from fleet.model.domain import DomainRecord, DomainState, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest, raw, serving

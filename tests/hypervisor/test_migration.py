@@ -10,14 +10,16 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor import guest_creation
-from fleet.hypervisor.connection import import_libvirt, in_thread
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, no_progress
-from fleet.hypervisor.domain_xml import domain_xml
+from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.libvirt import creation as guest_creation
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import DomainState
-from fleet.model.progress import ProgressReport
+from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.progress import ProgressReport, no_progress
 from fleet.model.sizes import Size
+from fleet.time_limit import in_thread
 from tests.hypervisor import host_pair
 from tests.hypervisor.conftest import TinyImage
 from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, Node, page_of, wait_until_it_serves

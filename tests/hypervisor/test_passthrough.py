@@ -8,11 +8,12 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, HypervisorError
-from fleet.hypervisor.disk_xml import DiskFile
-from fleet.hypervisor.domain_xml import GuestFiles, domain_xml, read_definition
-from fleet.hypervisor.host import Host
-from fleet.hypervisor.passthrough import first_obstacle, functions_of
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt.hardware.passthrough import first_obstacle, functions_of
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY

@@ -10,11 +10,13 @@ from uuid import uuid4
 import pytest
 
 from fleet import sysfs
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec, never, no_progress
-from fleet.hypervisor.disk_reader import start_reader
+from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.disks.reader import start_reader
 from fleet.model.cpu_list import parse_cpu_list
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
+from fleet.model.progress import never, no_progress
 from fleet.model.sizes import Size
 from fleet.sysfs.files import text_of
 from tests.hypervisor.libvirt_driver import open_driver
@@ -186,7 +188,7 @@ def test_reader_of_a_disk_stays_off_the_dedicated_set(node, monkeypatch):
         return reader
 
     seen = []
-    monkeypatch.setattr("fleet.hypervisor.disk_reader.start_reader", start_and_look)
+    monkeypatch.setattr("fleet.hypervisor.libvirt.disks.reader.start_reader", start_and_look)
     driver = node(dedicated="1")
     guest = a_guest(starts=False)
     driver.create(guest)

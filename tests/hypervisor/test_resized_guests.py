@@ -7,11 +7,11 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from fleet.hypervisor import resizing
 from fleet.hypervisor.contract import MigrationSpec
-from fleet.hypervisor.domain_xml import set_size
-from fleet.hypervisor.host import Host
-from fleet.hypervisor.resizing import SPARE_MB, balloon_size
+from fleet.hypervisor.libvirt import resizing
+from fleet.hypervisor.libvirt.host import Host
+from fleet.hypervisor.libvirt.resizing import SPARE_MB, balloon_size
+from fleet.hypervisor.libvirt.xml.domain import set_size
 from fleet.model.domain import DomainState
 from fleet.model.image import ImageFormat
 from fleet.model.sizes import Size

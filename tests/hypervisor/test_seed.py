@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.guest_files import host_name, seed, write_guest_files
-from fleet.hypervisor.image_cache import CachedFiles
-from fleet.hypervisor.network_config import seed_version
+from fleet.hypervisor.images.cache import CachedFiles
+from fleet.hypervisor.libvirt.boot.guest_files import host_name, seed, write_guest_files
+from fleet.hypervisor.libvirt.boot.network_config import seed_version
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.interfaces import interfaces_of, version_1_macs
 

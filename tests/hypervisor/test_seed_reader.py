@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.features import Feature
 from fleet.model.interfaces import interfaces_of, version_1_macs
 from tests.hypervisor.libvirt_driver import load_binding, open_driver

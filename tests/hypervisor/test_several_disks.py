@@ -11,16 +11,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet.hypervisor import disk_copy, guest_pause, qemu_img
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.contract import HypervisorError, never, no_progress
-from fleet.hypervisor.disk_copy import DiskCopy
-from fleet.hypervisor.disk_export import DiskExport
-from fleet.hypervisor.disk_files import files_of, virtual_bytes
-from fleet.hypervisor.libvirt_driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.disks import fork as disk_copy
+from fleet.hypervisor.libvirt.disks.fork import DiskCopy
+from fleet.hypervisor.libvirt.disks.snapshot import DiskExport
+from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
+from fleet.hypervisor.libvirt.guest import pause as guest_pause
 from fleet.model.disks import ROOT, Disk
 from fleet.model.domain import DomainState
-from fleet.pool_folders import MARK_FILE
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.progress import never, no_progress
+from fleet.storage.directory.disk_files import files_of, virtual_bytes
+from fleet.storage.directory.folders import MARKER_FILE
+from fleet.storage.formats import qemu_img
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state
@@ -254,7 +257,7 @@ def test_clean_up_leaves_an_offline_pool_for_later(driver: LibvirtHypervisor, tm
         with pytest.raises(SystemExit):
             driver.copy_out(UUID, no_progress, never, names=(ROOT, "data"))
     assert pools_with("*.scratch.qcow2") == ["bulk", "guests"]
-    (tmp_path / "bulk" / MARK_FILE).unlink()
+    (tmp_path / "bulk" / MARKER_FILE).unlink()
 
     driver.thaw_guests()
 

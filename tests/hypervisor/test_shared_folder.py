@@ -9,13 +9,15 @@ from uuid import uuid4
 
 import pytest
 
-from fleet.hypervisor.contract import HypervisorError, MigrationSpec, no_progress
-from fleet.hypervisor.disk_marks import mark_key
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.ledger.records import operations
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import WorkResult
+from fleet.model.progress import no_progress
 from fleet.services.operations.delete import delete_instance
+from fleet.storage.markers import marker_key
 from tests.faults.operation_steps import assert_stays, begin, carry_on
 from tests.faults.rig import Rig
 from tests.faults.sites import Outage
@@ -80,7 +82,7 @@ def test_no_other_host_removes_a_disk_that_qemu_has_locked(rig: Rig, uris: dict[
     assert [disk.name for disk in own.stored_data_disks(uuid, [DEFAULT_POOL])] == ["data"]
     assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: []}
     other.mark_folders(uuid, [DEFAULT_POOL])
-    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: [mark_key(other.migration_uri)]}
+    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: [marker_key(other.migration_uri)]}
 
 
 def test_evacuation_waits_for_the_lock_and_keeps_the_disk_at_its_deadline(rig: Outage, uris: dict[str, str]) -> None:

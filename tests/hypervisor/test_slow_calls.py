@@ -10,9 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.connection import LANE_WIDTHS, Lane, LibvirtConnection, in_thread
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, never, no_progress
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, Lane, LibvirtConnection
 from fleet.model.domain import DomainState
+from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.progress import never, no_progress
+from fleet.time_limit import in_thread
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 from tests.servers import wait_until
 

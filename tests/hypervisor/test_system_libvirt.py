@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, HypervisorError
-from fleet.hypervisor.disk_export import SOCKETS_FOLDER
-from fleet.hypervisor.firmware import read_variables
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.disks.snapshot import SOCKETS_FOLDER
 from fleet.model.disks import Disk
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.sizes import Size
 from tests.hypervisor import unprivileged_worker

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.connection import import_libvirt
-from fleet.hypervisor.firmware import VARIABLES, read_variables
+from fleet.hypervisor.libvirt.boot.firmware import VARIABLES, read_variables
+from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor import disk_install
-from fleet.hypervisor.image_file import MIB
+from fleet.hypervisor.libvirt.disks import restore as disk_install
 from fleet.model.operation import WorkResult
+from fleet.model.units import MIB
 from fleet.services.operations.restore import restore_instance
 from tests.faults.disk_snapshots import taken
 from tests.faults.operation_steps import power

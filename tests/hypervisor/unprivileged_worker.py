@@ -7,9 +7,9 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from fleet.hypervisor.contract import never, no_progress
-from fleet.hypervisor.disk_files import OWN_DISK
 from fleet.model.disks import ROOT
+from fleet.model.progress import never, no_progress
+from fleet.storage.directory.disk_files import OWN_DISK
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.single_guest import EMPTY, UUID
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, take_snapshot, write_as_guest

@@ -22,14 +22,13 @@ from fleet.agent.questions import answer_question
 from fleet.agent.sampler import Resources, SimulatedNodes
 from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import StoreOnThisHost, transfer_errors
-from fleet.hypervisor.contract import Fault, HypervisorError, refused
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import SimulatedNode
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
 from fleet.model.errors import ApiUnavailable, FleetError
 from fleet.model.sample import STORAGE_OFFLINE
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import NodeScope
-from fleet.storage_folder import StorageOffline
 from tests.overlap.hosts import Host
 from tests.overlap.pools import BULK
 from tests.overlap.processes import Process

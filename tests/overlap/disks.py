@@ -17,9 +17,9 @@ import json
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.image_file import GIB
-from fleet.hypervisor.qcow2 import QCOW2_HEADER, Qcow2Header
+from fleet.model.units import GIB
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.formats.qcow2 import QCOW2_HEADER, Qcow2Header
 
 History = tuple[str, ...]
 CONTENT_OFFSET = 4096  # in a snapshot's file; qcow2 leaves the rest of its first cluster unused

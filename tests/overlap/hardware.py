@@ -1,6 +1,6 @@
 """The cores, pages and devices of a simulated host, and the check that no two guests use the same."""
 
-from fleet.hypervisor.contract import Fault, HypervisorError
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
 from tests.overlap.violation import Violation
 

@@ -2,18 +2,11 @@
 
 from dataclasses import replace
 
-from fleet.hypervisor.contract import (
-    CopiedDisk,
-    DiskCopyOut,
-    Fault,
-    HypervisorError,
-    never,
-    no_progress,
-    raise_if_cancelled,
-    refused,
-)
-from fleet.hypervisor.incoming_disk import check_disk, receive_file
+from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut
 from fleet.model.disks import ROOT
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.progress import never, no_progress
+from fleet.storage.incoming import check_disk, receive_file
 from tests.overlap.disks import read_file, write_file
 from tests.overlap.host_disks import HostDisks
 

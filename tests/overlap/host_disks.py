@@ -1,15 +1,16 @@
-"""The calls of a simulated host that change single disks. They follow `fleet.hypervisor.guest_disks`."""
+"""The calls of a simulated host that change single disks. They follow `fleet.hypervisor.libvirt.disks.data_disks`."""
 
 from dataclasses import replace
 
-from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError, never, raise_if_cancelled, refused
-from fleet.hypervisor.disk_marks import mark_key
+from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.disk_rules import asleep, disk_in_use
 from fleet.model import disks as listed
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled, refused
 from fleet.model.leftovers import PoolPage
-from fleet.storage_folder import StorageOffline
+from fleet.model.progress import never
+from fleet.storage.markers import marker_key
 from tests.overlap.disks import Disk
 
 
@@ -172,7 +173,7 @@ class HostDisks(Hypervisor):
         marks = {}
         for pool, folder in self._shared_folders(uuid, pools).items():
             names = folder.domain_marks | ({folder.mark[1]} if folder.mark else set())
-            marks[pool] = [mark_key(uri) for uri, host in self.peers.items() if host.name in names - {self.name}]
+            marks[pool] = [marker_key(uri) for uri, host in self.peers.items() if host.name in names - {self.name}]
         return marks
 
     def mark_folders(self, uuid, pools):

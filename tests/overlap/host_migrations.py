@@ -12,13 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from fleet.hypervisor import hardware_rules
-from fleet.hypervisor.contract import (
-    Fault,
-    HypervisorError,
-    MigrationSpec,
-    refused,
-)
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.model.domain import DomainState, PauseReason, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError, refused
 from tests.overlap import hardware
 from tests.overlap.guests import Guest
 from tests.overlap.host_disks import HostDisks

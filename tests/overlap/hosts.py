@@ -9,23 +9,14 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from fleet.hypervisor import hardware_rules
-from fleet.hypervisor.contract import (
-    DEFAULT_GRACE,
-    Abilities,
-    ConsolePart,
-    DomainSpec,
-    Fault,
-    GuestInfo,
-    HypervisorError,
-    never,
-    raise_if_cancelled,
-    refused,
-)
+from fleet.hypervisor.contract import DEFAULT_GRACE, Abilities, ConsolePart, DomainSpec, GuestInfo
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.features import Feature
 from fleet.model.hardware import HardwareOffer
 from fleet.model.idleness import Activity
+from fleet.model.progress import never
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
 from tests.overlap import hardware

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import count
 
-from fleet.hypervisor.contract import refused
 from fleet.model.disks import ROOT
+from fleet.model.driver_errors import refused
 from fleet.model.leftovers import Footprint, PoolEntry
 from tests.overlap.disks import Disk
 

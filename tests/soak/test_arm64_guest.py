@@ -9,9 +9,9 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.hypervisor import connection
-from fleet.hypervisor.firmware import read_variables
-from fleet.hypervisor.host import AARCH64, read_host
+from fleet.hypervisor.libvirt import connection
+from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.host import AARCH64, read_host
 from fleet.model.disks import Disk
 from fleet.trial.embedded_hosts.packages import DOWNLOAD_SECONDS_MAX, output
 from tests.hypervisor import conftest

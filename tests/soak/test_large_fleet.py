@@ -29,7 +29,7 @@ import pytest
 
 from fleet.agent.attempt import LEASE_SECONDS
 from fleet.client import Client
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.checks.verify import Verification, verify
 from tests.soak import thrifty_nodes
 from tests.soak.site_watch import Phase, SiteWatch, latencies, log_lines, problems

@@ -9,7 +9,7 @@ import sys
 from fleet.agent import reporter, sampler
 from fleet.agent.guests import GuestWatcher
 from fleet.hypervisor.contract import GuestInfo
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.queue import questions, quiet_inbox, worker
 from tests.support import imitated_nodes
 

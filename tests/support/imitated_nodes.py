@@ -22,11 +22,18 @@ from pathlib import Path
 from unittest import mock
 
 import daemons  # noqa: F401 - it prepares the process before fleet is imported
-from fleet.hypervisor import simulated
 from fleet.hypervisor.contract import Abilities, GuestInfo
-from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.measure.facts import GIB_BYTES, CpuCounts, FilesystemFacts, MemoryFacts
+from fleet.measure.facts import CpuCounts, FilesystemFacts, MemoryFacts
 from fleet.model.domain import Domain
+
+try:
+    from fleet.hypervisor.simulated import driver as simulated
+
+    LIBVIRT_DRIVER = "fleet.hypervisor.libvirt.driver"
+except ImportError:  # compat(0.3.0): the benchmarks run this file with its code too
+    from fleet.hypervisor import simulated
+
+    LIBVIRT_DRIVER = "fleet.hypervisor.libvirt_driver"
 
 
 class Machine:
@@ -44,22 +51,22 @@ class Machine:
         return tuple(round(random.uniform(3, 5), 2) for _ in range(3))
 
     def memory(self) -> MemoryFacts:
-        return MemoryFacts(256 * GIB_BYTES, int(random.uniform(170, 175) * GIB_BYTES))
+        return MemoryFacts(256 * 1024**3, int(random.uniform(170, 175) * 1024**3))
 
     def swap_bytes(self) -> int:
-        return 8 * GIB_BYTES
+        return 8 * 1024**3
 
     def ksm_saved_bytes(self) -> int:
         return 0
 
     def filesystem(self, _path: str) -> FilesystemFacts:
-        return FilesystemFacts("disk", 4000 * GIB_BYTES, int(random.uniform(3590, 3600) * GIB_BYTES))
+        return FilesystemFacts("disk", 4000 * 1024**3, int(random.uniform(3590, 3600) * 1024**3))
 
     def disk_busy_ms(self) -> dict[str, int]:
         return {"disk": int(10 * time.monotonic())}
 
 
-class Libvirt(SimulatedHypervisor):
+class Libvirt(simulated.SimulatedHypervisor):
     """Simulated domains with what only libvirt reports: abilities, resident memory and addresses. It cannot migrate."""
 
     def __init__(self, node: str, **options) -> None:
@@ -102,10 +109,12 @@ def parse_domains_once() -> None:
     """The simulated driver parses its whole file in each call, which would be most of an idle node's work."""
     parsed = {}
     # In release 0.2.0 it is a method of the driver.
-    owner, name = (simulated, "read_state") if hasattr(simulated, "read_state") else (SimulatedHypervisor, "_read")
+    owner, name = (
+        (simulated, "read_state") if hasattr(simulated, "read_state") else (simulated.SimulatedHypervisor, "_read")
+    )
     read = getattr(owner, name)
 
-    def read_if_changed(source: Path | SimulatedHypervisor):
+    def read_if_changed(source: Path | simulated.SimulatedHypervisor):
         path = source if isinstance(source, Path) else source.path
         with suppress(FileNotFoundError):
             content = path.read_bytes()
@@ -139,8 +148,8 @@ def main(names: str, ramp_seconds: str, *configs: str) -> None:
     # A thread that waits for the interpreter wakes up at this interval. With hundreds of them, that alone takes a core.
     sys.setswitchinterval(0.05)
     mock.patch("fleet.measure.ThisMachine", Machine).start()
-    mock.patch("fleet.measure.probes.write_and_read_back", do_nothing).start()
-    mock.patch("fleet.hypervisor.libvirt_driver.LibvirtHypervisor", Libvirt).start()
+    mock.patch("fleet.agent.sampler.write_and_read_back", do_nothing).start()
+    mock.patch(f"{LIBVIRT_DRIVER}.LibvirtHypervisor", Libvirt).start()
     mock.patch("signal.signal", do_nothing).start()  # only the main thread may call it
     mock.patch("importlib.metadata.version", cache(importlib.metadata.version)).start()  # redis-py asks for each client
     parse_domains_once()

@@ -7,9 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.agent import preflight
-from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
-from fleet.hypervisor.simulated import SimulatedHypervisor
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, MemoryFacts
+from fleet.hypervisor.contract import Abilities
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.measure.facts import MemoryFacts
+from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.units import GIB, MIB
 
 
 class Host:
@@ -20,7 +22,7 @@ class Host:
     networks: tuple[str, ...] | None = ("default",)
 
     def memory(self) -> MemoryFacts:
-        return MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=self.available_mb * MIB_BYTES)
+        return MemoryFacts(total_bytes=64 * GIB, available_bytes=self.available_mb * MIB)
 
     def abilities(self) -> Abilities:
         if self.networks is None:
@@ -29,7 +31,7 @@ class Host:
 
     def disk_usage(self, path: Path) -> SimpleNamespace:
         path.stat()
-        return SimpleNamespace(free=self.free_gb * GIB_BYTES)
+        return SimpleNamespace(free=self.free_gb * GIB)
 
 
 def install(monkeypatch: pytest.MonkeyPatch) -> Host:

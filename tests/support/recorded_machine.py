@@ -8,7 +8,8 @@ from decimal import Decimal
 from typing import TypeVar
 
 from fleet.measure import Reservations
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, FilesystemFacts, HybridCpus, MemoryFacts
+from fleet.measure.facts import CpuCounts, FilesystemFacts, HybridCpus, MemoryFacts
+from fleet.model.units import GIB, MIB
 
 T = TypeVar("T")
 RESERVED = Reservations(ram_gb=Decimal("2.0"), cpu_threads=2, disk_gb=Decimal("20.0"))
@@ -17,8 +18,8 @@ RESERVED = Reservations(ram_gb=Decimal("2.0"), cpu_threads=2, disk_gb=Decimal("2
 def a_filesystem(available_gb: int, *, total_gb: int = 1000, device: str = "d") -> FilesystemFacts:
     return FilesystemFacts(
         device=device,
-        total_bytes=total_gb * GIB_BYTES,
-        available_bytes=available_gb * GIB_BYTES,
+        total_bytes=total_gb * GIB,
+        available_bytes=available_gb * GIB,
     )
 
 
@@ -28,10 +29,10 @@ class RecordedMachine:
     hybrid: HybridCpus | None = None
     loads: tuple[float, float, float] | Exception = (0.5, 0.25, 0.12345)
     mem: MemoryFacts | Exception = field(
-        default_factory=lambda: MemoryFacts(total_bytes=65536 * MIB_BYTES, available_bytes=60000 * MIB_BYTES)
+        default_factory=lambda: MemoryFacts(total_bytes=65536 * MIB, available_bytes=60000 * MIB)
     )
-    swap: int | Exception = 8 * GIB_BYTES
-    ksm_saved: int | Exception = 600 * MIB_BYTES
+    swap: int | Exception = 8 * GIB
+    ksm_saved: int | Exception = 600 * MIB
     filesystems: Mapping[str, FilesystemFacts] = field(
         default_factory=lambda: {"/i": a_filesystem(500), "/b": a_filesystem(500)}
     )

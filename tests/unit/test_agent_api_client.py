@@ -13,7 +13,7 @@ from urllib3.connection import HTTPConnection
 
 from fleet.agent.api_client import NodeApiClient, check_access
 from fleet.config import ConfigError, Settings, load_settings
-from fleet.hypervisor.image_cache import ImageCache
+from fleet.hypervisor.images.cache import ImageCache
 from fleet.model.errors import ApiUnavailable, FencedOff
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.base.calls import ping

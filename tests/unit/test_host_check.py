@@ -8,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.agent import host_check, storage_check
-from fleet.agent.findings import Verdict
+from fleet.agent import host_check
 from fleet.cli.app import run
-from fleet.hypervisor import firmware
-from fleet.hypervisor.host import Host, QemuUser
+from fleet.hypervisor.libvirt.boot import firmware
+from fleet.hypervisor.libvirt.host import Host, QemuUser
 from fleet.measure.facts import GpuReading
+from fleet.model.findings import Verdict
 from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
+from fleet.storage.directory import checks as storage_check
 from tests.support.pci_bus import AUDIO, GPU, add_device
 
 EMULATING = Host(version="", domain_type="qemu", arch="x86_64", max_vcpus=8)

@@ -3,7 +3,7 @@
 from pydantic_core import to_json
 
 from fleet.api.routing import parse
-from fleet.hypervisor.contract import refused
+from fleet.model.driver_errors import refused
 
 
 def test_api_accepts_an_error_that_quotes_binary_data() -> None:

@@ -13,11 +13,12 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError, MigrationSpec
-from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
-from fleet.hypervisor.simulated_faults import FaultPlan
+from fleet.hypervisor.contract import DomainSpec, MigrationSpec
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.model.config_value import ConfigError
 from fleet.model.domain import Domain, DomainState, MigrationEndpoint, sum_domains
+from fleet.model.driver_errors import Fault, HypervisorError
 
 START_SECONDS_MAX = 120
 """A process is started afresh, never forked: other tests leave threads behind, which a fork would not have."""

@@ -29,7 +29,7 @@ def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
 
 def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):
     monkeypatch.setattr(sampler, "PROBE_TIMEOUT_SECONDS", 60)
-    monkeypatch.setattr("fleet.storage_folder.ANSWER_SECONDS", 60)
+    monkeypatch.setattr("fleet.storage.mounted_folder.ANSWER_SECONDS", 60)
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
     full, absent = str(tmp_path), str(tmp_path / "absent")
     reservations = Reservations(Decimal(0), 0, Decimal(0))

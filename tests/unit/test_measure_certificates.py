@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.pki import certificate_paths
+from fleet.hypervisor.libvirt.pki import certificate_paths
 from fleet.measure.certificates import earliest_expiry
 from tests.support.certificates import certificate_until
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, ThisMachine, nodes_from
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS, contradictions, shortened

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 import yaml
 
-from fleet.agent.findings import Verdict
 from fleet.agent.hardware_check import check_hardware
 from fleet.config import ConfigError, load_settings
 from fleet.measure import Paths, SimulatedFleet, nodes_from
@@ -21,6 +20,7 @@ from fleet.measure.sample import measure
 from fleet.model.cpu_list import parse_cpu_list
 from fleet.model.device_file import parse_device_file
 from fleet.model.domain import Domain, DomainState
+from fleet.model.findings import Verdict
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, PagePool, PciDevice
 from fleet.model.sample import HUGE_PAGES_MB
 from tests.support.recorded_machine import RESERVED, RecordedMachine

@@ -1,6 +1,6 @@
 """Write probes."""
 
-from fleet.measure.probes import write_and_read_back
+from fleet.storage.write_probe import write_and_read_back
 
 
 def test_write_probe_leaves_no_file(tmp_path):

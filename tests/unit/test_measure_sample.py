@@ -9,10 +9,11 @@ from decimal import Decimal
 import pytest
 
 from fleet.measure import Paths, Reservations
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, CpuCounts, HugePages, HybridCpus, MemoryFacts
+from fleet.measure.facts import CpuCounts, HugePages, HybridCpus, MemoryFacts
 from fleet.measure.sample import NodeSample, measure
 from fleet.model.capacity import limit_disk_gb, limit_memory_mb, measured_headroom
 from fleet.model.domain import Domain, DomainState
+from fleet.model.units import GIB, MIB
 from tests.support.recorded_machine import RESERVED, RecordedMachine, _return_or_raise, a_filesystem
 
 PATHS = Paths(instances="/i", blobs="/b")
@@ -184,8 +185,8 @@ def test_unknown_vcpu_maximum_is_reported_as_failure() -> None:
 
 
 def test_huge_pages_do_not_count_if_no_guest_can_use_them() -> None:
-    pool = HugePages(size_bytes=GIB_BYTES, free=200, reserved=0)
-    machine = RecordedMachine(mem=MemoryFacts(256 * GIB_BYTES, 20 * GIB_BYTES, huge_pages=(pool,)))
+    pool = HugePages(size_bytes=GIB, free=200, reserved=0)
+    machine = RecordedMachine(mem=MemoryFacts(256 * GIB, 20 * GIB, huge_pages=(pool,)))
 
     sample = measure(machine, RecordedDomains(), paths=PATHS, reservations=RESERVED, uses_huge_pages=False)
 
@@ -194,8 +195,8 @@ def test_huge_pages_do_not_count_if_no_guest_can_use_them() -> None:
 
 def test_only_free_huge_pages_count_as_available() -> None:
     def available(free_pages: int, reserved_pages: int = 0) -> int:
-        pool = HugePages(size_bytes=GIB_BYTES, free=free_pages, reserved=reserved_pages)
-        memory = MemoryFacts(total_bytes=128 * GIB_BYTES, available_bytes=20 * GIB_BYTES, huge_pages=(pool,))
+        pool = HugePages(size_bytes=GIB, free=free_pages, reserved=reserved_pages)
+        memory = MemoryFacts(total_bytes=128 * GIB, available_bytes=20 * GIB, huge_pages=(pool,))
         value = sampled(RecordedMachine(mem=memory)).metrics["memory_available"]
         assert isinstance(value, int)
         return value
@@ -204,7 +205,7 @@ def test_only_free_huge_pages_count_as_available() -> None:
     assert available(60) == 80 * 1024
     assert available(60, reserved_pages=40) == 40 * 1024
 
-    without = MemoryFacts(total_bytes=128 * GIB_BYTES, available_bytes=20 * GIB_BYTES)
+    without = MemoryFacts(total_bytes=128 * GIB, available_bytes=20 * GIB)
     assert sampled(RecordedMachine(mem=without)).metrics["memory_available"] == 20 * 1024
 
 
@@ -272,7 +273,7 @@ def clamped(sample: NodeSample) -> set[str]:
 def test_clamps_are_published_and_named() -> None:
     small = RecordedMachine(
         cpus=CpuCounts(threads=4, cores=4),
-        mem=MemoryFacts(total_bytes=8 * GIB_BYTES, available_bytes=7 * GIB_BYTES),
+        mem=MemoryFacts(total_bytes=8 * GIB, available_bytes=7 * GIB),
     )
     tight = Reservations(ram_gb=Decimal(6), cpu_threads=4, disk_gb=Decimal(20))
     sample = sampled(small, reservations=tight)
@@ -312,7 +313,7 @@ def test_reserve_is_same_in_every_round() -> None:
 def test_huge_node_is_exact() -> None:
     machine = RecordedMachine(
         cpus=CpuCounts(threads=512, cores=256),
-        mem=MemoryFacts(total_bytes=6 * 1024 * GIB_BYTES, available_bytes=6 * 1024 * GIB_BYTES - 1),
+        mem=MemoryFacts(total_bytes=6 * 1024 * GIB, available_bytes=6 * 1024 * GIB - 1),
         filesystems={path: a_filesystem(200 * 1024, total_gb=200 * 1024) for path in ("/i", "/b")},
     )
     metrics = sampled(machine).metrics
@@ -396,8 +397,8 @@ def test_reservations_of_zero_are_allowed_and_fractions_stay_exact() -> None:
 
 
 def test_nodes_sharing_machine_do_not_exceed_its_capacity() -> None:
-    pool = HugePages(size_bytes=2 * MIB_BYTES, free=501, reserved=100)
-    memory = MemoryFacts(total_bytes=65537 * MIB_BYTES, available_bytes=60001 * MIB_BYTES, huge_pages=(pool,))
+    pool = HugePages(size_bytes=2 * MIB, free=501, reserved=100)
+    memory = MemoryFacts(total_bytes=65537 * MIB, available_bytes=60001 * MIB, huge_pages=(pool,))
     machine = RecordedMachine(
         cpus=CpuCounts(threads=17, cores=9),
         mem=memory,
@@ -418,7 +419,7 @@ def test_nodes_sharing_machine_do_not_exceed_its_capacity() -> None:
 def test_guests_count_against_share_of_their_own_node() -> None:
     """Of 1000 GiB and 64 GiB of memory others hold 200 and 4, and this node's guests 100 and 10."""
     guest = replace(a_domain(occupied_mb=100 * 1024), rss_kb=10 * 2**20)
-    memory = MemoryFacts(total_bytes=64 * GIB_BYTES, available_bytes=50 * GIB_BYTES)
+    memory = MemoryFacts(total_bytes=64 * GIB, available_bytes=50 * GIB)
     machine = RecordedMachine(mem=memory, filesystems=dict.fromkeys(("/i", "/b"), a_filesystem(700)))
 
     own, other = (sampled(machine, RecordedDomains(each), share="0.5").metrics for each in ([guest], []))

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import Paths
-from fleet.measure.facts import MIB_BYTES
 from fleet.measure.sample import measure
 from fleet.measure.this_machine import guests_occupied_mb
+from fleet.model.units import MIB
 from tests.support.recorded_machine import RESERVED, RecordedMachine, a_filesystem
 
 
@@ -18,7 +18,7 @@ def test_guests_of_other_nodes_on_shared_storage_are_not_foreign_use(tmp_path: P
     for folder in (guest, other):
         folder.mkdir()
     with (other / "file").open("wb") as file:
-        file.write(os.urandom(12 * MIB_BYTES))
+        file.write(os.urandom(12 * MIB))
         os.fsync(file)
     assert guests_occupied_mb(str(tmp_path)) == 0
     for number in range(100):  # links simulate 1.2 GiB of disks

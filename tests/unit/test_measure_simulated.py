@@ -11,7 +11,7 @@ import pytest
 
 from fleet.agent.sampler import SimulatedNodes
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.measure import SimulatedFleet, SimulatedNode, nodes_from, read_nodes
 from fleet.model.config_value import ConfigError
 

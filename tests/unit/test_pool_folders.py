@@ -13,18 +13,18 @@ from uuid import uuid4
 import psutil
 import pytest
 
-from fleet import pool_folders
-from fleet.agent import pool_marking
-from fleet.agent.pool_marking import NotMarked, mark_pool
-from fleet.agent.storage_check import check_pools
 from fleet.measure import ThisMachine
 from fleet.measure import pools as meter_module
 from fleet.measure.pools import PoolMeter
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.machine_config import NodeKeys
 from fleet.model.pool_setting import parse_pools
 from fleet.model.storage_pools import PoolSample
-from fleet.pool_folders import MARK_FILE, PoolFolders, PoolMark
-from fleet.storage_folder import StorageOffline
+from fleet.storage.directory import folders as pool_folders
+from fleet.storage.directory import marking as pool_marking
+from fleet.storage.directory.checks import check_pools
+from fleet.storage.directory.folders import MARKER_FILE, PoolFolders, PoolMarker
+from fleet.storage.directory.marking import NotMarked, mark_pool
 from fleet.trial.embedded_hosts.machine import CLONE_NEWNS, mount
 from tests.servers import wait_until
 
@@ -80,7 +80,7 @@ def cause(node, pool):
     ],
 )
 def test_pool_is_offline_in_spite_of_a_mark(node, mark, expected):
-    Path("bulk", MARK_FILE).write_text(mark)
+    Path("bulk", MARKER_FILE).write_text(mark)
     assert expected in cause(node, "bulk")
 
 
@@ -89,9 +89,9 @@ def test_pool_that_left_the_setting_is_offline(node):
 
 
 def test_disks_of_guests_are_own_use_and_those_set_aside_are_foreign(node, monkeypatch):
-    monkeypatch.setattr(meter_module, "GIB_BYTES", 2**20)
-    monkeypatch.setattr("fleet.measure.this_machine.MIB_BYTES", 2**10)
-    PoolMark("bulk", fixed_size_gb=100).write(Path("bulk"))
+    monkeypatch.setattr(meter_module, "GIB", 2**20)
+    monkeypatch.setattr("fleet.measure.this_machine.MIB", 2**10)
+    PoolMarker("bulk", fixed_size_gb=100).write(Path("bulk"))
     for folder, size in ((f"{uuid4()}", 3), (f"{uuid4()}.evacuated-1", 2)):
         Path("bulk", folder).mkdir()
         Path("bulk", folder, "data.logs.qcow2").write_bytes(os.urandom(size * 2**20))
@@ -145,7 +145,7 @@ def test_second_pool_on_a_file_system_leaves_the_first_online(node):
     with pytest.raises(NotMarked, match="shares the file system of pool bulk"):
         mark_pool(node, "added")
 
-    PoolMark("added", time.time()).write(Path("added"))
+    PoolMarker("added", time.time()).write(Path("added"))
 
     assert "shares the file system of pool bulk" in cause(node, "added")
     assert PoolFolders.of(node).is_online("bulk")

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from fleet import storage_folder
-from fleet.storage_folder import StorageFolder, StorageOffline
+from fleet.model.driver_errors import StorageOffline
+from fleet.storage import mounted_folder as storage_folder
+from fleet.storage.mounted_folder import MountedFolder
 
 ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
 
@@ -25,7 +26,7 @@ ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
     ],
 )
 def test_error_of_probe(tmp_path: Path, shared_as: str, code: int, expected: type[Exception]) -> None:
-    folder = StorageFolder(str(tmp_path), shared_as=shared_as, notes=str(tmp_path))
+    folder = MountedFolder(str(tmp_path), shared_as=shared_as, notes=str(tmp_path))
 
     with pytest.raises(expected):
         folder.probe(Mock(side_effect=OSError(code, os.strerror(code))))
@@ -39,7 +40,7 @@ def test_empty_mount_point_is_offline_even_for_a_new_process(tmp_path: Path, mon
 
     def probe(mount_table: str) -> None:
         mounts.write_text(mount_table)
-        StorageFolder(str(tmp_path), shared_as="nfs", notes=str(tmp_path)).probe(write)
+        MountedFolder(str(tmp_path), shared_as="nfs", notes=str(tmp_path)).probe(write)
 
     probe(ROOT)  # a local folder that hosts on one machine share
     probe(mounted)

@@ -33,7 +33,7 @@ print(*sys.modules)
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
 
     assert {"alembic", "fleet.measure", "pycdlib", "rich", "typer", "yaml"}.isdisjoint(imported)
-    assert {"pydantic.v1", "valkey", "fleet.hypervisor.connection", "fleet.simulation"}.isdisjoint(imported)
+    assert {"pydantic.v1", "valkey", "fleet.hypervisor.libvirt.connection", "fleet.simulation"}.isdisjoint(imported)
 
 
 def test_daemons_do_not_import_unused_libraries() -> None:

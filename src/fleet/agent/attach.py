@@ -11,7 +11,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Final
 
-from fleet.hypervisor.contract import Hypervisor, HypervisorError, SerialPort
+from fleet.hypervisor.contract import Hypervisor, SerialPort
+from fleet.model.driver_errors import HypervisorError
 from fleet.queue.console import SKIPPED_COUNT, ConsoleChannel, Ending, Kind, SessionEnded
 from fleet.queue.questions import Message
 from fleet.telemetry import get_logger

@@ -11,9 +11,10 @@ from pydantic import ValidationError
 
 from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor, raise_if_cancelled
+from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
 from fleet.measure.facts import Machine
 from fleet.model.domain import Domain
+from fleet.model.driver_errors import raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.progress import ProgressReport

@@ -2,13 +2,12 @@
 
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
 from fleet.model.operation import KEEP_DISKS, MigrationStep, WorkResult
 from fleet.services.operations import clean
 from fleet.services.operations.displaced_disks import Displacement
-from fleet.storage_folder import StorageOffline
 
 
 def run(attempt: OperationAttempt) -> WorkResult:

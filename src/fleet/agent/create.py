@@ -6,7 +6,8 @@ A create with an unknown outcome keeps its charge and its node until that node p
 from fleet.agent import restore, safeguard
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.preflight import preflight
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.hypervisor.contract import DomainSpec
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import FencedOff
 from fleet.model.operation import WorkResult
 from fleet.services.operations import clean, create, held_operation

@@ -2,11 +2,10 @@
 
 from fleet.agent import safeguard
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.operation import DELETE_DISKS, KEEP_DISKS, WorkResult
 from fleet.services.operations import delete
-from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

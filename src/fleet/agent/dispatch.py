@@ -11,6 +11,7 @@ from fleet.agent import update
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.preflight import measure_room
 from fleet.agent.safeguard import WorkStopped
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
@@ -18,7 +19,6 @@ from fleet.services.operations.begin import lease_and_begin
 from fleet.services.operations.held_operation import current_kind
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.storage_waits import wait_for_storage
-from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger
 
 _HANDLERS: Final[Mapping[OperationKind, Callable[[OperationAttempt], WorkResult]]] = {

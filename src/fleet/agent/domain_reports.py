@@ -11,11 +11,11 @@ from fleet.agent import repair_disks, update
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import ROOT
 from fleet.model.domain import ComparedNode, Domain
+from fleet.model.driver_errors import StorageOffline
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.services.recovery import found_disks
 from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
-from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger, logged_errors
 
 INTERVAL_SECONDS: Final = 180.0

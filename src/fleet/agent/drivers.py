@@ -7,14 +7,15 @@ from pathlib import Path
 from typing import Final
 
 from fleet.config import ConfigError, ConfigProblem, Settings
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
-from fleet.hypervisor.image_cache import ImageCache
-from fleet.hypervisor.simulated import MAX_VCPUS, simulated_hypervisor
+from fleet.hypervisor.contract import Hypervisor
+from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.simulated.driver import MAX_VCPUS, simulated_hypervisor
 from fleet.measure import SimulatedNode
 from fleet.measure.facts import Reservations
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.network import parse_networks
-from fleet.pool_folders import PoolFolders
 from fleet.services.base.calls import ControlPlane, node_ids
+from fleet.storage.directory.folders import PoolFolders
 from fleet.telemetry import get_logger, logged_errors
 
 SIMULATED: Final = "simulated"
@@ -50,7 +51,7 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
     if settings.node_backend != LIBVIRT:
         reason = f"{settings.node_backend!r} has no driver and is for placement only; accepted: {LIBVIRT}, {SIMULATED}"
         raise invalid_setting(settings, "NODE_BACKEND", reason)
-    from fleet.hypervisor.libvirt_driver import LibvirtHypervisor  # noqa: PLC0415 - simulated nodes start faster
+    from fleet.hypervisor.libvirt.driver import LibvirtHypervisor  # noqa: PLC0415 - simulated nodes start faster
 
     try:
         driver = LibvirtHypervisor(

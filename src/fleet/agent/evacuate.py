@@ -12,13 +12,13 @@ from dataclasses import replace
 
 from fleet.agent import clean, resize, restore, safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import DomainSpec, Fault, HypervisorError
+from fleet.hypervisor.contract import DomainSpec
 from fleet.model.disks import Disk
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.leftovers import AsideReason
 from fleet.model.operation import CREATING_STEP, EvacuationMethod, WorkResult
 from fleet.services.operations import disk_waits, evacuate, held_operation
 from fleet.services.operations.evacuate import EvacuationJob
-from fleet.storage_folder import StorageOffline
 
 
 def run(attempt: OperationAttempt) -> WorkResult:

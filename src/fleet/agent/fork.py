@@ -2,8 +2,8 @@
 
 from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import HypervisorError
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.operation import WorkResult
 from fleet.services.operations import fork
 

@@ -10,10 +10,11 @@ from typing import Any, Final, NamedTuple
 from fleet.agent import panics, repair_disks, resize, update
 from fleet.agent.attempt import guest_info
 from fleet.agent.node_report import NodeReport
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.oom_kills import OomKills
 from fleet.model.disks import with_root
 from fleet.model.domain import Domain, DomainState, PauseReason, StopCause
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane

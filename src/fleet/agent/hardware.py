@@ -3,7 +3,7 @@
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Fault, HypervisorError, raise_if_cancelled
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import hardware
 from fleet.services.operations.hardware import Equipment

@@ -3,7 +3,6 @@
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
-from fleet.agent.findings import OFFER, Finding, Verdict
 from fleet.config import Settings
 from fleet.measure.hardware.facts import Problem, Setup
 from fleet.measure.hardware.judge import judge
@@ -11,6 +10,7 @@ from fleet.measure.hardware.meter import ThisHardware, entries_or_problems
 from fleet.measure.hardware.suggestion import inventory_lines
 from fleet.model.cpu_list import cpu_list_text
 from fleet.model.domain import Domain
+from fleet.model.findings import OFFER, Finding, Verdict
 from fleet.sysfs import ROOT
 from fleet.sysfs.topology import reserved_mb
 

@@ -8,19 +8,20 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from fleet.agent.drivers import LIBVIRT, drivers_of
-from fleet.agent.findings import Finding, Verdict
 from fleet.agent.hardware_check import check_hardware
-from fleet.agent.storage_check import check_pools, check_storage
 from fleet.config import ConfigError, Settings
-from fleet.hypervisor import firmware, passthrough
-from fleet.hypervisor.connection import LibvirtConnection
-from fleet.hypervisor.contract import HypervisorError
-from fleet.hypervisor.host import AARCH64, Host
+from fleet.hypervisor.libvirt.boot import firmware
+from fleet.hypervisor.libvirt.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.hardware import passthrough
+from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import MachineGpus, this_driver
 from fleet.model.domain import Domain
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.findings import Finding, Verdict
 from fleet.model.gpu_report import HELD_BY
-from fleet.pool_folders import PoolFolders
+from fleet.storage.directory.checks import check_pools, check_storage
+from fleet.storage.directory.folders import PoolFolders
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
 SYSTEMCTL_SECONDS = 30.0

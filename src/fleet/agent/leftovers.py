@@ -4,8 +4,8 @@ from dataclasses import asdict
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import Disk
+from fleet.model.driver_errors import StorageOffline
 from fleet.queue.questions import Message
-from fleet.storage_folder import StorageOffline
 
 
 def answer(driver: Hypervisor, question: Message) -> Message:

@@ -8,14 +8,14 @@ from base64 import b64decode
 
 from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import ConsolePart, Fault, HypervisorError, MigrationSpec, refused
+from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
 from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import migrate
 from fleet.services.operations.hardware_moves import STARTED
 from fleet.services.operations.migrate import MigrationJob
-from fleet.storage_folder import StorageOffline
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

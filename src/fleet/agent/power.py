@@ -5,7 +5,8 @@ from functools import partial
 
 from fleet.agent import hardware, resize, sleep
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Fault, Grace, HypervisorError
+from fleet.hypervisor.contract import Grace
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import AFTER_RESTART, STALE_MEMORY, WorkResult
 from fleet.model.progress import ProgressReport

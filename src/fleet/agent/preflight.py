@@ -15,15 +15,16 @@ from typing import Final
 from fleet.agent.attempt import OperationAttempt, WorkerContext
 from fleet.agent.drivers import IMAGES_FOLDER, reservations_of
 from fleet.config import Settings
-from fleet.hypervisor import passthrough
-from fleet.hypervisor.contract import DomainSpec, Hypervisor, HypervisorError
-from fleet.hypervisor.image_cache import missing_bytes
-from fleet.measure.facts import GIB_BYTES, Machine
+from fleet.hypervisor.contract import DomainSpec, Hypervisor
+from fleet.hypervisor.images.cache import missing_bytes
+from fleet.hypervisor.libvirt.hardware import passthrough
+from fleet.measure.facts import Machine
 from fleet.measure.memory import memory_fields
 from fleet.measure.pools import space_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.network import parse_networks
-from fleet.pool_folders import PoolFolders, PoolMark
+from fleet.model.units import GIB
 from fleet.services.operations.create import CreateJob
 from fleet.services.operations.preflight import (
     Networks,
@@ -35,7 +36,7 @@ from fleet.services.operations.preflight import (
     check_space,
     disk_shortage,
 )
-from fleet.storage_folder import StorageOffline
+from fleet.storage.directory.folders import PoolFolders, PoolMarker
 
 MEASURE_SECONDS: Final = 0.1
 
@@ -112,7 +113,7 @@ def _check_pools(settings: Settings, machine: Machine, spec: DomainSpec) -> Unfi
     for pool, needed_gb in gb_by_pool(spec.data_disks).items():
         if pool != DEFAULT_POOL:
             folder = PoolFolders.of(settings).path_of(pool)
-            free_gb = space_of(folder, PoolMark.read(folder), machine).available_bytes // GIB_BYTES
+            free_gb = space_of(folder, PoolMarker.read(folder), machine).available_bytes // GIB
             if figures := disk_shortage(needed_gb, free_gb, math.ceil(settings.node_disk_reservation_gb)):
                 return Unfit("below_disk_reservation", {"pool": pool, **figures})
     return None
@@ -128,8 +129,8 @@ def _space(settings: Settings, machine: Machine, *, downloads: bool) -> Space:
         memory_available_mb=memory["memory_available"],
         memory_reserved_mb=memory["memory_reserved_mb"],
         disk_reserved_gb=math.ceil(settings.node_disk_reservation_gb),
-        instances_free_gb=shutil.disk_usage(instances).free // GIB_BYTES,
-        blobs_free_gb=shutil.disk_usage(blobs).free // GIB_BYTES,
+        instances_free_gb=shutil.disk_usage(instances).free // GIB,
+        blobs_free_gb=shutil.disk_usage(blobs).free // GIB,
         is_one_disk=blobs.stat().st_dev == instances.stat().st_dev,
     )
 

@@ -10,8 +10,9 @@ from uuid import UUID
 from fleet.agent import leftovers
 from fleet.agent.attach import Consoles
 from fleet.agent.domain_reports import measured_domains
-from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX

@@ -2,8 +2,8 @@
 
 from fleet.agent import resize, safeguard, sleep
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import HypervisorError
 from fleet.model.domain import Domain, DomainState
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.operation import WorkResult
 from fleet.services.base.calls import ControlPlane

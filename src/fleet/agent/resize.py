@@ -9,9 +9,10 @@ from typing import Final, NamedTuple
 
 from fleet.agent import hardware, update
 from fleet.agent.attempt import OperationAttempt
-from fleet.hypervisor.contract import Hypervisor, HypervisorError, refused
+from fleet.hypervisor.contract import Hypervisor
 from fleet.model.disks import Disk, with_root
 from fleet.model.domain import StopCause
+from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.model.sizes import GuestSizes, Size

@@ -6,12 +6,15 @@ from functools import partial
 from fleet.agent import safeguard, update
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
-from fleet.hypervisor.contract import DiskSource, DomainSpec, Fault, HypervisorError, IncomingFile, never, refused
+from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.disks import ROOT
+from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.model.operation import DISKS_BEFORE, ONLY_DISKS, REPLACING_STEP, WorkResult
+from fleet.model.progress import never
 from fleet.services.operations import restore
 from fleet.services.operations.held_operation import Definition
+from fleet.storage.incoming import IncomingFile
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)

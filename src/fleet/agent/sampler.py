@@ -11,27 +11,28 @@ from pathlib import Path
 from typing import Any
 
 from fleet.backoff import Backoff, phase
-from fleet.hypervisor.contract import Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.certificates import earliest_expiry
 from fleet.measure.facts import Machine, Paths, Reservations
 from fleet.measure.gpus import MachineGpus, shortened
 from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.load_history import LoadHistory
 from fleet.measure.load_meter import LoadMeter
-from fleet.measure.probes import write_and_read_back
 from fleet.measure.sample import NodeSample, measure
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import read_nodes
 from fleet.model import custom_resources, storage_pools
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.config_value import ConfigError
+from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.sample import GOOD_PROBES_TO_RECOVER, STORAGE_OFFLINE, SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import ControlPlane, node_ids
 from fleet.services.inventory import sample_calls
-from fleet.storage_folder import StorageFolder, StorageOffline
+from fleet.storage.mounted_folder import MountedFolder
+from fleet.storage.write_probe import write_and_read_back
 from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 
@@ -70,7 +71,7 @@ class RealNode:
 
     def __post_init__(self) -> None:
         MACHINE_KEYS["NODE_NAME"].parse(self.name)  # the default, the host name, may be one that registration refuses
-        self._storage = StorageFolder(self.paths.instances, shared_as=self.paths.storage, notes=self.paths.blobs)
+        self._storage = MountedFolder(self.paths.instances, shared_as=self.paths.storage, notes=self.paths.blobs)
         self._storage_problem: str | None = None  # why it is offline
         self._scan_limit = TimeLimit(SCAN_SECONDS)
         self._history = LoadHistory(self.paths.blobs, self.name)

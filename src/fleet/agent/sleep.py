@@ -12,7 +12,7 @@ from typing import Final
 
 from fleet.agent import hardware
 from fleet.agent.attempt import OperationAttempt, WorkerContext
-from fleet.hypervisor.contract import HypervisorError
+from fleet.model.driver_errors import HypervisorError
 from fleet.model.idleness import AwakeInstance, IdleTimer
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport

@@ -9,16 +9,10 @@ from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
 from fleet.agent.snapshot_store import transfer_errors
-from fleet.hypervisor.contract import (
-    DiskCopyOut,
-    HypervisorError,
-    SizeCheck,
-    file_errors,
-    raise_if_cancelled,
-    unfit_request,
-)
+from fleet.hypervisor.contract import DiskCopyOut, SizeCheck
 from fleet.model.disk_snapshot import VARIABLES, disk_part
 from fleet.model.disks import ROOT
+from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_cancelled, unfit_request
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport

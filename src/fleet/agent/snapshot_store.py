@@ -7,7 +7,7 @@ from typing import Protocol
 
 from fleet.agent.api_client import NodeApiClient, is_http_url
 from fleet.config import Settings
-from fleet.hypervisor.contract import Fault, HypervisorError, unfit_request
+from fleet.model.driver_errors import Fault, HypervisorError, unfit_request
 from fleet.model.errors import Conflict, DatabaseUnavailable, Forbidden, InvalidRequest
 from fleet.model.operation import LeasedOperation
 from fleet.services.base.calls import ControlPlane, NodeScope

@@ -4,7 +4,8 @@ import threading
 from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.storage_folder import StorageFolder, StorageOffline
+from fleet.model.driver_errors import StorageOffline
+from fleet.storage.mounted_folder import MountedFolder
 from fleet.telemetry import get_logger, logged_errors
 
 RETRY_SECONDS: Final = 5.0
@@ -15,7 +16,7 @@ _log = get_logger(__name__)
 class WorkerStorage:
     """What a killed worker has left is on the storage. It is removed when that first answers, before any operation."""
 
-    def __init__(self, folder: StorageFolder, driver: Hypervisor) -> None:
+    def __init__(self, folder: MountedFolder, driver: Hypervisor) -> None:
         self._folder = folder
         self._driver = driver
         self._thawing = threading.Lock()

@@ -14,8 +14,9 @@ After a restore of the database, the domain can have the newer record. The ledge
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from fleet.hypervisor.contract import Fault, Hypervisor, HypervisorError
+from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domain import Domain, DomainRecord
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.newer_record import is_later
 from fleet.services.base.calls import ControlPlane

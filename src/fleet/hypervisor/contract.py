@@ -10,29 +10,26 @@ A method that needs a further storage pool raises StorageOffline while that is o
 A method that removes or replaces a disk on shared storage raises DISK_LOCKED while another process has a lock on it.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
 from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
-from fleet.model.errors import FleetError
+from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
 from fleet.model.leftovers import PoolPage
 from fleet.model.load import GuestCounters
-from fleet.model.progress import ProgressReport
+from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
+from fleet.storage.incoming import IncomingFile
 
-Progress = Callable[[ProgressReport], None]
-Cancelled = Callable[[], bool]
 SizeCheck = Callable[[int], None]  # gets the bytes that a growing file has; an error that it raises ends the work
 
 PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmware, even of random bytes
@@ -40,68 +37,6 @@ PACKED_VARIABLES_BYTES_MAX = 1024**2  # holds a full variable store of any firmw
 
 def any_size(_size_bytes: int) -> None:
     pass
-
-
-def no_progress(_report: ProgressReport) -> None:
-    pass
-
-
-def never() -> bool:
-    return False
-
-
-class Fault(StrEnum):
-    UNREACHABLE = "unreachable"
-    TIMED_OUT = "timed_out"
-    REFUSED = "refused"
-    NO_SUCH_DOMAIN = "no_such_domain"
-    DOMAIN_DIFFERS = "domain_differs"
-    STATE_UNREADABLE = "state_unreadable"
-    DISK_LOCKED = "disk_locked"  # by another process, or by a dead host until its lease on the storage ends
-    DISK_IN_USE = "disk_in_use"  # the guest has not released it
-    HARDWARE_CHANGED = "hardware_changed"  # the host lacks the guest's cores or pages; others may do
-    DEVICE_MISSING = "device_missing"  # its address is empty, or holds another kind of device
-    UNFINISHED = "unfinished"  # `install_disk` can no longer be taken back, and is not complete yet
-    CANCELLED = "cancelled"
-
-
-class HypervisorError(FleetError):
-    """A driver call failed, possibly after it took effect.
-
-    `transient`: a retry may succeed. `by_request`: the cause is what a tenant asked for, not a fault of the node.
-    """
-
-    code = "hypervisor_failed"
-
-    def __init__(self, fault: Fault, detail: str, *, transient: bool | None = None, by_request: bool = False) -> None:
-        self.fault = fault
-        self.by_request = by_request
-        self.transient = fault in {Fault.UNREACHABLE, Fault.TIMED_OUT} if transient is None else transient
-        # The text can quote a file name or an image server. The API refuses a NUL or a surrogate.
-        detail = detail.replace("\0", "?").encode(errors="replace").decode()
-        super().__init__(detail, fault=str(fault), transient=self.transient)
-
-
-def refused(detail: str) -> HypervisorError:
-    return HypervisorError(Fault.REFUSED, detail)
-
-
-def unfit_request(detail: str) -> HypervisorError:
-    return HypervisorError(Fault.REFUSED, detail, by_request=True)
-
-
-def raise_if_cancelled(cancelled: Cancelled) -> None:
-    if cancelled():
-        raise HypervisorError(Fault.CANCELLED, "cancelled")
-
-
-@contextmanager
-def file_errors(problem: str, fault: Fault = Fault.REFUSED, *, transient: bool | None = None) -> Iterator[None]:
-    """Convert an OSError to a HypervisorError that names the file."""
-    try:
-        yield
-    except OSError as error:
-        raise HypervisorError(fault, f"{problem}: {error.filename}: {error.strerror}", transient=transient) from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,14 +144,6 @@ class DiskCopyOut:
     disks: Mapping[str, CopiedDisk]  # by name
     variables: Path | None  # of UEFI; None: the guest has none
     frozen: bool  # the guest's agent had frozen the file systems at the moment of the copy
-
-
-@dataclass(frozen=True, slots=True)
-class IncomingFile:
-    size_bytes: int
-    sha256: str
-    chunks: Callable[[], Iterable[bytes]]  # called at most once; its errors pass through the driver
-    unpacked_bytes: int = 0  # 0: unknown, or it is not compressed
 
 
 @dataclass(frozen=True, slots=True)
@@ -437,7 +364,7 @@ class Hypervisor(Protocol):
         return next((domain.record for domain in self.domains() if domain.uuid == uuid), None)
 
     def foreign_marks(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
-        """For each shared pool with disks of the guest, return the `mark_key` of other nodes that may use them."""
+        """For each shared pool with disks of the guest, return the `marker_key` of other nodes that may use them."""
         return {}
 
     def mark_folders(self, uuid: str, pools: Collection[str]) -> None:

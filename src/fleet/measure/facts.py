@@ -8,8 +8,6 @@ from typing import NamedTuple, Protocol
 from fleet.model.domain import Domain
 from fleet.model.gpu_report import ReportedUnit, pci_address
 
-MIB_BYTES = 1024**2
-GIB_BYTES = 1024**3
 LOAD_MINUTES = (1, 5, 15)
 NO_LOAD = (0.0, 0.0, 0.0)
 

@@ -9,10 +9,11 @@ from math import ceil
 from pathlib import Path
 from typing import Any
 
-from fleet.measure.facts import MIB_BYTES, GpuReading
+from fleet.measure.facts import GpuReading
 from fleet.model.gpu import parse_profile
 from fleet.model.gpu_report import HELD_BY, UNITS_MAX, CardHolder, ReportedUnit, Unit, pci_address, unit_problem
 from fleet.model.input_errors import shown
+from fleet.model.units import MIB
 
 # NVML's error codes.
 NOT_SUPPORTED = 3
@@ -75,7 +76,7 @@ class _NvmlReader:
         card = self._add(
             handle,
             model=_text(self._optional("nvmlDeviceGetName", handle)),
-            memory_mb=None if memory is None else int(memory) // MIB_BYTES,
+            memory_mb=None if memory is None else int(memory) // MIB,
             mig_capable=mode is not None,
             mig_mode=bool(mode and mode[0]),  # the current mode, not the pending one
             details={name: text for name, text in details.items() if text},

@@ -12,14 +12,16 @@ from pathlib import Path
 from threading import Thread
 from typing import Final
 
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, FilesystemFacts, Machine
-from fleet.measure.probes import write_and_read_back
+from fleet.measure.facts import FilesystemFacts, Machine
 from fleet.measure.sample import part_of
 from fleet.measure.this_machine import guests_occupied_mb
 from fleet.model.capacity import foreign_disk_gb
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.storage_pools import PoolSample
-from fleet.pool_folders import NO_ANSWER, PoolFolders, PoolMark
-from fleet.storage_folder import ANSWER_SECONDS, StorageOffline
+from fleet.model.units import GIB, MIB
+from fleet.storage.directory.folders import NO_ANSWER, PoolFolders, PoolMarker
+from fleet.storage.mounted_folder import ANSWER_SECONDS
+from fleet.storage.write_probe import write_and_read_back
 from fleet.telemetry import get_logger
 from fleet.time_limit import TimeLimit
 
@@ -71,13 +73,13 @@ class _MeasuredPool:
         self._write_limit = TimeLimit(ANSWER_SECONDS)
         self._scan_limit = TimeLimit(SCAN_SECONDS_MAX)
         self._scanned_at = float("-inf")
-        reservation_gb = round(folders.reserved_bytes / GIB_BYTES, 3)
+        reservation_gb = round(folders.reserved_bytes / GIB, 3)
         self._unmeasured = PoolSample(storage=folders.locations[name].storage, reservation_gb=reservation_gb)
         self.latest = replace(self._unmeasured, offline=str(folders.offline(name, NO_ANSWER)))
 
     def measure(self, now: float) -> None:
         try:
-            mark = self._folders.valid_mark(self.name)
+            mark = self._folders.valid_marker(self.name)
             self._require_writable()
         except StorageOffline as offline:
             _log.error("pool.offline", pool=self.name, reason=str(offline))
@@ -101,19 +103,19 @@ class _MeasuredPool:
             if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the figures show a full pool
                 raise self._folders.offline(self.name, f"cannot be written: {error.strerror or error}") from error
 
-    def _scan(self, mark: PoolMark) -> PoolSample:
+    def _scan(self, mark: PoolMarker) -> PoolSample:
         """The folders of all guests are own use, also those of a shared storage's other nodes: they are charged."""
         own_mb = guests_occupied_mb(str(self._folder))
         space = space_of(self._folder, mark, self._machine)
-        PoolMark.read(self._folder)  # after an unmount meanwhile, the figures would be those of another file system
+        PoolMarker.read(self._folder)  # after an unmount meanwhile, the figures would be those of another file system
         share = self._share if mark.fixed_size_gb is None else Decimal(1)
-        total_gb = part_of(space.total_bytes, share) // GIB_BYTES
-        free_gb = part_of(space.available_bytes, share, own_mb * MIB_BYTES) // GIB_BYTES
+        total_gb = part_of(space.total_bytes, share) // GIB
+        free_gb = part_of(space.available_bytes, share, own_mb * MIB) // GIB
         foreign_gb = foreign_disk_gb(total_gb, free_gb, own_mb // 1024)
         return replace(self._unmeasured, total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb)
 
 
-def space_of(folder: Path, mark: PoolMark, machine: Machine) -> FilesystemFacts:
+def space_of(folder: Path, mark: PoolMarker, machine: Machine) -> FilesystemFacts:
     """Raises OSError, and may block."""
     if mark.fixed_size_gb is None:
         return machine.filesystem(str(folder))
@@ -122,5 +124,5 @@ def space_of(folder: Path, mark: PoolMark, machine: Machine) -> FilesystemFacts:
         for name in names:
             with suppress(FileNotFoundError):
                 used_bytes += Path(parent, name).lstat().st_blocks * 512
-    free_gb = max(0, mark.fixed_size_gb - used_bytes // GIB_BYTES)
-    return FilesystemFacts(str(folder), mark.fixed_size_gb * GIB_BYTES, free_gb * GIB_BYTES)
+    free_gb = max(0, mark.fixed_size_gb - used_bytes // GIB)
+    return FilesystemFacts(str(folder), mark.fixed_size_gb * GIB, free_gb * GIB)

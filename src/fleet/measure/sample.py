@@ -8,18 +8,7 @@ from decimal import Decimal
 from math import ceil
 from typing import Any
 
-from fleet.measure.facts import (
-    GIB_BYTES,
-    LOAD_MINUTES,
-    MIB_BYTES,
-    NO_LOAD,
-    DomainSource,
-    GpuReading,
-    HugePages,
-    Machine,
-    Paths,
-    Reservations,
-)
+from fleet.measure.facts import LOAD_MINUTES, NO_LOAD, DomainSource, GpuReading, HugePages, Machine, Paths, Reservations
 from fleet.measure.gpus import shortened
 from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.memory import memory_fields
@@ -30,6 +19,7 @@ from fleet.model.hardware import HardwareOffer
 from fleet.model.load import GuestLoad
 from fleet.model.sample import HUGE_PAGES_MB
 from fleet.model.storage_pools import PoolSample
+from fleet.model.units import GIB, MIB
 from fleet.sysfs.topology import reserved_mb
 
 REASON_CHARACTERS_MAX = 1000
@@ -102,9 +92,9 @@ def measure(
             metrics[HUGE_PAGES_MB] = pages_mb
         metrics |= memory_fields(memory, reservations)
     with sample.collector("swap"):
-        metrics["memory_swap_mb"] = part_of(machine.swap_bytes(), share) // MIB_BYTES
+        metrics["memory_swap_mb"] = part_of(machine.swap_bytes(), share) // MIB
     with sample.collector("ksm"):
-        metrics["memory_ksm_saved_mb"] = part_of(machine.ksm_saved_bytes(), share) // MIB_BYTES
+        metrics["memory_ksm_saved_mb"] = part_of(machine.ksm_saved_bytes(), share) // MIB
     _measure_disks(sample, machine, share, paths, reservations.disk_gb, own_disk_mb or 0, on_storage=on_storage)
     with sample.collector("disk_busy"):  # not divided by the share: a busy disk is busy for all nodes on it
         sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()
@@ -189,13 +179,13 @@ def _measure_disks(
     """Add `disk_*` for the instances' file system, and `blobs_*` if the blobs are on another one."""
 
     def add(prefix: str, total_bytes: int, available_bytes: int, own_bytes: int = 0) -> None:
-        sample.metrics[f"{prefix}_total_gb"] = part_of(total_bytes, share) // GIB_BYTES
-        sample.metrics[f"{prefix}_free_gb"] = part_of(available_bytes, share, own_bytes) // GIB_BYTES
+        sample.metrics[f"{prefix}_total_gb"] = part_of(total_bytes, share) // GIB
+        sample.metrics[f"{prefix}_free_gb"] = part_of(available_bytes, share, own_bytes) // GIB
         sample.metrics[f"{prefix}_reservation_gb"] = float(kept_gb) if kept_gb % 1 else int(kept_gb)
 
     with sample.collector("disk"):
         instances = on_storage(lambda: machine.filesystem(paths.instances))
-        add("disk", instances.total_bytes, instances.available_bytes, own_mb * MIB_BYTES)
+        add("disk", instances.total_bytes, instances.available_bytes, own_mb * MIB)
         with sample.collector("blobs"):
             blobs = machine.filesystem(paths.blobs)
             sample.metrics["blobs_share_instances_disk"] = blobs.device == instances.device

@@ -6,7 +6,7 @@ from decimal import Decimal
 from math import ceil
 
 from fleet.measure import facts
-from fleet.measure.facts import GIB_BYTES, MIB_BYTES, DomainSource
+from fleet.measure.facts import DomainSource
 from fleet.measure.hardware.meter import HardwareMeter
 from fleet.measure.hardware.simulated import SimulatedHardware
 from fleet.measure.sample import NodeSample, measure
@@ -16,6 +16,7 @@ from fleet.model.disks import gb_by_pool
 from fleet.model.domain import Domain, DomainState, sum_domains
 from fleet.model.load import GuestLoad
 from fleet.model.storage_pools import PoolSample
+from fleet.model.units import GIB, MIB
 from fleet.sysfs.topology import reserved_mb
 
 BUSY_PREFIX = "busy-"  # a simulated guest with such a name wants all its vCPUs
@@ -55,7 +56,7 @@ class SimulatedMachine:
     def memory(self) -> facts.MemoryFacts:
         sums = sum_domains(self._known())
         used = self._node.base_memory_mb + reserved_mb(self._node.pages()) + sums.memory_mb + sums.foreign_memory_mb
-        return facts.MemoryFacts(self._node.memory_mb * MIB_BYTES, max(0, self._node.memory_mb - used) * MIB_BYTES)
+        return facts.MemoryFacts(self._node.memory_mb * MIB, max(0, self._node.memory_mb - used) * MIB)
 
     def swap_bytes(self) -> int:
         return 0
@@ -65,7 +66,7 @@ class SimulatedMachine:
 
     def filesystem(self, path: str) -> facts.FilesystemFacts:
         used = self._node.base_disk_gb + ceil(sum(one.disk_occupied_mb or 0 for one in self._known()) / 1024)
-        return facts.FilesystemFacts("", self._node.disk_gb * GIB_BYTES, max(0, self._node.disk_gb - used) * GIB_BYTES)
+        return facts.FilesystemFacts("", self._node.disk_gb * GIB, max(0, self._node.disk_gb - used) * GIB)
 
     def disk_busy_ms(self) -> Mapping[str, int]:
         return {"simulated": int(self._node.disk_busy_ms_per_second * Decimal(str(self.monotonic())))}

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import psutil
 
-from fleet.measure.facts import MIB_BYTES, CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.measure.facts import CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.model.units import MIB
 from fleet.sysfs.mounts import device_of
 
 CPUS_MAX = 65_536
@@ -100,7 +101,7 @@ def guests_occupied_mb(folder: str) -> int:
             for file in guest.iterdir():
                 with suppress(FileNotFoundError):
                     blocks += file.stat().st_blocks
-    return blocks * 512 // MIB_BYTES
+    return blocks * 512 // MIB
 
 
 def parse_cpu_list(text: str) -> list[int]:

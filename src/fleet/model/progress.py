@@ -1,6 +1,7 @@
 """How far an attempt has come. Workers send it, and the ledger stores it, as `ACTIVITY` or `ACTIVITY: N %`."""
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -22,3 +23,15 @@ class ProgressReport:
         if match is None:
             return cls(stored)
         return cls(match["activity"], int(match["percent"]))
+
+
+Progress = Callable[[ProgressReport], None]
+Cancelled = Callable[[], bool]
+
+
+def no_progress(_report: ProgressReport) -> None:
+    pass
+
+
+def never() -> bool:
+    return False

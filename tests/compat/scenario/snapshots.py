@@ -3,8 +3,8 @@
 import hashlib
 from collections.abc import Mapping
 
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
 from fleet.ledger.capacity.cluster import now_us
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.compat.scenario.driver import DAY_SECONDS, Scenario, terminating, wait_for
 from tests.e2e.served import As
 from tests.support.fleet_setup import execute

@@ -8,11 +8,12 @@ from ipaddress import ip_address
 import pytest
 
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor.contract import Abilities, Fault, GuestInfo, HypervisorError
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.contract import Abilities, GuestInfo
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
 from fleet.model.domain import DomainState, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.guest import user_data_digest
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import WorkResult

@@ -7,15 +7,15 @@ import pytest
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
 from fleet.model.domain import DomainState
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.pool_setting import PoolLocation
 from fleet.model.sample import SampleIn
-from fleet.pool_folders import PoolMark
 from fleet.services.inventory import nodes, sample_calls
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
-from fleet.storage_folder import StorageOffline
+from fleet.storage.directory.folders import PoolMarker
 from tests.faults import sites
 from tests.faults.rig import METRICS
 from tests.faults.sites import Outage
@@ -60,7 +60,7 @@ def test_delete_stops_the_guest_before_it_waits(site: Outage) -> None:
 )
 def test_create_leaves_a_node_whose_pool_has_become_unfit(site: Outage, tmp_path, free_gb, means, reason) -> None:
     site.publish(storage_pools=POOLS)
-    PoolMark("bulk", fixed_size_gb=free_gb).write(tmp_path)
+    PoolMarker("bulk", fixed_size_gb=free_gb).write(tmp_path)
     with site.workshop("settings") as worker:
         settings = replace(
             worker.settings,

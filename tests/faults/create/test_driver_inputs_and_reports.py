@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec, GuestInfo
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import decisions, images
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.interfaces import interfaces_of

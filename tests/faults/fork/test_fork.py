@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.simulated_state import read_state
+from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.nodes import node_registry
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Fault, HypervisorError, MigrationSpec
+from fleet.hypervisor.contract import MigrationSpec
 from fleet.ledger.apply import apply
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import cluster_config, leases, operations
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport

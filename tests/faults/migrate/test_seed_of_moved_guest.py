@@ -3,7 +3,7 @@
 import json
 
 from fleet.hypervisor.contract import GuestInfo
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.model.operation import WorkResult
 from fleet.services.operations import guests
 from fleet.services.operations.migrate import migrate_instance

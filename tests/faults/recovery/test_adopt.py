@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from fleet.hypervisor.contract import Abilities, DomainSpec, GuestInfo
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.services.disk_snapshots.rebuild import rebuild

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor import simulated_state
-from fleet.hypervisor.contract import refused
+from fleet.hypervisor.simulated import state as simulated_state
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples
+from fleet.model.driver_errors import refused
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult

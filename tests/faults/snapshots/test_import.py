@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.image_file import GIB
 from fleet.ledger.records import namespaces
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
+from fleet.model.units import GIB
 from fleet.services.access.authentication import Caller
 from fleet.services.disk_snapshots import catalogue, history, imports
 from fleet.services.disk_snapshots.rebuild import rebuild
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.tasks import evacuate
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.faults import sites
 from tests.faults.disk_snapshots import listed, set_limit, store_of
 from tests.faults.sites import Outage

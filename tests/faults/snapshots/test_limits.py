@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from fleet.hypervisor.simulated import SimulatedHypervisor
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import cluster_config, namespaces
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.request import InstanceRequest

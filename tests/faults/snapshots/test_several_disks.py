@@ -4,7 +4,7 @@ from dataclasses import asdict
 
 import pytest
 
-from fleet.hypervisor.simulated_state import read_state
+from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import disk_snapshots, operations
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, InvalidRequest

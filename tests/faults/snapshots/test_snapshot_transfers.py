@@ -5,15 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.empty_qcow2 import write_empty_qcow2
-from fleet.hypervisor.image_file import GIB
 from fleet.ledger.records import operations
 from fleet.model.errors import Conflict
+from fleet.model.units import GIB
 from fleet.services.access.authentication import Caller
 from fleet.services.inventory import nodes
 from fleet.services.operations import snapshot
 from fleet.services.operations.restore import restore_instance
 from fleet.services.operations.snapshot import take_snapshot
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from tests.faults import sites
 from tests.faults.disk_snapshots import stop, store_of, taken
 from tests.faults.sites import Outage

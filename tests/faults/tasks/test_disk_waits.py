@@ -4,13 +4,13 @@ from fleet.api.routers.tasks import task_answer
 from fleet.ledger.nodes import node_figures, node_registry
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.task import Task
 from fleet.services.operations.disk_waits import START_WAIT_SECONDS_MAX
 from fleet.services.operations.power import change_power
 from fleet.services.tasks import steps
-from fleet.storage_folder import StorageOffline
 from tests.faults import sites
 from tests.faults.domains import ledger_state
 from tests.faults.sites import Outage

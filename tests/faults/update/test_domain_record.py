@@ -9,8 +9,9 @@ import pytest
 from fleet.agent.dispatch import answer_wake_up
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor.contract import Abilities, Fault, HypervisorError
+from fleet.hypervisor.contract import Abilities
 from fleet.ledger.records import operations
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.services.operations import guests
 from fleet.services.operations.cancel import cancel

@@ -9,9 +9,8 @@ import pytest
 from fleet.agent.dispatch import carry_out
 from fleet.agent.domain_reports import Comparison
 from fleet.agent.guests import GuestWatcher
-from fleet.hypervisor.contract import refused
-from fleet.hypervisor.simulated import simulated_hypervisor
-from fleet.hypervisor.simulated_state import read_state
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
+from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges
 from fleet.ledger.checks.verify import verify
@@ -19,6 +18,7 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config, instances, operations
 from fleet.model.disks import Disk
+from fleet.model.driver_errors import refused
 from fleet.model.operation import CHANGING_STEP
 from fleet.model.resources import Amounts
 from fleet.model.storage_pools import PoolSample

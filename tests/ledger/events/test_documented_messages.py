@@ -27,8 +27,8 @@ from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
 from fleet.hypervisor.contract import Abilities, DomainSpec
-from fleet.hypervisor.simulated import SimulatedHypervisor, simulated_hypervisor
-from fleet.hypervisor.simulated_faults import FaultPlan
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
+from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.ledger.capacity import disk_charges, release
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import address_list, observed_domains

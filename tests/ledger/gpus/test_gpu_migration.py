@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances

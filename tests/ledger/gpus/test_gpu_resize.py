@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from fleet.hypervisor.simulated import simulated_hypervisor
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry

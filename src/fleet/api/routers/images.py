@@ -22,7 +22,6 @@ from fleet.api.protocol import UPLOAD
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.hypervisor.image_file import BadImage
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, FleetError, NoSuch
@@ -35,6 +34,7 @@ from fleet.services.base.context import Context
 from fleet.services.images import copies, registry
 from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore
 from fleet.services.images.registry import NewImage, Source
+from fleet.storage.formats.image_file import BadImage
 from fleet.telemetry import get_logger
 
 router = make_router("images", "/images")

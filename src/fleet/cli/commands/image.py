@@ -21,9 +21,9 @@ from fleet.client.file_body import FileBody
 from fleet.client.images import arch_of_file
 from fleet.client.routes import segment
 from fleet.client.transport import CHUNK_BYTES
-from fleet.hypervisor.image_file import BadImage, check_new_initrd, read_new_facts
 from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware, ImageFormat
+from fleet.storage.formats.image_file import BadImage, check_new_initrd, read_new_facts
 
 app = CommandGroup()
 LOGGED_PROGRESS_BYTES_MIN: Final = 512 * 1024**2

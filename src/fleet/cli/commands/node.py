@@ -196,8 +196,8 @@ def show(cli: CliContext, name: Name) -> None:
 @app.command()
 def check(cli: CliContext, config: Config = None) -> None:
     """Check this hypervisor: KVM, firmware, KSM, storage, cores and devices. Run it as root; it needs no API."""
-    from fleet.agent.findings import OFFER, Verdict
     from fleet.agent.host_check import check_host
+    from fleet.model.findings import OFFER, Verdict
 
     findings = list(check_host(settings_of(config)))
     if cli.output.is_human:
@@ -226,15 +226,15 @@ def mark_pool(
     config: Config = None,
 ) -> None:
     """Mark the mounted folder of a storage pool, which puts it online. Run it as root on the node; it needs no API."""
-    from fleet.agent import pool_marking
+    from fleet.storage.directory import marking
 
     settings = settings_of(config)
     pools = settings.node_storage_pools
     if pool not in pools:
         raise Misused(f"{pool} is not in NODE_STORAGE_POOLS of {settings.path}, which has {', '.join(pools) or 'none'}")
     try:
-        is_changed = pool_marking.mark_pool(settings, pool, any_file_system=any_file_system, again=again)
-    except pool_marking.NotMarked as refusal:
+        is_changed = marking.mark_pool(settings, pool, any_file_system=any_file_system, again=again)
+    except marking.NotMarked as refusal:
         print_error(str(refusal))
         raise Exit(REFUSED) from None
     if cli.output.is_human:

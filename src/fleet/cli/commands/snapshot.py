@@ -137,7 +137,7 @@ def import_snapshot(
 ) -> None:
     """Make a snapshot of a stopped guest's disks: qcow2, raw, VMDK, VHDX or VDI. This needs qemu-img."""
     from fleet.cli.disk_import import run  # it loads pydantic, without which commands start faster
-    from fleet.hypervisor.image_file import BadImage
+    from fleet.storage.formats.image_file import BadImage
 
     namespace, name = split(name, namespace)
     files = run.parse_files(root_file, data_disk or [])

@@ -10,9 +10,10 @@ from typing import Final
 from fleet.cli.disk_import import vmdk
 from fleet.cli.disk_import.formats import SourceDisk
 from fleet.cli.outcome import Misused
-from fleet.hypervisor import qemu_img
-from fleet.hypervisor.contract import HypervisorError
-from fleet.hypervisor.image_file import MIB, BadImage, Facts, read_facts
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.units import MIB
+from fleet.storage.formats import qemu_img
+from fleet.storage.formats.image_file import BadImage, Facts, read_facts
 
 FREE_BYTES_MIN: Final = 256 * MIB  # this may be the root file system of a hypervisor that still runs guests
 OTHER_FOLDER: Final = "--work-dir names another folder; it needs room for the compressed data of all disks"

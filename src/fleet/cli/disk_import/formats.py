@@ -14,9 +14,9 @@ from uuid import UUID
 
 from fleet.cli.disk_import import guest_folder, raw_length, sparse_vmdk, vmdk
 from fleet.client.errors import reason
-from fleet.hypervisor.boot_sector import SECTOR, has_boot_signature
-from fleet.hypervisor.image_file import HEAD_BYTES, BadImage, read_new_facts, require_size
-from fleet.hypervisor.qcow2 import DIRTY_FEATURE, QCOW2_MAGIC, Qcow2Header
+from fleet.storage.formats.boot_sector import SECTOR, has_boot_signature
+from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, read_new_facts, require_size
+from fleet.storage.formats.qcow2 import DIRTY_FEATURE, QCOW2_MAGIC, Qcow2Header
 
 _UNPACK: Final = "unpack it, and give the disks that are in it"
 _CONVERT: Final = "convert it first, with: qemu-img convert -f {} -O qcow2 FILE NEW.qcow2"

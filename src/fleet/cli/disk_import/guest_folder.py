@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.cli.disk_import import vmdk
-from fleet.hypervisor.image_file import BadImage
+from fleet.storage.formats.image_file import BadImage
 
 # These follow the stem of the base's name.
 _VMWARE_DELTA: Final = r"-\d{6}-(delta|sesparse)\.vmdk"

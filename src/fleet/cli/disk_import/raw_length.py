@@ -3,7 +3,7 @@
 import struct
 from typing import Final
 
-from fleet.hypervisor.boot_sector import SECTOR, gpt_end, partitions_end
+from fleet.storage.formats.boot_sector import SECTOR, gpt_end, partitions_end
 
 # From byte 1024: blocks, log2 of their size in KiB, magic, revision, incompatible features, upper half of blocks.
 _EXT_SUPERBLOCK: Final = struct.Struct("<1024x4xI16xI28xH18xI16xI236xI")

@@ -5,8 +5,8 @@ import struct
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from fleet.hypervisor.boot_sector import SECTOR
-from fleet.hypervisor.image_file import BadImage, require_size
+from fleet.storage.formats.boot_sector import SECTOR
+from fleet.storage.formats.image_file import BadImage, require_size
 
 MAGIC: Final = b"KDMV"
 

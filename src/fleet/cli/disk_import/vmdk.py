@@ -11,8 +11,9 @@ from pathlib import Path, PureWindowsPath
 from typing import Final
 
 from fleet.cli.disk_import import sparse_vmdk
-from fleet.hypervisor.boot_sector import SECTOR
-from fleet.hypervisor.image_file import HEAD_BYTES, MIB, BadImage
+from fleet.model.units import MIB
+from fleet.storage.formats.boot_sector import SECTOR
+from fleet.storage.formats.image_file import HEAD_BYTES, BadImage
 
 DESCRIPTOR_BYTES_MAX: Final = MIB
 DELTA: Final = "only the changes to another file, its parent; merge the guest's snapshots, or clone the disk"

@@ -2,12 +2,13 @@
 
 from typing import Final
 
-from fleet.hypervisor.image_file import GIB, MIB, BadImage, read_new_facts
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
+from fleet.model.units import GIB, MIB
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
+from fleet.storage.formats.image_file import BadImage, read_new_facts
 
 FILE_BYTES_PER_GB_MAX: Final = GIB + 32 * MIB  # data that does not compress, and the tables of qcow2
 

@@ -11,10 +11,10 @@ The size of the store is what its snapshots use plus what is free for more. Othe
 
 from dataclasses import dataclass
 
-from fleet.hypervisor.image_file import GIB
 from fleet.ledger.records import disk_snapshots, namespaces
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
+from fleet.model.units import GIB
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 

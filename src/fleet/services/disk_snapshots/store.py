@@ -27,12 +27,11 @@ from typing import BinaryIO, Final, Literal, Self
 from pydantic import BaseModel, ValidationError
 
 from fleet.config import Settings
-from fleet.hypervisor.durable_files import rename_durably
-from fleet.hypervisor.image_file import GIB, MIB
-from fleet.hypervisor.shared_folders import fresh
 from fleet.model.disk_snapshot import VARIABLES, Content, DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import Image
+from fleet.model.units import GIB, MIB
+from fleet.storage.files import fresh, rename_durably
 
 MANIFEST: Final = "manifest.json"
 SYNCED_BYTES: Final = 256 * MIB  # an upload is synced in steps, so that its end need not wait for gigabytes

@@ -4,12 +4,12 @@ from contextlib import suppress
 from typing import Final
 
 from fleet.config import Settings
-from fleet.hypervisor.disk_unpacking import unpacked_bytes
-from fleet.hypervisor.image_file import BadImage, read_facts
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.storage.directory.unpacking import unpacked_bytes
+from fleet.storage.formats.image_file import BadImage, read_facts
 from fleet.time_limit import TimeLimit
 
 _LIMIT: Final = TimeLimit(2.0)  # a store that hangs must not hold up a node's call

@@ -14,11 +14,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from fleet.hypervisor.durable_files import rename_durably
-from fleet.hypervisor.file_presence import files_in
-from fleet.hypervisor.image_file import GIB, BadImage
-from fleet.hypervisor.shared_folders import fresh
 from fleet.model.errors import Conflict
+from fleet.model.units import GIB
+from fleet.storage.files import files_in, fresh, rename_durably
+from fleet.storage.formats.image_file import BadImage
 
 PIECE_BYTES: Final = 1024 * 1024
 FILE_BYTES_MAX: Final = 1024 * GIB

@@ -11,8 +11,6 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from fleet.arch_names import arch_within, unsupported_arch_within
-from fleet.hypervisor.boot_sector import Readable
-from fleet.hypervisor.image_file import BadImage, Facts, check_new_initrd, read_new_facts
 from fleet.ledger.records import images
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.arch import ARM64, effective_arch
@@ -24,6 +22,8 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images
 from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, open_local
 from fleet.services.images.url_import import URL_SECONDS_MAX, import_url
+from fleet.storage.formats.boot_sector import Readable
+from fleet.storage.formats.image_file import BadImage, Facts, check_new_initrd, read_new_facts
 
 NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /images/files/{its SHA-256}"
 

@@ -11,11 +11,11 @@ from http.client import HTTPException
 from typing import Final
 from urllib.error import HTTPError
 
-from fleet.hypervisor.image_file import HEAD_BYTES, BadImage, Facts
-from fleet.hypervisor.image_http import open_url
+from fleet.hypervisor.images.http import open_url
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile
 from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, Draft, ImageStore
+from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger
 
 URL_SECONDS_MAX: Final = 900  # for all files of an image; the command line waits a little longer

@@ -2,7 +2,7 @@
 
 The files are read first, then the open operations, then the instances. An operation that ends between two of these
 reads has made its instance the owner by the last read. An operation that begins later changes the entry's stamp, and
-the node then refuses the purge (`hypervisor/pool_entries.py`).
+the node then refuses the purge (`storage/directory/entries.py`).
 """
 
 from collections.abc import Mapping, Sequence

@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar
 
-from fleet.hypervisor.footprints import footprint_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import disk_snapshots
@@ -17,6 +16,7 @@ from fleet.services.disk_snapshots.store import DiskSnapshotStore, store_errors
 from fleet.services.images import registry
 from fleet.services.images.image_store import ImageStore
 from fleet.services.leftovers.questions import Inquiry
+from fleet.storage.footprints import footprint_of
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Concatenate, Final, cast
 
 from pydantic import AfterValidator, Field
 
-from fleet.hypervisor.contract import DomainSpec, GuestInfo, refused
+from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import gpus
 from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
@@ -24,6 +24,7 @@ from fleet.model.admission import Busy, Refused
 from fleet.model.disk_change import CHANGE_KINDS
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.domain import DomainRecord
+from fleet.model.driver_errors import refused
 from fleet.model.errors import DatabaseUnavailable, FencedOff, Forbidden
 from fleet.model.features import Feature
 from fleet.model.guest_address import valid_addresses, valid_macs, valid_ports

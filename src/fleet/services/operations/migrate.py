@@ -349,7 +349,7 @@ def _missing_features(db: Database, instance: InstanceView, destination: str) ->
 
 @operation_call("migrate.variables", OperationKind.MIGRATE, lane=Lane.SLOW)
 def variables(operation: HeldOperation) -> Variables | WorkResult:
-    """Fetch the guest's UEFI variables from the source; `hypervisor/travelling_variables.py` says why."""
+    """Fetch the guest's UEFI variables from the source; `hypervisor/libvirt/boot/travelling_variables.py` says why."""
     reservation = _require_step(operation, MigrationStep.PREPARE)
     try:
         packed = ask_variables(operation.ctx, operation.instance_uuid, reservation.source)

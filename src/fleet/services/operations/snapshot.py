@@ -21,7 +21,6 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from fleet.hypervisor.image_file import MIB
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
@@ -41,6 +40,7 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.operation import SCHEDULED, OperationView, WorkResult, deadline_behind
 from fleet.model.sizes import Size
+from fleet.model.units import MIB
 from fleet.services.base.calls import Lane
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature

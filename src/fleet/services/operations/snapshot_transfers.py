@@ -5,12 +5,12 @@ installing. Each transfer belongs to a lease, and ends soon after that lease doe
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from fleet.hypervisor.image_file import MIB
 from fleet.ledger.records import disk_snapshots, operations
 from fleet.model.disk_snapshot import VARIABLES
 from fleet.model.errors import Conflict, FencedOff, Forbidden
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import ONLY_DISKS
+from fleet.model.units import MIB
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Upload, store_errors
 from fleet.services.operations import evacuate

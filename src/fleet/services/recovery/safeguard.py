@@ -14,7 +14,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from fleet.hypervisor.disk_marks import mark_key
 from fleet.ledger import updates
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.nodes import abilities
@@ -36,6 +35,7 @@ from fleet.services.operations.domain_search import Sighting, nodes_sharing, sea
 from fleet.services.operations.held_operation import HeldOperation, operation_call
 from fleet.services.operations.power import POWERED
 from fleet.services.recovery import domain_comparison
+from fleet.storage.markers import marker_key
 
 SILENCE_SECONDS: Final = 15.0
 REFUSED: Final = "outdated work refused"
@@ -124,7 +124,7 @@ def check_other_nodes(
 
 def _nodes_with_keys(operation: HeldOperation, keys: Collection[str]) -> set[int]:
     nodes = abilities.listing(operation.db) if keys else []
-    return {node.node_id for node in nodes if node.landing and mark_key(node.landing.uri) in keys}
+    return {node.node_id for node in nodes if node.landing and marker_key(node.landing.uri) in keys}
 
 
 def _possible_hosts(

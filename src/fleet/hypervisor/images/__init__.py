@@ -1,0 +1,1 @@
+"""How image files reach a node, and how long they stay."""

@@ -1,0 +1,1 @@
+"""The driver for real guests. `driver.py` holds its parts."""

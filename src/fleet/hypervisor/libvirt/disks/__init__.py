@@ -1,0 +1,1 @@
+"""What libvirt and QEMU do with disks, in any kind of pool."""

@@ -1,0 +1,218 @@
+"""Giving a guest the disks of a snapshot: all of them or none.
+
+Such a root disk has a name of its own, so that a node which takes the folder over knows it without opening the file.
+
+The operation of a killed worker may never be repeated. So each call that uses the guest's disks first settles what that
+worker has left, also on another node that shares the pools (`swaps.py`).
+
+| step | after a kill, the next call | the guest then has |
+|---|---|---|
+| receive, check, unpack and grow each new disk, in its pool | removes them, if it is a discard | the old disks |
+| stage the intent and the drafts in each pool | removes them | the old disks |
+| remove the saved memory | likewise | the old disks |
+| commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
+| rename each disk, and the UEFI variables | likewise | the new disks |
+| define the domain | likewise | the new disks |
+| remove the image's disk | likewise | the new disks |
+| remove the intent | likewise | the new disks |
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from fleet.hypervisor.contract import DiskSource, DomainSpec
+from fleet.hypervisor.images.cache import CachedFiles
+from fleet.hypervisor.libvirt.boot.firmware import VARIABLES, prepare_uefi
+from fleet.hypervisor.libvirt.boot.guest_files import SEED_FILE, require_room
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
+from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
+from fleet.hypervisor.libvirt.guest.console_log import CONSOLE_LOG
+from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DiskFile
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, UefiFiles, domain_xml
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
+from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
+from fleet.model.units import GIB
+from fleet.storage.directory.disk_files import IMAGE_DISKS, allows_direct_io, path_for
+from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
+from fleet.storage.formats import qemu_img
+from fleet.storage.guests import GuestStorage
+from fleet.storage.incoming import check_disk, receive_file
+from fleet.storage.swap import DiskSwap, Intent, modified_ns
+from fleet.storage.transit import TransitFolders
+from fleet.telemetry import get_logger, logged_errors
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class _Received:
+    drafts: Mapping[Path, Path]  # by the path that each will get
+    uefi: UefiFiles | None  # with the final path of the variables
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskInstall:
+    link: LibvirtConnection
+    folders: GuestStorage
+    spec: DomainSpec
+    source: DiskSource
+    reserved_bytes: int
+    firmware_descriptors: Sequence[Path]
+
+    def run(self, image: CachedFiles | None, progress: Progress, cancelled: Cancelled) -> None:
+        """`image` is that of the stopped domain. None: there is no domain yet."""
+        if image is None and ROOT not in self.source.disks:
+            raise refused("the snapshot has no root disk")
+        if unknown := sorted(self.source.disks.keys() - {disk.name for disk in self.spec.disks}):
+            raise refused(f"the snapshot has disks that are not listed for {self.spec.name}: {', '.join(unknown)}")
+        if image is not None:
+            self.link.call(self._stopped_domain)
+        superseded = self._settle_earlier()
+        try:
+            received = self._receive(progress, cancelled)
+            # A pool may have gone offline meanwhile. The default pool always takes part: it leads to the others.
+            swap = self._swaps.new({DEFAULT_POOL, *(disk.pool for disk in self._disks)})
+            put_in_place = partial(self._put_in_place, swap=swap, received=received, image=image)
+            with file_errors("the snapshot cannot be put in place"):
+                # The lane keeps a start of the guest out until the call has ended.
+                self.link.call(put_in_place, CALL_SECONDS, lane=Lane.GUEST, uuid=self.spec.uuid)
+            with file_errors("an earlier restore cannot be removed", Fault.UNFINISHED, transient=True):
+                for earlier in superseded:
+                    earlier.remove()
+        finally:
+            self.link.changed(self.spec.uuid)
+            with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=self.spec.uuid):  # the outcome stands
+                self._drafts.remove()
+
+    def _settle_earlier(self) -> list[DiskSwap]:
+        """Return the swaps that cannot be completed, and need not be, because this one replaces all their disks."""
+        superseded = []
+        for swap in self._swaps.unfinished(disk.pool for disk in self._disks):
+            try:
+                self._swaps.settle(swap)
+            except HypervisorError as error:
+                if error.fault is not Fault.UNFINISHED or not self._covers(swap):
+                    raise
+                superseded.append(swap)
+        return superseded
+
+    def _covers(self, swap: DiskSwap) -> bool:
+        with file_errors("an earlier restore cannot be read", Fault.UNFINISHED, transient=True):
+            intent = swap.intent()
+        return intent is None or all(disk.name in self.source.disks for disk in intent.disks)
+
+    def _receive(self, progress: Progress, cancelled: Cancelled) -> _Received:
+        files_by_pool = defaultdict(list)
+        for disk in self._disks:
+            files_by_pool[disk.pool].append(self.source.disks[disk.name])
+        needed_bytes = {pool: peak_bytes(files) for pool, files in files_by_pool.items()}
+        with file_errors("the snapshot cannot be written"):
+            self._drafts.begin(needed_bytes)
+            for pool, size_bytes in needed_bytes.items():
+                require_room(self._drafts.folder(pool), size_bytes, self.reserved_bytes, f"the snapshot in pool {pool}")
+            drafts = {self._path_of(disk): self._drafts.new_file(".qcow2", disk.pool) for disk in self._disks}
+        if self.source.variables is not None:
+            receive_file(self.source.variables, self._drafts.folder() / VARIABLES, no_progress, cancelled)
+        uefi = None
+        if ROOT in self.source.disks:
+            host = self.link.call(self.link.host, CALL_SECONDS)
+            uefi = prepare_uefi(self._drafts.folder(), self.spec, host, self.firmware_descriptors)
+        if uefi is not None:
+            drafts[self._folder / VARIABLES] = uefi.variables
+            uefi = replace(uefi, variables=self._folder / VARIABLES)
+
+        def report(finished_steps: int, of_step: ProgressReport) -> None:
+            """Each disk has two steps: its download and its unpacking."""
+            percent = (finished_steps * 100 + (of_step.percent or 0)) // (2 * len(self._disks))
+            progress(replace(of_step, percent=percent))
+
+        for number, disk in enumerate(self._disks):
+            temporary = drafts[self._path_of(disk)]
+            receive_file(self.source.disks[disk.name], temporary, partial(report, 2 * number), cancelled)
+            disk_bytes = check_disk(temporary, disk.size_gb)
+            unpack_disk(temporary, disk.pool, self.reserved_bytes, partial(report, 2 * number + 1), cancelled)
+            if disk_bytes < disk.size_gb * GIB:
+                qemu_img.grow(temporary, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
+        self.source.before_swap()
+        raise_if_cancelled(cancelled)
+        return _Received(drafts, uefi)
+
+    def _put_in_place(self, connection: Any, swap: DiskSwap, received: _Received, image: CachedFiles | None) -> None:
+        domain = None
+        definition = None
+        if image is not None:
+            domain = self._stopped_domain(connection)
+            definition = domain_xml(self.spec, self.link.host(connection), self._files(received, image), networks=())
+        elif self.link.find(connection, self.spec.uuid) is not None:  # an earlier attempt was slow, not dead
+            return
+        obsolete: Sequence[str] = ()
+        if ROOT in self.source.disks:
+            obsolete = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
+        intent = Intent(
+            disks=self._disks,
+            definition=definition,
+            replaced={
+                pool: {path.name: modified_ns(path) for path in received.drafts if path.parent == folder}
+                for pool, folder in swap.folders.items()
+            },
+            obsolete={name: modified_ns(self._folder / name) for name in obsolete},
+        )
+        for disk in self._disks:
+            self.folders.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
+        swap.stage(intent, received.drafts)
+        if domain is not None and domain.hasManagedSaveImage():
+            domain.managedSaveRemove()
+        self._swaps.carry_out(swap, intent, domain)
+
+    def _stopped_domain(self, connection: Any) -> Any:
+        domain = self.link.find(connection, self.spec.uuid)
+        if domain is None:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {self.spec.uuid}")
+        if self.link.definition(domain).domain.adopted:
+            raise refused(f"{self.spec.name} has no disk that fleet created")
+        if domain.isActive():
+            raise refused(f"{self.spec.name} is running; stop it first")
+        return domain
+
+    def _files(self, received: _Received, image: CachedFiles) -> GuestFiles:
+        disks = []
+        for disk, target in zip(self.spec.disks, (ROOT_TARGET, *DATA_TARGETS), strict=False):
+            if disk.name in self.source.disks:
+                path = self._path_of(disk)
+                direct_io = allows_direct_io(received.drafts[path])
+                disks.append(DiskFile(name=disk.name, pool=disk.pool, path=path, target=target, direct_io=direct_io))
+        return GuestFiles(
+            disks=tuple(disks),
+            seed=self._folder / SEED_FILE,
+            console=self._folder / CONSOLE_LOG,
+            kernel=image.kernel,
+            initrd=image.initrd,
+            uefi=received.uefi,
+        )
+
+    def _path_of(self, disk: Disk) -> Path:
+        return path_for(self.folders.of(self.spec.uuid, disk.pool), disk.name, own_disk=True, base=None)
+
+    @property
+    def _disks(self) -> tuple[Disk, ...]:
+        """Those of the snapshot, in the order of their download."""
+        by_name = {disk.name: disk for disk in self.spec.disks}
+        return tuple(by_name[name] for name in self.source.disks)
+
+    @property
+    def _folder(self) -> Path:
+        return self.folders.of(self.spec.uuid)
+
+    @property
+    def _drafts(self) -> TransitFolders:
+        return TransitFolders(self.folders, self.spec.uuid)
+
+    @property
+    def _swaps(self) -> GuestSwaps:
+        return GuestSwaps(self.link, self.folders, self.spec.uuid)

@@ -1,0 +1,150 @@
+"""Beginning the swap of a guest's disks, and completing one, whoever began it. `restore.py` has the steps."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
+from fleet.hypervisor.libvirt.xml.disks import disk_files_in, element_of, put_disk
+from fleet.hypervisor.libvirt.xml.elements import metadata_of
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.storage.guests import GuestStorage
+from fleet.storage.swap import STAGING_PREFIX, DiskSwap, Intent, Outcome, modified_ns, swaps_in
+from fleet.storage.transit import node_key
+from fleet.telemetry import get_logger
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class GuestSwaps:
+    link: LibvirtConnection
+    folders: GuestStorage
+    uuid: str
+
+    def new(self, pools: Iterable[str]) -> DiskSwap:
+        return DiskSwap(self._own_prefix + uuid4().hex, self.folders.online(self.uuid, pools))
+
+    def unfinished(self, pools: Iterable[str] = ()) -> list[DiskSwap]:
+        """Look in the default pool and in `pools`. Raises StorageOffline if a swap needs an offline pool."""
+        found = []
+        with file_errors("the guest's folder cannot be used"):
+            for swap in swaps_in(self.folders.online(self.uuid, [DEFAULT_POOL, *pools])):
+                intent = swap.intent()
+                its_pools = set(intent.replaced if intent else swap.folders)
+                if not self.is_own(swap):
+                    its_pools.intersection_update(self.folders.pools.names)
+                found.append(DiskSwap(swap.name, self.folders.online(self.uuid, its_pools)))
+        return found
+
+    def is_own(self, swap: DiskSwap) -> bool:
+        return swap.name.startswith(self._own_prefix)
+
+    def settle(self, swap: DiskSwap) -> None:
+        """Complete a committed swap, and remove any other. The lane waits for a call that is still at work on it."""
+        self.link.call(partial(self._settle, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+
+    def give_up(self, name: str) -> None:
+        """Remove a swap from all its pools; REFUSED if it can still be completed."""
+
+        def remove(connection: Any, swap: DiskSwap) -> None:
+            intent = swap.intent()
+            domain = self.link.find(connection, self.uuid)
+            if intent is not None and swap.is_committed() and not _has_used(domain, swap.old_files(intent)):
+                raise refused("the guest's next start completes this restore")
+            self._end(swap, Outcome.ABANDONED)
+
+        for swap in self.unfinished():
+            if swap.name == name:
+                self.link.call(partial(remove, swap=swap), CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid)
+
+    def carry_out(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
+        """Commit and complete a staged swap, inside a call to libvirt."""
+        with self._unfinished_on_error():
+            swap.commit()
+            self._complete(swap, intent, domain)
+
+    def _complete(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
+        swap.replace_files(intent)
+        if domain is not None and intent.definition is not None and self.is_own(swap):
+            stored = domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)
+            domain.connect().defineXML(_restored_definition(stored, intent.definition, intent.disks))
+            self.link.changed(self.uuid)
+        swap.remove_obsolete(intent)
+        self._end(swap, Outcome.COMPLETED)
+
+    def _settle(self, connection: Any, swap: DiskSwap) -> None:
+        with self._unfinished_on_error():
+            intent = swap.intent()
+            domain = self.link.find(connection, self.uuid)
+            if intent is None or not swap.is_committed():
+                self._end(swap, Outcome.ABANDONED)
+            elif not _has_used(domain, swap.old_files(intent)):
+                swap.finish_commit()
+                self._complete(swap, intent, domain)
+            elif not swap.has_replaced_any(intent):
+                _log.warning("restore.given_up", instance_id=self.uuid, hint="its old disks have been used since")
+                self._end(swap, Outcome.ABANDONED)
+            else:
+                problem = "a restore has replaced only some of the guest's files, and the others have been used since"
+                remedy = "restore it again, or keep this mix: purge the rest, which `fleet storage leftovers` lists"
+                raise HypervisorError(Fault.UNFINISHED, f"{problem}; {remedy}", by_request=True)
+
+    @contextmanager
+    def _unfinished_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, self.link.libvirt.libvirtError) as error:
+            problem = f"the restore of the guest's disks cannot be completed yet: {error}"
+            raise HypervisorError(Fault.UNFINISHED, problem, transient=True) from error
+
+    def _end(self, swap: DiskSwap, outcome: Outcome) -> None:
+        if not self.is_own(swap):
+            swap.leave_receipt(outcome)
+        swap.remove()
+
+    @property
+    def _own_prefix(self) -> str:
+        return f"{STAGING_PREFIX}{node_key(self.folders.node)}-"
+
+
+def _has_used(domain: Any | None, old_files: Mapping[Path, int | None]) -> bool:
+    """`virsh start` and earlier releases know nothing of swaps. What the guest has written since must not be lost."""
+    has_memory = domain is not None and (domain.isActive() or domain.hasManagedSaveImage())
+    return any(has_memory or modified_ns(path) != recorded_ns for path, recorded_ns in old_files.items())
+
+
+def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]) -> str:
+    """A restored root disk also decides how the guest boots. The machine type and all other devices stay."""
+    kept = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
+    wanted = ET.fromstring(wanted_xml)  # noqa: S314 - fleet wrote it
+
+    files = {file.name: file for file in disk_files_in(wanted)}
+    if any(disk.name == ROOT for disk in disks):
+        [system] = kept.findall("os")
+        [wanted_system] = wanted.findall("os")
+        system.attrib = wanted_system.attrib
+        system[:] = [*system.findall("type"), *(part for part in wanted_system if part.tag != "type")]
+        metadata_of(kept).update({name: metadata_of(wanted)[name] for name in ("image_sha256", "own_disk")})
+
+    for disk in disks:
+        file = files[disk.name]
+        put_disk(kept, disk, file.path, direct_io=file.direct_io)
+        element = element_of(kept, disk.name)
+        wanted_element = element_of(wanted, disk.name)
+        assert element is not None
+        assert wanted_element is not None
+        chain = {"source", "backingStore"}
+        element[:] = [part for part in element if part.tag not in chain]
+        element.extend(part for part in wanted_element if part.tag in chain)
+        [driver] = element.findall("driver")
+        driver.set("type", file.format)
+
+    return ET.tostring(kept, encoding="unicode")

@@ -1,0 +1,1 @@
+"""Observing a running guest, and holding it still."""

@@ -1,0 +1,1 @@
+"""A guest's CPU model, dedicated cores, huge pages and PCI devices."""

@@ -1,0 +1,103 @@
+"""Sleep on libvirt: the activity counters of guests, and saving a guest's memory to a file."""
+
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from fleet.hypervisor.libvirt.boot.guest_files import require_room
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.domain_states import pause_reason
+from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
+from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.idleness import Activity
+from fleet.model.progress import Progress, ProgressReport
+from fleet.time_limit import in_thread
+
+SAVE_SECONDS: Final = 3600.0
+RESTORE_SECONDS: Final = 600.0
+POLL_SECONDS: Final = 0.5
+
+
+def read_activity(link: LibvirtConnection) -> dict[str, Activity]:
+    lib = link.libvirt
+
+    def read(connection: Any) -> dict[str, Activity]:
+        link.host(connection)
+        wanted = lib.VIR_DOMAIN_STATS_CPU_TOTAL | lib.VIR_DOMAIN_STATS_INTERFACE
+        flags = lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_RUNNING | lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
+        return {
+            domain.UUIDString(): Activity(stats["cpu.time"], sum(stats[key] for key in stats if key.endswith(".pkts")))
+            for domain, stats in connection.getAllDomainStats(wanted, link.qemu_flags(flags))
+            if "cpu.time" in stats
+        }
+
+    return link.call(read)
+
+
+def save_folder(uri: str) -> Path:
+    """Return where libvirt keeps saved memory. It has no call that reports this."""
+    if urlsplit(uri).path == "/session":
+        return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "libvirt/qemu/save")
+    return Path("/var/lib/libvirt/qemu/save")
+
+
+def save(
+    link: LibvirtConnection,
+    uuid: str,
+    folder: Path,
+    reserved_bytes: int,
+    progress: Progress,
+    cancelled: Callable[[], bool],
+) -> None:
+    lib = link.libvirt
+
+    def run(domain: Any) -> bool:
+        try:
+            if pause_reason(*domain.state()) is not None:  # whatever restores it would also end the pause
+                return False
+            if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
+                if cancelled():
+                    return False
+                require_room(folder, domain.maxMemory() * 1024, reserved_bytes, "the guest's memory")
+            # If libvirtd is still saving for a worker that died, this waits for it and then fails.
+            domain.managedSave(lib.VIR_DOMAIN_SAVE_RUNNING)
+        except lib.libvirtError:
+            if domain.isActive():
+                raise
+        return bool(domain.hasManagedSaveImage())
+
+    def may_give_up() -> bool:
+        """A guest that is not running may have been saved by an earlier attempt, which only `run` finds out."""
+        return cancelled() and link.on_domain(uuid, lambda domain: domain.state()[0]) == lib.VIR_DOMAIN_RUNNING
+
+    saving = in_thread("save", lambda: link.on_domain(uuid, run, SAVE_SECONDS, lane=Lane.JOB, cancelled=may_give_up))
+    while not wait([saving], POLL_SECONDS).done:
+        with suppress(HypervisorError):  # the job has not begun, or has just ended
+            job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
+            if total := job.get("data_total"):
+                progress(ProgressReport("saving its memory", (total - job["data_remaining"]) * 100 // total))
+            if cancelled():
+                link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)
+    if not saving.result():
+        raise refused("the guest was not saved, because it has stopped or paused, or the sleep was cancelled")
+    link.changed(uuid)
+
+
+def restore(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None]) -> None:
+    """Let a saved guest continue. Any other domain is left as it is."""
+
+    def run(domain: Any) -> None:
+        if domain.hasManagedSaveImage() and not domain.isActive():
+            prepare(domain)
+            domain.create()
+            with suppress(link.libvirt.libvirtError):  # only a guest agent can set the clock, which stood still
+                domain.agentSetResponseTimeout(AGENT_SECONDS)  # by default, an agent may take for ever
+                domain.setTime({"seconds": int(time.time()), "nseconds": 0})
+
+    if link.on_domain(uuid, lambda domain: domain.hasManagedSaveImage()):
+        link.on_domain(uuid, run, RESTORE_SECONDS, lane=Lane.GUEST)

@@ -1,0 +1,38 @@
+"""Changing what fleet keeps in a domain's metadata.
+
+libvirt has up to three copies of a definition: the persistent one, the live one, and the one in a file of saved memory.
+A restore makes the saved copy the live one. It may be older than fleet's last change, or than the adoption.
+"""
+
+from typing import Any
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.libvirt.xml.domain import metadata_in, record_metadata
+from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
+from fleet.model.domain import DomainRecord
+
+
+def write_record(lib: Any, domain: Any, record: DomainRecord) -> None:
+    """Write the live copy last. Its revision is the one that is read, so a write that is cut short is repeated."""
+    copies = {}
+    if domain.isPersistent():
+        copies[lib.VIR_DOMAIN_AFFECT_CONFIG] = metadata_in(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+    if domain.isActive():
+        copies[lib.VIR_DOMAIN_AFFECT_LIVE] = metadata_in(domain.XMLDesc(0))
+    any_metadata = next(filter(None, copies.values()), None)
+    if any_metadata is None:
+        return
+    for flags, own_metadata in copies.items():
+        metadata = {**(own_metadata or any_metadata), **record_metadata(record)}
+        if (
+            metadata == own_metadata
+        ):  # each write wakes the guest watcher, which would repeat a failing one without a pause
+            continue
+        write(lib, domain, metadata, flags)
+        if "adopted" not in metadata:
+            domain.setMetadata(lib.VIR_DOMAIN_METADATA_TITLE, record.name, None, None, flags)
+
+
+def write(lib: Any, domain: Any, metadata: dict[str, str], flags: int) -> None:
+    element = ET.tostring(ET.Element("instance", metadata), encoding="unicode")
+    domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet", NAMESPACE, flags)

@@ -1,0 +1,268 @@
+"""Sending a guest to another host's libvirt.
+
+libvirtd runs the migration and continues if the worker dies; the next attempt then finds the job running. A stopped
+guest is started paused and without its hardware, so that the same mechanism copies its disks.
+"""
+
+import threading
+import time
+from base64 import urlsafe_b64encode
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import parse_qs, urlsplit
+
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.disk_rules import lacks_disk
+from fleet.hypervisor.hardware_rules import hardware_on_arrival
+from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks import changes as disk_changes
+from fleet.hypervisor.libvirt.hardware.confinement import Confinement
+from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
+from fleet.hypervisor.libvirt.host import newer_flag
+from fleet.hypervisor.libvirt.pki import TLS
+from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
+from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
+from fleet.model.hardware import Assignment
+from fleet.model.progress import ProgressReport
+from fleet.storage.directory.disk_files import files_of, is_blank
+from fleet.storage.guests import GuestStorage
+from fleet.time_limit import in_thread
+
+SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
+POLL_SECONDS: Final = 0.5
+# The allowed downtime grows in steps, so that a busy guest converges.
+DOWNTIME_MS: Final = 300
+DOWNTIME_MS_MAX: Final = 500
+DOWNTIME_STEP_MS: Final = 50
+DOWNTIME_STEP_SECONDS: Final = 30.0
+ABORT_SECONDS: Final = 60.0
+# Over TLS, memory travels on connections of its own. On the main connection, one thread of QEMU writes while another
+# reads; GnuTLS renews its key after 16 million records, is not thread-safe then, and QEMU crashes with its guest.
+MEMORY_CONNECTIONS: Final = 2
+MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt them
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutgoingMigration:
+    link: LibvirtConnection
+    spec: MigrationSpec
+    folders: GuestStorage
+    prepare: Callable[[Any], None]  # gets the domain before QEMU works on its files
+    rewrite: Callable[[str], str]  # adapts the paths and networks of a definition to the destination
+    confinement: Confinement
+
+    def run(self) -> None:
+        """Return when the domain has left. After a transient error its location is unknown."""
+        given_up = threading.Event()  # a migration that still waits for its turn must then not begin
+        try:
+            self._follow(given_up)
+        finally:
+            given_up.set()
+
+    def _follow(self, given_up: threading.Event) -> None:
+        link = self.link
+        uuid = self.spec.uuid
+        definition = link.on_domain(uuid, link.definition)
+        if definition is None:
+            return
+        copied_gb = sum(disk.size_gb for disk in definition.domain.disks if disk.pool not in self.spec.shared_pools)
+        gib = definition.domain.memory_mb / 1024 + copied_gb
+        began = time.monotonic()
+        limit = SECONDS_PER_GIB * max(1.0, gib)
+        call: Future[None] | None = None
+        abort: HypervisorError | None = None
+        send = partial(
+            link.on_domain, uuid, self._migrate, limit + ABORT_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set
+        )
+        while (job := link.on_domain(uuid, self._job, lane=Lane.STEER)) is not None:
+            elapsed = time.monotonic() - began
+            if abort is None and self.spec.cancelled():
+                abort = HypervisorError(Fault.CANCELLED, "cancelled")
+            elif abort is None and elapsed > limit:
+                cause = "it changes too fast, or the network is too slow"
+                abort = refused(f"the guest was not copied within {limit:.0f} s: {cause}")
+            if abort is not None:
+                given_up.set()
+            if job:
+                self._steer(job, elapsed, abort=abort is not None)
+            elif call is None and abort is None:
+                if not link.on_domain(uuid, self._is_leaving, lane=Lane.STEER):
+                    call = in_thread("migration", send)
+            elif call is None or call.done():
+                failure = abort or (None if call is None else call.exception())
+                if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
+                    return  # it has left since the last poll
+                if isinstance(failure, HypervisorError):  # not transient: the domain is known to be here
+                    raise HypervisorError(failure.fault, failure.detail, transient=False)
+                raise failure
+            if call is None:
+                time.sleep(POLL_SECONDS)
+            else:
+                wait([call], POLL_SECONDS)
+
+    def _job(self, domain: Any) -> Mapping[str, Any]:
+        """Return the statistics of the running job; empty if there is none."""
+        try:
+            stats: Mapping[str, Any] = domain.jobStats()
+        except self.link.libvirt.libvirtError:
+            if not domain.connect().isAlive():
+                raise
+            return {}  # the domain is off, or has just left
+        return stats if stats["type"] != self.link.libvirt.VIR_DOMAIN_JOB_NONE else {}
+
+    def _is_leaving(self, domain: Any) -> bool:
+        """At the end of a migration, libvirt shows the domain as off and without a job before it undefines it."""
+        lib = self.link.libvirt
+        try:
+            return tuple(domain.state()) == (lib.VIR_DOMAIN_SHUTOFF, lib.VIR_DOMAIN_SHUTOFF_MIGRATED)
+        except lib.libvirtError as error:
+            if error.get_error_code() != lib.VIR_ERR_NO_DOMAIN:
+                raise
+            return True
+
+    def _steer(self, job: Mapping[str, Any], elapsed: float, *, abort: bool) -> None:
+        total = job.get("data_total", 0)
+        copied = total - job.get("data_remaining", total)
+        self.spec.progress(ProgressReport("copying", copied * 100 // total if total else None))
+        downtime = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
+        with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
+            self.link.on_domain(
+                self.spec.uuid,
+                lambda domain: domain.abortJob() if abort else domain.migrateSetMaxDowntime(downtime),
+                lane=Lane.STEER,
+            )
+
+    def _migrate(self, domain: Any) -> None:
+        lib = self.link.libvirt
+        is_saved = disk_changes.is_saved(domain)
+        hardware = hardware_on_arrival(self.link.definition(domain).domain, self.spec, is_saved=is_saved)
+        self.prepare(domain)
+        stored = read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+        self._require_files_defined(stored)
+        for pool in stored.domain.pools:
+            marks = self.folders.marks(self.spec.uuid, pool)
+            marks.sending(self.spec.landing.uri, shared=pool in self.spec.shared_pools)
+        state = domain.state()[0]
+        if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
+            domain.pMWakeup()
+        elif state == lib.VIR_DOMAIN_CRASHED:  # the destination would resume it
+            if self.spec.running:
+                raise refused("the guest's kernel has just panicked")
+            domain.destroy()
+        if not domain.isActive() and self.spec.running:
+            raise refused("the guest has just stopped")
+        if DEFAULT_POOL not in self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+            require_sent(self.folders.of(self.spec.uuid))
+        if not domain.isActive():
+            # This definition holds only until the guest stops again.
+            carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+            carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
+            domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
+        disk_changes.attach(lib, domain)
+        self._send(domain, hardware)
+
+    def _send(self, domain: Any, hardware: Assignment) -> None:
+        lib = self.link.libvirt
+        # If the guest releases a disk from now on, libvirt refuses this definition.
+        live_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_MIGRATABLE)
+        self._require_all_data(domain, live_xml)
+        disks = read_definition(live_xml).disks
+        copied = [disk.target for disk in disks if disk.pool not in self.spec.shared_pools]
+        flags = (
+            lib.VIR_MIGRATE_LIVE
+            | lib.VIR_MIGRATE_PEER2PEER
+            | lib.VIR_MIGRATE_PERSIST_DEST
+            | lib.VIR_MIGRATE_UNDEFINE_SOURCE
+            | lib.VIR_MIGRATE_AUTO_CONVERGE
+        )
+        if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
+            flags |= lib.VIR_MIGRATE_PAUSED
+        stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
+        parameters: dict[str, str | int | list[str]] = {
+            lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
+            lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
+        }
+        if copied:
+            flags |= lib.VIR_MIGRATE_NON_SHARED_INC
+        if copied and self.spec.shared_pools:  # by default, libvirt would also copy each shared disk onto itself
+            parameters[lib.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = copied
+        address = urlsplit(self.spec.landing.uri)
+        if address.scheme == TLS:
+            flags |= lib.VIR_MIGRATE_TLS
+            if domain.connect().getVersion() >= MEMORY_CONNECTIONS_SINCE_QEMU:
+                flags |= lib.VIR_MIGRATE_PARALLEL
+                parameters[lib.VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS] = MEMORY_CONNECTIONS
+                # Without it, libvirt 9.0 then checks the certificate of the disk's connection against an empty name.
+                parameters[lib.VIR_MIGRATE_PARAM_TLS_DESTINATION] = address.hostname or ""
+            # By default QEMU would connect to the destination's own host name, which may not resolve here.
+            parameters[lib.VIR_MIGRATE_PARAM_URI] = f"tcp://{address.netloc.removesuffix(f':{address.port}')}"
+            with suppress(ValueError):  # with a host name, QEMU listens on all addresses
+                parameters[lib.VIR_MIGRATE_PARAM_LISTEN_ADDRESS] = str(ip_address(address.hostname or ""))
+        else:
+            [libvirtd] = parse_qs(address.query)["socket"]
+            # The path of a socket has at most 107 bytes.
+            socket = Path(libvirtd).with_name(urlsafe_b64encode(domain.UUID()).decode().rstrip("="))
+            parameters[lib.VIR_MIGRATE_PARAM_URI] = f"unix://{socket}"
+            if self.spec.shared_pools:
+                # libvirt never treats a local folder as shared. This is safe because both hosts use one page cache.
+                flags |= lib.VIR_MIGRATE_UNSAFE
+            if copied:
+                parameters[lib.VIR_MIGRATE_PARAM_DISKS_URI] = f"unix://{socket}.d"
+        # Holding the guest's writes to the speed of the copy lets the copy of a busy disk end.
+        synchronous = newer_flag(lib, domain.connect(), "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES")
+        if synchronous and copied:
+            try:
+                domain.migrateToURI3(self.spec.landing.uri, parameters, flags | synchronous)
+                return
+            except lib.libvirtError as error:
+                # An older destination refuses the flag before anything is sent, and the worker cannot ask its version.
+                if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
+                    raise
+        domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
+
+    def _require_files_defined(self, stored: ParsedDomain) -> None:
+        """Only the disks of the definition are copied, but the clean-up deletes whole folders."""
+        unshared = {*self.spec.pools, *stored.domain.pools} - self.spec.shared_pools
+        for pool, folder in self.folders.online(self.spec.uuid, unshared).items():
+            defined = {disk.path.name for disk in stored.disks if disk.pool == pool}
+            with file_errors("the guest's folder cannot be used"):
+                present = {path.name for path in files_of(folder, "*")}
+            if undefined := sorted(present - defined):
+                raise refused(
+                    f"{undefined[0]} in pool {pool} would not be copied, because the guest's definition lacks it; "
+                    "see `fleet ctl audit-domains` and `fleet storage leftovers`"
+                )
+
+    def _require_all_data(self, domain: Any, live_xml: str) -> None:
+        """QEMU copies only the disks that it has. For any other, the destination has a blank file."""
+        for file in disk_changes.detached_files(self.link.libvirt, domain, live_xml):
+            with file_errors(f"disk {file.name} cannot be read"):
+                if file.pool not in self.spec.shared_pools and not is_blank(file.path):
+                    raise lacks_disk(file.name)
+
+    def _for_destination(self, xml: str, hardware: Assignment) -> str:
+        landing = self.spec.landing
+        shared = SharedCpus(landing.shared_cpus, are_remote=hardware.cell in landing.unshared_cells)
+        return with_hardware(self.rewrite(xml), hardware, NO_GPUS, shared)
+
+    def _restore(self, domain: Any) -> bool:
+        """Undo a failed migration: libvirt may leave the guest paused, and a stopped guest was started for it.
+
+        Always True, so that the caller can distinguish it from the None of `on_domain` for a domain that has left.
+        """
+        lib = self.link.libvirt
+        state, reason = domain.state()
+        if state == lib.VIR_DOMAIN_PAUSED and not self.spec.running:
+            domain.destroy()
+        elif (state, reason) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_MIGRATION):
+            domain.resume()
+        return True

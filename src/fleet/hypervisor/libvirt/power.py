@@ -1,0 +1,174 @@
+"""Starting, resuming, stopping and rebooting a libvirt domain."""
+
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from fleet.hypervisor.contract import Grace
+from fleet.hypervisor.libvirt import managed_save, resizing
+from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
+from fleet.hypervisor.libvirt.host import TEST
+from fleet.model.domain import DomainState
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
+from fleet.model.progress import Cancelled
+from fleet.model.shutdown import CutCause
+
+GUEST_SECONDS: Final = 5.0
+START_SECONDS: Final = 90.0
+DESTROY_SECONDS: Final = 45.0
+BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
+ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
+
+
+def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None]) -> None:
+    """`prepare` gets the domain just before it gets a process."""
+
+    def power_on(domain: Any) -> bool:
+        state = domain_state(*domain.state())
+        if state in ENDED:
+            destroy(link.libvirt, domain)
+        if state in ENDED or state is DomainState.SHUT_OFF:
+            prepare(domain)
+            domain.create()
+        elif state is DomainState.PAUSED:
+            _continue(link, domain)
+        return True
+
+    managed_save.restore(link, uuid, prepare)
+    if not link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
+        raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+    link.changed(uuid)
+
+
+def resume(link: LibvirtConnection, uuid: str) -> None:
+    def resume_paused(domain: Any) -> bool:
+        is_paused = pause_reason(*domain.state()) is not None
+        if is_paused:
+            _continue(link, domain)
+        return is_paused
+
+    seen = link.events[uuid]
+    if link.on_domain(uuid, resume_paused, lane=Lane.GUEST):
+        link.wait_for_event(uuid, seen, GUEST_SECONDS)  # a reboot would take this event for its own
+
+
+def _continue(link: LibvirtConnection, domain: Any) -> None:
+    if domain.state()[0] == link.libvirt.VIR_DOMAIN_PMSUSPENDED:
+        domain.pMWakeup()
+    else:
+        domain.resume()
+
+
+def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
+    def end(domain: Any) -> None:
+        if domain_state(*domain.state()) is not DomainState.CRASHED:
+            return
+        if resume:
+            link.rebooted.discard(uuid)
+            domain.resume()
+        else:
+            destroy(link.libvirt, domain)
+
+    # `start` has the same lane, so the guest cannot boot between the check and the act.
+    link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
+
+
+def stop(
+    link: LibvirtConnection,
+    uuid: str,
+    prepare: Callable[[Any], None],
+    *,
+    force: bool,
+    cancelled: Cancelled,
+    grace: Grace,
+) -> None:
+    domain_id: int | None = None
+
+    def state_of(domain: Any) -> DomainState | None:
+        """None: the guest has stopped. A new id means that it was started again since."""
+        nonlocal domain_id
+        state = domain_state(*domain.state())
+        if state is DomainState.SHUT_OFF and domain.hasManagedSaveImage():
+            domain.managedSaveRemove()
+        if state is DomainState.SHUT_OFF or domain_id not in {None, domain.ID()}:
+            return None
+        domain_id = domain.ID()
+        return state
+
+    def press(domain: Any) -> DomainState | None:
+        state = state_of(domain)
+        if state is DomainState.RUNNING:
+            _press_power_button(link, domain)
+        return state
+
+    def cut(domain: Any) -> None:
+        if state_of(domain) is not None:
+            destroy(link.libvirt, domain)
+
+    # Only the button takes the guest's lane, so a process that hangs can still be ended.
+    if not force:
+        managed_save.restore(link, uuid, prepare)
+        deadline = time.monotonic() + grace.seconds
+        while time.monotonic() < deadline:
+            seen = link.events[uuid]
+            state = link.on_domain(uuid, press, DESTROY_SECONDS, lane=Lane.GUEST, cancelled=cancelled)
+            if state in {None, DomainState.CRASHED}:
+                break
+            _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
+        else:
+            state = link.on_domain(uuid, state_of, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
+        if state is None:
+            link.changed(uuid)
+            return
+        if state is not DomainState.SHUTTING_DOWN:  # such a guest has finished, and only its process is left
+            grace.before_cut(CutCause.CRASHED if state is DomainState.CRASHED else CutCause.TIMEOUT)
+    link.on_domain(uuid, cut, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
+    link.changed(uuid)
+
+
+def _press_power_button(link: LibvirtConnection, domain: Any) -> None:
+    try:
+        domain.shutdownFlags(link.qemu_flags(link.libvirt.VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN))
+    except link.libvirt.libvirtError:
+        if domain_state(*domain.state()) is DomainState.RUNNING:  # else it has just obeyed an earlier press
+            raise
+
+
+def needs_new_process(domain: Any) -> bool:
+    """In the same process, a ballooned guest would reboot with all its memory."""
+    return domain_state(*domain.state()) in ENDED or resizing.is_ballooned(domain)
+
+
+def reboot_in_place(link: LibvirtConnection, uuid: str, cancelled: Cancelled, grace: Grace) -> None:
+    deadline = time.monotonic() + grace.seconds
+
+    def press(connection: Any) -> bool:
+        """Return whether the reboot is complete."""
+        domain = link.find(connection, uuid)
+        if domain is None or domain_state(*domain.state()) is not DomainState.RUNNING:
+            raise refused(f"domain {uuid} does not run")
+        domain.reboot(link.qemu_flags(link.libvirt.VIR_DOMAIN_REBOOT_ACPI_POWER_BTN))
+        return link.host(connection).domain_type == TEST
+
+    # A power event means that the guest has restarted; another press would restart it twice.
+    power_events = link.power_events[uuid]
+    seen = link.events[uuid]
+    while link.power_events[uuid] == power_events:
+        if time.monotonic() >= deadline:
+            grace.before_cut(CutCause.TIMEOUT)
+            link.on_domain(uuid, lambda domain: domain.reset(), lane=Lane.GUEST, cancelled=cancelled)
+            return
+        if link.call(press, lane=Lane.GUEST, uuid=uuid, cancelled=cancelled):
+            return
+        _await_guest(link, uuid, seen, min(deadline, time.monotonic() + BUTTON_SECONDS), cancelled)
+        seen = link.events[uuid]
+
+
+def _await_guest(link: LibvirtConnection, uuid: str, seen: int, until: float, cancelled: Cancelled) -> None:
+    """Wait until the domain has more than `seen` events, or until the monotonic time `until`."""
+    while time.monotonic() < until:
+        link.wait_for_event(uuid, seen, min(CANCEL_POLL_SECONDS, until - time.monotonic()))
+        if link.events[uuid] != seen:
+            return
+        raise_if_cancelled(cancelled)

@@ -1,0 +1,347 @@
+"""Writing, reading and rewriting libvirt's domain XML."""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.libvirt.boot.network_config import macs_of, seed_version
+from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
+from fleet.hypervisor.libvirt.host import AARCH64, Host
+from fleet.hypervisor.libvirt.xml import hardware as hardware_xml
+from fleet.hypervisor.libvirt.xml.device_ports import ports_in
+from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
+from fleet.hypervisor.libvirt.xml.disks import (
+    SEED_TARGET,
+    DiskFile,
+    disk_element,
+    disk_files_in,
+    list_disks,
+    listed_disks,
+)
+from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
+from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
+from fleet.model.domain import Domain, DomainRecord, DomainState
+from fleet.model.driver_errors import refused
+from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.model.sizes import MEMORY_STEP_MB, Size
+
+STATS_SECONDS: Final = 10
+MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
+VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
+ADDRESS_BITS_SINCE_LIBVIRT: Final = 8_007_000
+# An interface's type is also the name of its source attribute.
+INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
+
+
+@dataclass(frozen=True, slots=True)
+class UefiFiles:
+    code: Path
+    variables: Path
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuestFiles:
+    disks: tuple[DiskFile, ...]
+    seed: Path
+    console: Path
+    kernel: Path | None = None  # None: boot from the disk
+    initrd: Path | None = None
+    uefi: UefiFiles | None = None  # None: BIOS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParsedDomain:
+    domain: Domain  # without state and statistics; `disk_gb` and `gpu_uuids` are known only for fleet's domains
+    next_cpus: int  # 0: never resized
+    machine: str
+    has_panic_device: bool
+    networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
+    forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
+    files: frozenset[Path]
+    disks: tuple[DiskFile, ...]  # meaningful only if fleet has created the domain
+    disk_sources: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
+    nvram: str  # the file of the UEFI variables, if any
+    gpus: Gpus
+    cpu_lists: frozenset[str]  # those of its threads
+    is_confined: bool  # fleet has set them to the shared CPUs
+
+
+def domain_xml(
+    spec: DomainSpec, host: Host, files: GuestFiles, networks: Sequence[NodeNetwork], shared: SharedCpus = ALL_CPUS
+) -> str:
+    domain = ET.Element("domain", type=host.domain_type)
+    add(domain, "name", text=spec.uuid)
+    add(domain, "uuid", text=spec.uuid)
+    add(domain, "title", text=spec.name)
+    metadata = add(
+        add(domain, "metadata"),
+        f"{{{NAMESPACE}}}instance",
+        uuid=spec.uuid,
+        namespace=spec.namespace,
+        image_sha256=spec.needed_image.file.sha256 if spec.needed_image else "",
+        gpu_uuids=" ".join(spec.gpu_uuids),
+        forwarded_from=next((network.source for network in networks if network.kind == NetworkKind.USER), ""),
+        seed_version=str(seed_version(spec)),
+        **record_metadata(spec.record),
+    )
+    list_disks(metadata.attrib, spec.disks)
+    if spec.own_disk:
+        metadata.set("own_disk", "yes")
+    system = add(domain, "os")
+    kind = add(system, "type", text="hvm", arch=host.arch)
+    if host.machine:
+        kind.set("machine", spec.machine or host.machine)
+    if files.uefi is not None:
+        add(system, "loader", text=str(files.uefi.code), readonly="yes", secure="no", type="pflash")
+        add(system, "nvram", text=str(files.uefi.variables))
+    if files.kernel is not None:
+        add(system, "kernel", text=str(files.kernel))
+        if files.initrd is not None:
+            add(system, "initrd", text=str(files.initrd))
+        # With memory slots, Linux reserves 64 MiB of bounce buffers. virtio needs none, and a small guest would panic.
+        has_devices = spec.gpus or spec.hardware.groups
+        buffers = " swiotlb=128" if spec.request.get("max_memory_mb") and not has_devices else ""
+        serial_port = "ttyAMA0" if host.arch == AARCH64 else "ttyS0"
+        add(system, "cmdline", text=f"console={serial_port} quiet no_timer_check{buffers}")
+    else:
+        add(system, "boot", dev="hd")
+    add(add(domain, "features"), "acpi")
+    if host.machine:
+        cpu = add(domain, "cpu")
+        if host.arch == AARCH64:  # it has no host model, and KVM runs no named one
+            cpu.set("mode", "host-passthrough" if host.domain_type == "kvm" else "maximum")
+        elif spec.cpu_model == "host-model":
+            cpu.set("mode", spec.cpu_model)
+        elif spec.cpu_model in {"host-passthrough", "maximum"}:
+            cpu.attrib.update(mode=spec.cpu_model, migratable="on")
+        else:
+            cpu.attrib.update(mode="custom", match="exact")
+            add(cpu, "model", text=spec.cpu_model, fallback="forbid")
+        is_x86_kvm = (host.arch, host.domain_type) == ("x86_64", "kvm")
+        if spec.gpu_addresses and is_x86_kvm and host.libvirt_version >= ADDRESS_BITS_SINCE_LIBVIRT:
+            add(cpu, "maxphysaddr", mode="passthrough")  # the memory of a few large cards fills the default 40 bits
+    set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
+    add(domain, "on_reboot", text="restart")
+    has_panic_device = spec.panic_device and bool(host.panic_model)
+    # Any other action would keep a guest from rebooting by itself. The worker decides (`agent/panics.py`).
+    add(domain, "on_crash", text="preserve" if has_panic_device else "destroy")
+    devices = add(domain, "devices")
+    if has_panic_device:
+        add(devices, "panic", model=host.panic_model)
+    _add_devices(devices, spec, files, networks)
+    if host.arch == "x86_64":
+        # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
+        add(add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
+    hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
+    add_ports(devices, kind.get("machine", ""))
+    return ET.tostring(domain, encoding="unicode")
+
+
+def set_size(domain: ET.Element, size: Size, request: Mapping[str, Any], host: Host) -> None:
+    """Replace the vCPUs and memory of a definition, with empty sockets and slots up to the request's maxima."""
+    remove(domain, "memory", "currentMemory", "maxMemory", "vcpu", "vcpus", "cpu/numa", "devices/memory")
+    maxima = request if host.arch == "x86_64" else {}  # QEMU's other machines cannot hot-plug as fleet defines them
+    sockets = max(size.cpus, min(maxima.get("max_cpus", 0), host.max_vcpus))
+    slots = min(MEMORY_SLOTS_MAX, (maxima.get("max_memory_mb", 0) - size.memory_mb) // MEMORY_STEP_MB)
+    add(domain, "memory", text=str(size.memory_mb * 1024), unit="KiB")
+    vcpu = add(domain, "vcpu", text=str(sockets))
+    if sockets > size.cpus:
+        vcpu.set("current", str(size.cpus))
+    if sockets > 1 and can_unplug_vcpus(domain):
+        vcpus = add(domain, "vcpus")
+        for index in range(sockets):
+            enabled = "yes" if index < size.cpus else "no"
+            add(vcpus, "vcpu", id=str(index), enabled=enabled, hotpluggable="yes" if index else "no")
+    if slots > 0 and (cpu := domain.find("cpu")) is not None:
+        add(domain, "maxMemory", text=str(maxima["max_memory_mb"]), unit="MiB", slots=str(slots))
+        add(add(cpu, "numa"), "cell", id="0", cpus=f"0-{sockets - 1}", memory=str(size.memory_mb), unit="MiB")
+
+
+def set_next_size(domain: ET.Element, size: Size, request: Mapping[str, Any], host: Host) -> None:
+    """Resize a stored definition. `put_hardware` must follow: the topology and the CPU set depend on the vCPUs."""
+    set_size(domain, size, request, host)
+    metadata_of(domain).update(disk_gb=str(size.disk_gb), next_cpus=str(size.cpus), next_memory_mb=str(size.memory_mb))
+
+
+def can_unplug_vcpus(domain: ET.Element) -> bool:
+    """Without KVM, QEMU 7.2 never completes an unplug and crashes later."""
+    return domain.get("type") == "kvm" and domain.find("os/type[@arch='x86_64']") is not None
+
+
+def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, networks: Sequence[NodeNetwork]) -> None:
+    devices.extend(disk_element(file) for file in files.disks)
+    # No CD-ROM: Debian's cloud kernel has no driver for its controller.
+    disk = add(devices, "disk", type="file", device="disk")
+    add(disk, "driver", name="qemu", type="raw")
+    add(disk, "source", file=str(files.seed))
+    add(disk, "target", dev=SEED_TARGET, bus="virtio")
+    add(disk, "readonly")
+    for network, mac in zip(networks, macs_of(spec), strict=False):  # a node may have no default network
+        interface = add(devices, "interface")
+        add(interface, "mac", address=mac)
+        _attach(interface, network.kind, network.source)
+        add(interface, "model", type="virtio")
+        add(interface, "rom", enabled="no")
+    serial = add(devices, "serial", type="pty")
+    add(serial, "log", file=str(files.console), append="on")
+    channel = add(devices, "channel", type="unix")
+    add(channel, "target", type="virtio", name="org.qemu.guest_agent.0")
+    add(devices, "controller", type="usb", model="none")
+    add(add(devices, "rng", model="virtio"), "backend", text="/dev/urandom", model="random")
+    balloon = add(devices, "memballoon", model="virtio", freePageReporting="on")
+    add(balloon, "stats", period=str(STATS_SECONDS))
+
+
+def record_metadata(record: DomainRecord) -> dict[str, str]:
+    """compat(0.1.0): it refuses unknown fields in `request`, so each newer value has an attribute of its own."""
+    metadata = {
+        "name": record.name,
+        "request": json.dumps(record.request),
+        "revision": "" if record.revision is None else str(record.revision),
+        "protected": "yes" if record.protected else "no",
+        "user_data_sha256": record.user_data_sha256,
+    }
+    if record.disk_ids is not None:
+        metadata["disk_ids"] = json.dumps(record.disk_ids)
+    return metadata
+
+
+def metadata_in(xml: str) -> dict[str, str]:
+    """Return the attributes of fleet's metadata. A foreign domain has none."""
+    return metadata_of(ET.fromstring(xml))  # noqa: S314 - libvirt wrote it
+
+
+def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain:
+    """The metadata of `persistent_xml` stand in for missing ones. Their revision does not, so that they are written."""
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    metadata = metadata_of(domain)
+    revision = metadata.get("revision")
+    if not metadata and persistent_xml is not None:
+        metadata = metadata_in(persistent_xml)
+    balloon = domain.find("devices/memballoon")
+    kind = domain.find("os/type")
+    paths = [element.get("file") for element in domain.iterfind("devices/disk//source")]
+    paths += [domain.findtext("os/kernel"), domain.findtext("os/initrd")]
+    memory_mb = int(domain.findtext("memory", "0")) // 1024  # libvirt always writes KiB
+    request = json.loads(metadata.get("request", "{}"))
+    plugged = domain.find("vcpu[@current]")
+    vcpus = int(domain.findtext("vcpu", "1") if plugged is None else plugged.attrib["current"])
+    hardware = hardware_xml.hardware_in(metadata)
+    pci_addresses = hardware_xml.pci_addresses_in(domain)
+    cpu_lists = hardware_xml.cpu_lists_in(domain)
+    # Only the balloon of a resized guest lowers the charge, and none frees locked memory.
+    if "next_memory_mb" in metadata and not hardware and not pci_addresses:
+        memory_mb = -(-int(domain.findtext("currentMemory") or memory_mb * 1024) // 1024)
+    request["memory_mb"] = max(memory_mb, int(metadata.get("next_memory_mb", 0)))
+    if next_cpus := int(metadata.get("next_cpus", 0)):
+        request["cpus"] = next_cpus
+    root, *data_disks = listed_disks(metadata)
+    disk_files = disk_files_in(domain)
+    attached = {file.name for file in disk_files}
+    defined = Domain(
+        uuid=domain.findtext("uuid", ""),
+        name=metadata.get("name", domain.findtext("name", "")),
+        state=DomainState.UNKNOWN,
+        owned=bool(metadata),
+        adopted="adopted" in metadata,
+        vcpus=vcpus,
+        memory_mb=memory_mb,
+        disk_gb=root.size_gb,
+        data_disks=tuple(data_disks),
+        detached_disks=tuple(disk.name for disk in data_disks if disk.name not in attached),
+        has_free_port=has_free_port(domain),
+        gpu_uuids=tuple(metadata.get("gpu_uuids", "").split()),
+        free_page_reporting=balloon is not None and balloon.get("freePageReporting") == "on",
+        request={**request, "namespace": metadata.get("namespace", "")},
+        image_sha256=metadata.get("image_sha256", ""),
+        revision=int(revision) if revision else None,
+        protected=metadata.get("protected") == "yes",
+        user_data_sha256=metadata.get("user_data_sha256", ""),
+        disk_ids=json.loads(metadata.get("disk_ids", "null")),
+        macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),
+        own_disk="own_disk" in metadata,
+        has_uefi=bool(_nvram(domain)),
+        seed_version=int(metadata.get("seed_version", 1)),
+        pci_addresses=pci_addresses,
+        hardware=hardware,
+        device_ports=ports_in(domain, hardware.addresses),
+        allowed_cpus=hardware_xml.union_of(cpu_lists),
+    )
+    return ParsedDomain(
+        domain=defined,
+        next_cpus=next_cpus,
+        machine="" if kind is None else kind.get("machine", ""),
+        has_panic_device=domain.find("devices/panic") is not None,
+        networks=tuple(
+            (interface.get("type", ""), address.get("address", ""))
+            for interface in domain.iterfind("devices/interface")
+            if (address := interface.find("mac")) is not None
+        ),
+        forwarded_from=metadata.get("forwarded_from", ""),
+        files=frozenset(Path(path) for path in paths if path),
+        disks=disk_files,
+        disk_sources=tuple(
+            source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
+            for disk in domain.iterfind("devices/disk[@device='disk']")
+            if (source := disk.find("source")) is not None
+            and disk.find("readonly") is None
+            and disk.find("shareable") is None
+        ),
+        nvram=_nvram(domain),
+        gpus=hardware_xml.gpus_in(domain),
+        cpu_lists=cpu_lists,
+        is_confined=hardware_xml.is_confined(domain),
+    )
+
+
+def _nvram(domain: ET.Element) -> str:
+    source = domain.find("os/nvram/source")
+    return domain.findtext("os/nvram", "").strip() if source is None else source.get("file", "")
+
+
+def moved_definition(
+    xml: str, folders: Mapping[Path, str], here: Sequence[NodeNetwork], there: Mapping[str, tuple[str, str]]
+) -> str:
+    """Rewrite paths and networks for the destination of a migration. `folders` maps local folders to remote ones."""
+
+    def moved(path: Path) -> str:
+        local = next(filter(path.is_relative_to, folders), None)
+        return str(path if local is None else folders[local] / path.relative_to(local))
+
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    for element in domain.iter():
+        if path := element.get("file"):
+            element.set("file", moved(Path(path)))
+    for name in ("os/kernel", "os/initrd", "os/nvram"):
+        if (boot := domain.find(name)) is not None and boot.text:
+            boot.text = moved(Path(boot.text))
+    forwarded_from = ""
+    for interface in domain.iterfind("devices/interface"):
+        sources = {value for element in interface.findall("source") for value in element.attrib.values()}
+        same_kind = (one for one in here if INTERFACE_SOURCES[one.kind] == interface.get("type"))
+        network = next((one for one in same_kind if one.kind == NetworkKind.USER or one.source in sources), None)
+        if network is None:
+            raise refused(f"the guest is on a network that NODE_NETWORKS does not name: {sources}")
+        # The default network may have another name on the destination.
+        name = next(iter(there), "") if network is here[0] and network.name not in there else network.name
+        if name not in there:
+            raise refused(f"the other node has no network {network.name}")
+        kind, source = there[name]
+        _attach(interface, NetworkKind(kind), source)
+        if kind == NetworkKind.USER:
+            forwarded_from = forwarded_from or source
+    if (own := domain.find(f"metadata/{{{NAMESPACE}}}instance")) is not None:
+        own.set("forwarded_from", forwarded_from)
+    return ET.tostring(domain, encoding="unicode")
+
+
+def _attach(interface: ET.Element, kind: NetworkKind, source: str) -> None:
+    interface.set("type", INTERFACE_SOURCES[kind])
+    for element in interface.findall("source"):
+        interface.remove(element)
+    if kind != NetworkKind.USER:
+        ET.SubElement(interface, "source", {INTERFACE_SOURCES[kind]: source})

@@ -1,0 +1,139 @@
+"""The domains and disks of a simulated hypervisor, and the JSON file that holds them."""
+
+import json
+from collections.abc import Collection, Iterable
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from fleet.hypervisor.disk_rules import asleep
+from fleet.model.disks import ROOT, Disk, disks_from_json
+from fleet.model.domain import Domain, StopCause
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors
+from fleet.model.sizes import GuestSizes, Size, live_size
+
+FORMAT: Final = 1
+# compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
+_FIELDS: Final = ("uuid", "name", "state", "vcpus", "memory_mb", "disk_gb", "owned", "disk_occupied_mb", "gpu_uuids")
+_DETAILS: Final = (
+    "rss_kb",
+    "free_page_reporting",
+    "stopped_by",
+    "adopted",
+    "hypervisor_name",
+    "request",
+    "image_sha256",
+    "pci_addresses",
+)
+# compat(0.1.0): it would likewise reject these in the details.
+_RECORD: Final = ("paused_by", "revision", "protected", "user_data_sha256")
+_HARDWARE: Final = ("hardware", "allowed_cpus")  # compat(0.2.0): it would reject these in the records too
+_DISKS: Final = ("data_disks", "detached_disks")  # likewise
+
+
+@dataclass(slots=True)
+class SimulatedState:
+    domains: dict[str, Domain] = field(default_factory=dict)
+    calls: dict[str, int] = field(default_factory=dict)
+    own_disks: set[str] = field(default_factory=set)  # the domains whose disk comes from a snapshot
+    data_files: dict[str, dict[str, Disk]] = field(default_factory=dict)  # by uuid and name; they can outlast a domain
+
+    def get(self, uuid: str) -> Domain:
+        if uuid not in self.domains:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+        return self.domains[uuid]
+
+    def sizes(self, uuid: str) -> GuestSizes:
+        domain = self.get(uuid)
+        current = Size(domain.vcpus, domain.memory_mb, domain.disk_gb)
+        return GuestSizes(current, Size(*map(domain.request.get, Size._fields, current)))
+
+    def resize(self, uuid: str, target: Size) -> None:
+        """The domain's request keeps the amounts that wait for the next start."""
+        domain = self.get(uuid)
+        current = self.sizes(uuid).current
+        size = target = target._replace(disk_gb=max(target.disk_gb, current.disk_gb))
+        if domain.state.holds_capacity:
+            size = live_size(current, target, domain.request, simulated=True)
+        request = {name: value for name, value in domain.request.items() if name not in Size._fields}
+        request |= {} if size == target else target._asdict()
+        self.domains[uuid] = replace(
+            domain, vcpus=size.cpus, memory_mb=size.memory_mb, disk_gb=size.disk_gb, request=request
+        )
+
+    def define_disk(self, uuid: str, disk: Disk) -> None:
+        """Add the disk to the domain, or record its new size. Its file is made or grown to match."""
+        domain = self.get(uuid)
+        disks = {known.name: known for known in domain.disks} | {disk.name: disk}
+        root, *data_disks = disks.values()
+        self.domains[uuid] = replace(domain, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+        self.write_files(uuid, [disk])
+
+    def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:
+        self.data_files.setdefault(uuid, {}).update({disk.name: disk for disk in disks if disk.name != ROOT})
+
+    def remove_files(self, uuid: str, pools: Collection[str]) -> None:
+        files = self.data_files.get(uuid, {})
+        self.data_files[uuid] = {name: disk for name, disk in files.items() if disk.pool not in pools}
+
+    def disk_sizes(self, uuid: str) -> dict[str, int]:
+        root, *data_disks = self.get(uuid).disks
+        files = self.data_files.get(uuid, {})
+        sizes_gb = {disk.name: files[disk.name].size_gb if disk.name in files else 0 for disk in data_disks}
+        return {ROOT: root.size_gb, **sizes_gb} if root.size_gb else sizes_gb
+
+    def require_awake(self, uuid: str) -> None:
+        if self.get(uuid).stopped_by == StopCause.SAVED:
+            raise asleep()
+
+
+def write_state(path: Path, state: SimulatedState) -> None:
+    domains = [{name: getattr(domain, name) for name in _FIELDS} for domain in state.domains.values()]
+    details = {uuid: {name: getattr(domain, name) for name in _DETAILS} for uuid, domain in state.domains.items()}
+    content = {"format": FORMAT, "calls": state.calls, "domains": domains, "details": details}
+    content["records"] = {
+        uuid: {name: getattr(domain, name) for name in _RECORD} for uuid, domain in state.domains.items()
+    }
+    content["hardware"] = {
+        uuid: {"hardware": asdict(domain.hardware), "allowed_cpus": domain.allowed_cpus}
+        for uuid, domain in state.domains.items()
+        if domain.hardware or domain.allowed_cpus
+    }
+    content["disks"] = {
+        uuid: {name: getattr(domain, name) for name in _DISKS}
+        for uuid, domain in state.domains.items()
+        if domain.data_disks
+    }
+    content["identities"] = {  # compat(0.3.0): it would reject this field in the sections that it knows
+        uuid: {"disk_ids": domain.disk_ids} for uuid, domain in state.domains.items() if domain.data_disks
+    }
+    content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
+    content["own_disks"] = sorted(state.own_disks & state.domains.keys())
+    temporary = Path(f"{path}.next")
+    temporary.write_bytes(json.dumps(content, default=asdict).encode())
+    temporary.replace(path)
+
+
+def read_state(path: Path) -> SimulatedState:
+    """An unreadable file or a missing folder is an error, never an empty hypervisor."""
+    with file_errors("the state cannot be read", Fault.UNREACHABLE):
+        try:
+            content = json.loads(path.read_bytes())
+            if content["format"] == FORMAT:
+                entries = content["domains"]
+                for section in ("details", "records", "hardware", "disks", "identities"):
+                    additions = dict(content.get(section, {}))
+                    entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
+                domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
+                state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
+                for uuid, files in dict(content.get("data_files", {})).items():
+                    state.write_files(uuid, disks_from_json(files))
+                return state
+            problem = f"format {content['format']!r}, expected {FORMAT}"
+        except FileNotFoundError:
+            path.parent.stat()  # raises if the folder is missing too
+            return SimulatedState()
+        except (ValueError, KeyError, TypeError) as error:
+            problem = str(error)
+    detail = f"{path} does not hold a hypervisor's state ({problem}); move it away to start empty"
+    raise HypervisorError(Fault.STATE_UNREADABLE, detail)

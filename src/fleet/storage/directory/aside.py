@@ -1,0 +1,76 @@
+"""The folder POOL/UUID.SUFFIX, which keeps disks that no guest uses any more. Only a purge deletes them."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from fleet.hypervisor.libvirt.boot.firmware import VARIABLES
+from fleet.model.disks import ROOT
+from fleet.model.leftovers import ENTRY_NAME
+from fleet.storage.directory.disk_files import OVERLAY, files_of
+from fleet.storage.files import files_in, is_present, rename_durably
+from fleet.storage.formats.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
+
+
+@dataclass(frozen=True, slots=True)
+class AsideFolder:
+    """The methods raise OSError, and can be repeated after a kill."""
+
+    guest_folder: Path
+    suffix: str
+
+    @property
+    def path(self) -> Path:
+        return self.guest_folder.with_name(f"{self.guest_folder.name}.{self.suffix}")
+
+    def take_all(self) -> None:
+        if is_present(self.guest_folder) and not is_present(self.path):
+            self.guest_folder.rename(self.path)
+
+    def take(self, name: str) -> None:
+        if self._receipt(name) in files_in(self.path):
+            return
+        self.path.mkdir(mode=0o700, exist_ok=True)
+        for file in _parts(self.guest_folder, name):
+            rename_durably(file, self.path / file.name)
+        temporary = self._receipt(name).with_suffix(".new")
+        temporary.touch()
+        rename_durably(temporary, self._receipt(name))
+
+    def give_back(self, name: str) -> None:
+        originals = _parts(self.path, name)
+        if self._receipt(name) in files_in(self.path):
+            if originals:
+                for replacement in _parts(self.guest_folder, name):
+                    replacement.unlink(missing_ok=True)
+            self._receipt(name).unlink(missing_ok=True)
+        for file in originals:
+            rename_durably(file, self.guest_folder / file.name)
+        with suppress(OSError):  # it is gone, or has other disks
+            self.path.rmdir()
+
+    def _receipt(self, name: str) -> Path:
+        """While this file exists, whatever the guest's folder has of the disk is a replacement."""
+        return self.path / f".{name}.taken"
+
+
+def bases_of_aside_disks(pool: Path) -> set[Path] | None:
+    """Return the backing files of the root disks that were set aside. None: libvirt has closed a disk to this user."""
+    bases: set[Path] = set()
+    for folder in files_in(pool, "*.*"):
+        if not ENTRY_NAME.fullmatch(folder.name):
+            continue
+        try:
+            with (folder / OVERLAY).open("rb") as overlay:
+                bases.update(Path(link.name) for link in read_links(overlay.read(HEADER_BYTES_MAX), "qcow2"))
+        except (FileNotFoundError, NotADirectoryError, UnknownLinks):
+            continue
+        except PermissionError:
+            return None
+    return bases
+
+
+def _parts(folder: Path, name: str) -> list[Path]:
+    """The UEFI variables say how the root disk boots, so they go with it."""
+    variables = files_in(folder, VARIABLES) if name == ROOT else []
+    return [*variables, *files_of(folder, name)]

@@ -1,0 +1,150 @@
+"""The folders of a node's storage pools, and whether each can be used now.
+
+`default` follows the rules of `storage/mounted_folder.py`. A further pool is offline if
+
+- NODE_STORAGE_POOLS does not name it,
+- its folder does not answer in time, or gives an error,
+- its folder lacks its mark, as an empty mount point does, or
+- it is on the file system of `default`, or of a pool with an older mark.
+
+An offline pool says nothing about its files: none of them may be taken for absent.
+"""
+
+import json
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final, Self
+from uuid import uuid4
+
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import StorageOffline
+from fleet.model.input_errors import shown
+from fleet.model.machine_config import NodeKeys
+from fleet.model.pool_setting import PoolLocation
+from fleet.storage.mounted_folder import ANSWER_SECONDS, MountedFolder
+from fleet.sysfs.mounts import device_of
+from fleet.time_limit import TimeLimit
+
+MARKER_FILE: Final = "fleet-pool.json"
+NO_ANSWER: Final = "does not answer"
+COMPARE_SECONDS: Final = 1.0  # a pool that begins to hang delays the check of another this long, once
+
+
+@dataclass(frozen=True, slots=True)
+class PoolMarker:
+    pool: str
+    marked_at: float = 0.0
+    fixed_size_gb: int | None = None  # in the trial, this stands for a file system of the pool's own
+
+    @classmethod
+    def read(cls, folder: Path) -> Self:
+        """Raises OSError, also for a damaged mark."""
+        try:
+            fields = json.loads((folder / MARKER_FILE).read_bytes())
+            size_gb = fields.get("fixed_size_gb")
+            return cls(str(fields["pool"]), float(fields["marked_at"]), None if size_gb is None else int(size_gb))
+        except (ArithmeticError, AttributeError, KeyError, TypeError, ValueError) as error:
+            raise OSError(f"its mark {MARKER_FILE} is damaged") from error
+
+    def write(self, folder: Path) -> None:
+        temporary = folder / f".{uuid4()}.new"  # several nodes may mark a shared folder at once
+        try:
+            with temporary.open("x") as file:
+                os.fchmod(file.fileno(), 0o644)
+                print(json.dumps(asdict(self)), file=file, flush=True)
+                os.fsync(file)
+            temporary.replace(folder / MARKER_FILE)
+        finally:
+            temporary.unlink(missing_ok=True)
+
+
+class PoolFolders:
+    """Any thread may use it. `notes` is a local folder, as for `MountedFolder`."""
+
+    def __init__(self, locations: Mapping[str, PoolLocation], *, notes: str, reserved_bytes: int = 0) -> None:
+        self.further = tuple(name for name in locations if name != DEFAULT_POOL)
+        self.names = (DEFAULT_POOL, *self.further)
+        self.locations = locations
+        self.reserved_bytes = reserved_bytes  # to keep free in each pool
+        default = locations[DEFAULT_POOL]
+        self._default = MountedFolder(default.path, shared_as=default.storage, notes=notes)
+        self._answer_limits = {name: TimeLimit(ANSWER_SECONDS) for name in self.further}
+        self._compare_limits = {name: TimeLimit(COMPARE_SECONDS) for name in self.names}
+
+    @classmethod
+    def of(cls, settings: NodeKeys) -> Self:
+        return cls(
+            {DEFAULT_POOL: settings.default_pool, **settings.node_storage_pools},
+            notes=settings.blobs_path,
+            reserved_bytes=int(settings.node_disk_reservation_gb * 1024**3),
+        )
+
+    def path_of(self, name: str) -> Path:
+        """Touches no file. Raises StorageOffline for a pool that is not in the setting."""
+        if name not in self.locations:
+            raise StorageOffline(f"pool {name} is not in the node's NODE_STORAGE_POOLS")
+        return Path(self.locations[name].path)
+
+    def is_shared(self, name: str) -> bool:
+        return name in self.locations and bool(self.locations[name].storage)
+
+    def require_online(self, name: str) -> None:
+        """Raises StorageOffline. This writes nothing to the pool."""
+        if name == DEFAULT_POOL:
+            self._default.require_online()
+        else:
+            self.valid_marker(name)
+
+    def is_online(self, name: str) -> bool:
+        try:
+            self.require_online(name)
+        except StorageOffline:
+            return False
+        return True
+
+    def valid_marker(self, name: str) -> PoolMarker:
+        """Return the mark of a further pool that is online. Raises StorageOffline."""
+        folder = self.path_of(name)
+
+        def examine() -> tuple[PoolMarker, str]:
+            os.statvfs(folder)  # an NFS client may answer the other calls from its cache
+            return PoolMarker.read(folder), device_of(str(folder))
+
+        try:
+            mark, device = self._answer_limits[name].run(examine)
+        except TimeoutError as error:
+            raise self.offline(name, NO_ANSWER) from error
+        except FileNotFoundError as error:
+            remedy = f"mount it, or if it is new, run `fleet node mark-pool {name}`"
+            raise self.offline(name, f"is not mounted, or has no mark; {remedy}") from error
+        except OSError as error:
+            raise self.offline(name, f"cannot be used: {error.strerror or error}") from error
+        if mark.pool != name:
+            raise self.offline(name, f"has the mark of pool {shown(mark.pool)}; check what is mounted there")
+        self.require_own_file_system(mark, device)
+        return mark
+
+    def require_own_file_system(self, mark: PoolMarker, device: str) -> None:
+        """Raises StorageOffline. The older pool keeps the device, so a wrong new pool takes no other offline."""
+        if mark.fixed_size_gb is not None:
+            return
+        for other in self.names:
+            with suppress(OSError):  # then the other pool is offline, and counts no space
+                if other != mark.pool and self._compare_limits[other].run(partial(self._precedes, other, mark, device)):
+                    raise self.offline(mark.pool, f"shares the file system of pool {other}; mount one of its own there")
+
+    def offline(self, name: str, cause: str) -> StorageOffline:
+        return StorageOffline(f"pool {name} at {self.path_of(name)} {cause}")
+
+    def _precedes(self, other: str, mark: PoolMarker, device: str) -> bool:
+        folder = self.path_of(other)
+        if device_of(str(folder)) != device:
+            return False
+        if other == DEFAULT_POOL:
+            return True
+        other_mark = PoolMarker.read(folder)
+        return other_mark.pool == other and (other_mark.marked_at, other) < (mark.marked_at, mark.pool)

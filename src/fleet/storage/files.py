@@ -1,0 +1,50 @@
+"""Finding and changing files on a storage that may fail, lose its power, or be changed by other hosts.
+
+A storage that fails raises OSError, so that no unreadable disk counts as absent.
+`Path.glob` and `Path.exists` do not promise that: newer versions of Python take EIO or ESTALE for "not there".
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+
+def is_present(path: Path) -> bool:
+    try:
+        path.stat()
+    except FileNotFoundError:
+        return False
+    return True
+
+
+def files_in(folder: Path, pattern: str = "*") -> list[Path]:
+    """A missing folder has none."""
+    try:
+        return [path for path in folder.iterdir() if path.match(pattern)]
+    except FileNotFoundError:
+        return []
+
+
+def fresh(path: Path) -> Path:
+    """Return the path, whose next lookup sees all that other hosts have done in its folder so far.
+
+    An NFS client remembers whether a name exists until it sees that the folder has changed, and asks for that only
+    after up to `acdirmax`, 60 s by default. Opening the folder makes it ask at once: see "Close-to-open cache
+    consistency" and "Directory entry caching" in nfs(5). The mount option `nocto` turns this off.
+    """
+    with suppress(OSError):  # the lookup itself reports a folder that is missing or closed
+        os.close(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY))
+    return path
+
+
+def rename_durably(source: Path, target: Path) -> None:
+    source.rename(target)
+    sync_folder(target.parent)
+
+
+def sync_folder(path: Path) -> None:
+    folder = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)

@@ -1,0 +1,1 @@
+"""The formats of disk images and kernels. This is no kind of pool."""

@@ -1,0 +1,68 @@
+"""Running qemu-img. Every call names the formats, because a guest controls the bytes that a guess would read."""
+
+import re
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from fleet.model.driver_errors import HypervisorError, refused, unfit_request
+
+PROGRAM: Final = "qemu-img"
+# zstd is several times as fast as zlib, and every supported QEMU reads it.
+COMPRESSED_QCOW2: Final = ("-O", "qcow2", "-c", "-o", "compression_type=zstd")
+POLL_SECONDS: Final = 0.25
+
+Watch = Callable[[int], None]  # gets the percentage that is done; an error that it raises ends qemu-img
+
+
+def compress_export(socket: Path, export: str, target: Path, watch: Watch) -> None:
+    """Write the disk that an NBD server exports to a compressed qcow2."""
+    path = str(socket).replace(",", ",,")
+    source = f"driver=raw,file.driver=nbd,file.server.type=unix,file.server.path={path},file.export={export}"
+    _run(["convert", "-p", *COMPRESSED_QCOW2, "--image-opts", source, str(target)], watch)
+
+
+def grow(disk: Path, size_bytes: int, watch: Watch) -> None:
+    _run(["resize", "-f", "qcow2", str(disk), str(size_bytes)], watch)
+
+
+def compress_file(source: Path, source_format: str, target: Path, watch: Watch) -> None:
+    """The caller must have checked which other files the source names."""
+    _run(["convert", "-p", *COMPRESSED_QCOW2, "-f", source_format, str(source), str(target)], watch)
+
+
+def unpack(source: Path, target: Path, watch: Watch) -> None:
+    """Copy a qcow2 without compression. The caller must have checked that it names no other file."""
+    # A tenant can import clusters that do not unpack. That must not count against the node.
+    _run(["convert", "-p", "-f", "qcow2", "-O", "qcow2", str(source), str(target)], watch, failure=unfit_request)
+
+
+def _run(arguments: Sequence[str], watch: Watch, failure: Callable[[str], HypervisorError] = refused) -> None:
+    try:
+        process = subprocess.Popen(
+            [PROGRAM, *arguments], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        )
+    except OSError as error:
+        raise refused(f"qemu-img cannot be started ({error.strerror}); install qemu-utils on the node") from error
+    with process:
+        try:
+            problem = _follow(process, watch)
+        finally:
+            process.kill()
+    if process.returncode:
+        raise failure(problem.strip() or f"qemu-img ended with status {process.returncode}")
+
+
+def _follow(process: subprocess.Popen[bytes], watch: Watch) -> str:
+    """Wait for the end of the process, and return what it wrote to stderr."""
+    percent = 0
+    while True:
+        watch(percent)
+        try:
+            _, problem = process.communicate(timeout=POLL_SECONDS)
+        except subprocess.TimeoutExpired as running:
+            if shown := re.findall(rb"\((\d+)\.\d+/100%\)", running.stdout or b""):
+                percent = int(shown[-1])
+        else:
+            return problem.decode(errors="replace")
