@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from fleet.model.request import Reason, parse_stored_request
+from fleet.placement.formats.record import decode, decode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.storage.record import decode, decode_decision
 from tests.golden.rewrite import CASES, answer
 from tests.support.stage_order import PROMISED
 

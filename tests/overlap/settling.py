@@ -13,7 +13,7 @@ from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
-from fleet.placement.storage.record import decode_decision
+from fleet.placement.formats.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.explaining.decisions import difference, replay

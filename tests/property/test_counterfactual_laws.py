@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, KIND_MAX, REMEDIES_MAX, Remedy, remedies
 from fleet.placement.explain.what_if import emptied_for
+from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import decode, encode_base
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 from tests.property.remedies import apply, body_of, read
 from tests.support.sizes import sized

@@ -12,13 +12,13 @@ from fleet.model.affinity import AffinitySpec, TagMatch
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.formats.document import read_instance
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope, satisfying
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
-from fleet.placement.storage.document import read_instance
 from tests.property.fleets import (
     LAWS,
     LEAVES,

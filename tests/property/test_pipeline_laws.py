@@ -12,10 +12,10 @@ from fleet.model.decision import Decision
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts, Limits
+from fleet.placement.formats.document import inventory_of
+from fleet.placement.formats.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.document import inventory_of
-from fleet.placement.storage.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from tests.documents import a_node
 from tests.property.fleets import (
     CAPACITY,

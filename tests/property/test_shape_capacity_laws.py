@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
+from fleet.placement.formats.document import inventory_of
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.document import inventory_of
 from tests.property.fleets import LAWS, documents, requests
 from tests.support.sizes import sized
 

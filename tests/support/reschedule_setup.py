@@ -21,7 +21,7 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import Reason
 from fleet.model.resources import Amounts
-from fleet.placement.storage.record import encode_decision
+from fleet.placement.formats.record import encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions as replays
 from fleet.services.operations.create import Created

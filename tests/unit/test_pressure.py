@@ -9,10 +9,10 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import NodeLoad
 from fleet.model.request import PlacementRequest
 from fleet.placement.choice import as_tried
+from fleet.placement.formats import document, record
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import own_strategies
-from fleet.placement.storage import document, record
 from tests.documents import a_document, a_node, a_request
 
 STARVED = NodeLoad(cpu_capacity=4, cpu_busy=4, guests_cpu_use=4, guests_cpu_wait=4)

@@ -8,10 +8,10 @@ from fleet.config.plain_file import read_json, syntax_hints
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
 from fleet.model.request import parse_stored_request
 from fleet.placement.explain.counterfactuals import remedies
+from fleet.placement.formats.record import decode_decision, encode_decision
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import strategy_problems
-from fleet.placement.storage.record import decode_decision, encode_decision
 
 
 def decide_files(

@@ -12,9 +12,9 @@ from fleet.model.node import NodeRecord
 from fleet.model.supply import NO_NODE, Supply
 from fleet.placement.columns import CounterRow, Indexes, Ints, counter_row, matrices
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
+from fleet.placement.formats.document import read_document, write_document
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
-from fleet.placement.storage.document import read_document, write_document
 from fleet.placement.supplies import SupplyTable
 
 MARKS_MAX: Final = 4

@@ -8,7 +8,7 @@ import pytest
 
 from fleet.model import request
 from fleet.model.operation import WorkResult
-from fleet.placement.storage.record import encode_decision
+from fleet.placement.formats.record import encode_decision
 from fleet.services.explaining.decisions import replay
 from tests.faults.operation_steps import begin, carry_on
 from tests.faults.rig import Rig

@@ -14,7 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import spawns
 from fleet.ledger.records import namespaces
 from fleet.measure import read_nodes
-from fleet.placement.pools import Pool
+from fleet.placement.node_pools import SpawnPool
 from fleet.services.base.context import Context
 from fleet.services.inventory import providers
 from fleet.services.operations.wait_queue import WaitQueue
@@ -139,7 +139,7 @@ def test_failure_reserve_may_need_several_nodes(db: Database) -> None:
 
 def test_unreadable_request_does_not_stop_other_pools(db: Database) -> None:
     ctx = full(db)
-    spawns.request(db, ctx.new_uuid(), Pool("amd64", "regular"), {})
+    spawns.request(db, ctx.new_uuid(), SpawnPool("amd64", "regular"), {})
     refuse(ctx, arch="arm64")
 
     assert advance(ctx) == ["requested", "booting"]

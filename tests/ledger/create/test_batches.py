@@ -19,7 +19,7 @@ from fleet.ledger.records import decisions
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NoSuch
 from fleet.model.request import InstanceRequest
-from fleet.placement.storage.record import encode_decision
+from fleet.placement.formats.record import encode_decision
 from fleet.services.base import snapshots
 from fleet.services.base.idempotency import RetryKey
 from fleet.services.explaining.decisions import SnapshotReader, replay

@@ -4,7 +4,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import decisions
-from fleet.placement.storage.record import encode_decision
+from fleet.placement.formats.record import encode_decision
 from fleet.services.explaining.decisions import replay
 from fleet.services.operations.new_instance import AWAITS_WORKER
 from tests.support import fleet_setup

@@ -15,9 +15,9 @@ from fleet.ledger.records import decisions as stored
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.request import parse_placement_request
+from fleet.placement.formats.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from tests.benchmarks.decisions import NOW_US, records

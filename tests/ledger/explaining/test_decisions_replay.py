@@ -13,8 +13,8 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import decisions as stored
 from fleet.model.admission import Admitted
 from fleet.model.request import PlacementRequest, Reason
+from fleet.placement.formats.record import encode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.storage.record import encode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from fleet.services.explaining.decisions import replay_last

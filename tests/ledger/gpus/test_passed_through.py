@@ -14,8 +14,8 @@ from fleet.model.gpu_inventory import GpuRequest, uuids_of
 from fleet.model.gpu_report import ReportedUnit, Unit
 from fleet.model.request import InstanceRequest
 from fleet.model.stock import Stock
+from fleet.placement.formats.document import inventory_form, inventory_of
 from fleet.placement.gpus import GpuTable
-from fleet.placement.storage.document import inventory_form, inventory_of
 from fleet.services.operations.create import Created, create_instance
 from fleet.services.scheduling.place import Refusal
 from tests.support import fleet_setup, gpu_setup, placement_setup

@@ -14,7 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.model.admission import Admitted, Refused, Stage
 from fleet.model.supply import Holding, Need, Supply
 from fleet.placement import stocks
-from fleet.placement.storage import record
+from fleet.placement.formats import record
 from tests.support import fleet_setup, placement_setup, supply_setup
 from tests.support.sizes import sized
 

@@ -8,11 +8,11 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions as stored
 from fleet.model.request import InstanceRequest, parse_stored_request
+from fleet.placement.formats.record import decode_mix, encode_decision
 from fleet.placement.mix import Shape
 from fleet.placement.pipeline import decide
 from fleet.placement.recent_requests import REFRESH_SECONDS
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import decode_mix, encode_decision
 from fleet.services.base.snapshots import SnapshotCache
 from fleet.services.explaining import decisions, explain
 from fleet.services.operations.create_batch import WaitingCreate, create_batch

@@ -10,8 +10,8 @@ from fleet.ledger.records import decisions, instances, namespaces
 from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.walk_outcome import WalkOutcome
+from fleet.placement.formats.record import encode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.storage.record import encode_decision
 from fleet.services.backtest import window
 from fleet.services.explaining.decisions import SnapshotReader, replay
 from fleet.services.explaining.why import why

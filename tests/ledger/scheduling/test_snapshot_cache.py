@@ -18,7 +18,7 @@ from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.supply import Need
-from fleet.placement.storage.record import decode
+from fleet.placement.formats.record import decode
 from fleet.services.base import snapshots
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.snapshots import Cursor, SnapshotCache, View

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from fleet.placement.explain.affinity_answer import Facts, affinity_facts, affinity_sentences, recorded_facts
-from fleet.placement.storage.record import decode_decision, encode_decision
+from fleet.placement.formats.record import decode_decision, encode_decision
 from tests.documents import a_node
 from tests.unit.placement.decisions import decision_on, request_of
 

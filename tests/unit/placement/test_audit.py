@@ -11,7 +11,7 @@ import pytest
 from fleet.model.decision import Decision
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, schedule_events
-from fleet.placement.storage.record import decode_decision, encode_decision
+from fleet.placement.formats.record import decode_decision, encode_decision
 from tests.documents import a_node
 from tests.unit.placement.decisions import decision_on
 

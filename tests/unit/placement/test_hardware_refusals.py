@@ -5,9 +5,9 @@ import pytest
 from fleet.model.request import parse_placement_request
 from fleet.model.stock import Stock
 from fleet.placement.explain.counterfactuals import remedies
+from fleet.placement.formats import record
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage import record
 from fleet.services.scheduling import redaction
 from tests.documents import a_node
 from tests.support.cell_offers import cell, supplies_of

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 
 from fleet.model.resources import Amounts
+from fleet.placement.formats.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from tests.documents import a_node
 from tests.unit.placement.decisions import request_of, snapshot_of
 

@@ -5,12 +5,12 @@ import random
 import pytest
 
 from fleet.placement.explain.counterfactuals import remedies
+from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.make_room import plan_room, possible_targets
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import decode, encode_base
 from tests.support.move_planning import World, disks, pools, random_disks, random_pools, request_for
 from tests.support.sizes import sized
 from tests.support.surviving import destinations_of

@@ -9,12 +9,12 @@ from fleet.model.admission import Busy, Refused, Stage
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.choice import as_tried
 from fleet.placement.explain.affinity_answer import affinity_facts, affinity_sentences
+from fleet.placement.formats import document
 from fleet.placement.moves.appetites import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage import document
 from fleet.placement.walk import NO_NODES, Try, Walk
 from tests.documents import a_document, a_node
 from tests.support.move_planning import World, request_for

@@ -6,10 +6,8 @@ import numpy as np
 import pytest
 
 from fleet.placement.columns import COLUMN_MAX, LEDGER, UNKNOWN, UNLIMITED
-from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage import record
-from fleet.placement.storage.record import (
+from fleet.placement.formats import record
+from fleet.placement.formats.record import (
     decode,
     decode_decision,
     encode_base,
@@ -18,6 +16,8 @@ from fleet.placement.storage.record import (
     pack,
     unpack,
 )
+from fleet.placement.pipeline import decide
+from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
 from tests.unit.placement.decisions import request_of, snapshot_of
 

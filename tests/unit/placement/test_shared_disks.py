@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fleet.placement.columns import LEDGER_AT
-from fleet.placement.storage.document import read_document
+from fleet.placement.formats.document import read_document
 from tests.documents import a_document, a_node
 
 

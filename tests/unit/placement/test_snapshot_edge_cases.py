@@ -9,10 +9,10 @@ import pytest
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import parse_placement_request
 from fleet.placement.fleet_columns import CODED_COLUMNS_MAX
+from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.query import PlacementQuery
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity
-from fleet.placement.storage.record import decode, encode_base
 from tests.documents import a_document, a_node, a_request
 
 

@@ -12,7 +12,7 @@ from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records import events
 from fleet.model.arch import effective_arch
 from fleet.model.node import NodeState
-from fleet.placement.pools import SLEEPY, Pool
+from fleet.placement.node_pools import SLEEPY, SpawnPool
 
 PENDING_SECONDS = 900  # after this time, a node that has failed or has no sample no longer counts as pending
 ERROR_CHARACTERS_MAX = 2000
@@ -76,12 +76,12 @@ def listing(db: Database) -> list[Spawn]:
     return LIST.load(Spawn, db)
 
 
-def blocking(db: Database, pool: Pool) -> Spawn | None:
+def blocking(db: Database, pool: SpawnPool) -> Spawn | None:
     """Return the pool's request if it is open or has failed recently. This takes no locks."""
     return next(iter(BLOCKING.load(Spawn, db, arch=pool.arch, pool=pool.name)), None)
 
 
-def recent_nodes(db: Database, pool: Pool, *, dedicated: bool) -> list[RecentNode]:
+def recent_nodes(db: Database, pool: SpawnPool, *, dedicated: bool) -> list[RecentNode]:
     """Return the pool's nodes that were registered, or have become inactive, in the last `PENDING_SECONDS`."""
     sleepy = pool.name == SLEEPY if dedicated else None
     nodes = RECENT_NODES.load(RecentNode, db, age_us=PENDING_SECONDS * 1_000_000, sleepy=sleepy)
@@ -92,7 +92,7 @@ def used_since(db: Database, node_id: int, since_us: int) -> bool:
     return USED_SINCE.first(db, node_id=node_id, since=since_us) is not None
 
 
-def request(db: Database, spawn_id: str, pool: Pool, placement: Mapping[str, Any], *, replaces: str = "") -> None:
+def request(db: Database, spawn_id: str, pool: SpawnPool, placement: Mapping[str, Any], *, replaces: str = "") -> None:
     """Store a request, unless the pool has a `blocking` one with another id than `replaces`."""
     values = {"id": spawn_id, "arch": pool.arch, "pool": pool.name}
 

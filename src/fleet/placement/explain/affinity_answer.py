@@ -14,8 +14,8 @@ from fleet.model.decision import Decision
 from fleet.model.request import PlacementRequest
 from fleet.placement.explain.audit import SHOWN_MAX, apply_step, figures, filter_steps, is_forced, scoring, trace_of
 from fleet.placement.explain.explanation import abbreviate, counted, filters_where
+from fleet.placement.formats.record import StoredDecision
 from fleet.placement.stage import Filter
-from fleet.placement.storage.record import StoredDecision
 
 NAMES_MAX: Final = 8
 NO_PREFERENCE: Final = "The request prefers no tags, so no node was scored."

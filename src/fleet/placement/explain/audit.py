@@ -16,8 +16,8 @@ from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import CLUSTER_DIMENSIONS, DimensionFigure
 from fleet.placement.columns import UNKNOWN, Ints, Mask, shown, shown_milli
 from fleet.placement.explain.explanation import filters_where
+from fleet.placement.formats.record import STORED_NODES_MAX, StoredDecision
 from fleet.placement.stage import Scorer
-from fleet.placement.storage.record import STORED_NODES_MAX, StoredDecision
 from fleet.placement.strategies.load_aware import bands
 from fleet.placement.trace import DecisionTrace, StageStep
 

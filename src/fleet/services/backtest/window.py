@@ -14,8 +14,8 @@ from fleet.model.errors import InvalidRequest, NotFound
 from fleet.model.input_errors import invalid
 from fleet.model.request import PlacementRequest
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.formats.record import time_of_changes
 from fleet.placement.seeded_random import SEED_MAX, name_hash
-from fleet.placement.storage.record import time_of_changes
 from fleet.services.explaining.decisions import SnapshotReader, readable_request
 from fleet.simulation.backtest import history
 from fleet.simulation.backtest.history import History, PastRequest, Resident

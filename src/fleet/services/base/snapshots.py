@@ -22,10 +22,10 @@ from fleet.model.supply import Need, Supply
 from fleet.placement import stocks
 from fleet.placement.columns import CounterRow, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.formats.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import uses_mix
-from fleet.placement.storage.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.mix_cache import MixCache
 from fleet.telemetry import get_logger

@@ -15,10 +15,10 @@ from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.explain.counterfactuals import of_refusal
+from fleet.placement.formats import record as codec
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage import record as codec
 from fleet.services.base.context import Context
 from fleet.services.scheduling.walk_events import final_note
 

@@ -18,7 +18,7 @@ from fleet.model.decision import Decision
 from fleet.model.errors import NotFound
 from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, events_at, recorded_at
-from fleet.placement.storage.record import decode_decision
+from fleet.placement.formats.record import decode_decision
 from fleet.services.base.context import Context
 from fleet.services.explaining.decisions import SnapshotReader, readable_request, try_replay
 from fleet.services.scheduling import placed_event

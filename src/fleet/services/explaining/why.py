@@ -16,7 +16,7 @@ from fleet.model.timestamps import iso
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain import affinity_answer
 from fleet.placement.explain.explanation import abbreviate, counted
-from fleet.placement.storage.record import decode_decision
+from fleet.placement.formats.record import decode_decision
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
 from fleet.services.explaining.decisions import readable_request, try_replay

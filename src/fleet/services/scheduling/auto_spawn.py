@@ -14,7 +14,7 @@ from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.pools import Pool, full_pool, is_too_small, lacks_only_reserve
+from fleet.placement.node_pools import SpawnPool, full_pool, is_too_small, lacks_only_reserve
 from fleet.services.base.context import Context
 from fleet.services.inventory import providers
 from fleet.telemetry import get_logger, logged_errors
@@ -118,7 +118,7 @@ class Spawner:
     def _recover(self, spawn: Spawn) -> None:
         """The provider's answer may be lost, so take the first node that has joined the pool since the request."""
         dedicated = self._ctx.configuration().dedicated_sleepy_nodes
-        for node in spawns.recent_nodes(self._db, Pool(spawn.arch, spawn.pool), dedicated=dedicated):
+        for node in spawns.recent_nodes(self._db, SpawnPool(spawn.arch, spawn.pool), dedicated=dedicated):
             if node.registered_at_us >= spawn.requested_at_us:
                 spawns.change(self._db, spawn, SpawnState.BOOTING, PENDING_SECONDS, node=node.name)
                 return

@@ -15,10 +15,10 @@ from fleet.model.resources import Amounts
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.choice import Choice, choose
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
+from fleet.placement.formats.record import encode_decision, encode_mix
 from fleet.placement.pipeline import decide_on
 from fleet.placement.rules import Constraints
 from fleet.placement.stages import neighbour_rules
-from fleet.placement.storage.record import encode_decision, encode_mix
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import Try
 from fleet.services.base.context import Context

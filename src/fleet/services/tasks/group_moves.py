@@ -22,11 +22,11 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task
+from fleet.placement.formats.record import neighbour_bytes
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.moves.group_plan import Places, Stuck
 from fleet.placement.moves.groups import find_groups, requirements
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage.record import neighbour_bytes
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.forecast import Forecast

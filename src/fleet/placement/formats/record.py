@@ -27,12 +27,12 @@ from fleet.model.stock import Stock
 from fleet.model.supply import Supply
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
+from fleet.placement.formats import document
+from fleet.placement.formats.document import inventory_of, read_instance
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.mix import Mix, Shape
 from fleet.placement.snapshot import Snapshot
-from fleet.placement.storage import document
-from fleet.placement.storage.document import inventory_of, read_instance
 from fleet.placement.supplies import SupplyTable
 
 BASE: Final = b"fleet-base-1\n"

@@ -1,4 +1,4 @@
-"""Decides whether a request proves that a pool is full, which is the only reason to ask for a new node."""
+"""Decides whether a request proves that a pool of nodes is full, which is the only reason to ask for a new node."""
 
 from collections import Counter
 from typing import Final, NamedTuple
@@ -14,12 +14,12 @@ REGULAR: Final = "regular"
 SLEEPY: Final = "sleepy"
 
 
-class Pool(NamedTuple):
+class SpawnPool(NamedTuple):
     arch: str
     name: str
 
 
-def full_pool(request: PlacementRequest, frame: FleetColumns) -> Pool | None:
+def full_pool(request: PlacementRequest, frame: FleetColumns) -> SpawnPool | None:
     """Return the request's pool if it has no nodes, or if all its usable nodes are known to lack room."""
     # A provider learns only the pool and the size, so its node would not meet any further demand.
     further = request.placement.node or request.placement.labels or request.region or request.needs
@@ -44,7 +44,7 @@ def full_pool(request: PlacementRequest, frame: FleetColumns) -> Pool | None:
         return None
     arches = Counter(effective_arch(frame.nodes.attributes[at].arch) for at in usable.nonzero()[0])
     arch = request.needed_arch or max(sorted(arches), key=lambda name: arches[name], default=AMD64)
-    return Pool(arch, SLEEPY if request.is_sleepy and frame.config.dedicated_sleepy_nodes else REGULAR)
+    return SpawnPool(arch, SLEEPY if request.is_sleepy and frame.config.dedicated_sleepy_nodes else REGULAR)
 
 
 def is_too_small(node: str, request: PlacementRequest, frame: FleetColumns) -> bool:
