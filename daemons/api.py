@@ -145,12 +145,12 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         node_db.fault = db.fault
         authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
         app = create_app(context, authenticator, node_db, certificate_expiry)
-        context.snapshots.start()
+        context.views.start()
         try:
             # `stop` holds a SIGTERM that arrived before uvicorn installed its handlers.
             ApiServer(app, lambda: heartbeat() and not daemon.stop.is_set(), daemon.prepared).run([listener])
         finally:
-            context.snapshots.stop()
+            context.views.stop()
             context.flush_wake_ups(FLUSH_SECONDS)
             db.close()
             node_db.close()

@@ -56,7 +56,7 @@ def a_request(**changes: Any) -> dict[str, Any]:
 
 
 def a_node(**changes: Any) -> dict[str, Any]:
-    """Return a lightly loaded node of a snapshot document, with overrides by unqualified field name.
+    """Return a lightly loaded node of a cluster view document, with overrides by unqualified field name.
 
     A metric of None is left out. `without` lists further figures to leave out; `capacity=None` leaves no ledger row.
     """
@@ -80,7 +80,7 @@ def a_node(**changes: Any) -> dict[str, Any]:
 def a_document(
     *nodes: Mapping[str, Any], config: Mapping[str, Any] | None = None, instances: Sequence[Mapping[str, Any]] = ()
 ) -> dict[str, Any]:
-    """Return a snapshot document of nodes."""
+    """Return a cluster view document of nodes."""
     return {
         "taken_at": "2026-11-29T12:00:00Z",
         "config": dict(config or {}),

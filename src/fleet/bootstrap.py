@@ -25,7 +25,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.neighbours import NeighbourCache
-from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.view_cache import ViewCache
 from fleet.services.base.wake import Wake
 
 POOL_SIZE = 10
@@ -54,14 +54,14 @@ def with_parts(
     draws = random.SystemRandom()
     configuration = Configuration(database, time.monotonic, settings)
     database.fault = fault = faults(environ)
-    snapshots = SnapshotCache(database, configuration, time.monotonic, new_uuid)
+    views = ViewCache(database, configuration, time.monotonic, new_uuid)
     return Context(
         settings=settings,
         database=database,
         configuration=configuration,
-        snapshots=snapshots,
+        views=views,
         neighbours=NeighbourCache(database, time.monotonic),
-        census=CensusCache(database, snapshots, time.monotonic),
+        census=CensusCache(database, views, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
         error_limit=ErrorLimit(database, time.monotonic),
         wake=wake,

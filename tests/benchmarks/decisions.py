@@ -19,10 +19,10 @@ from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.resources import Amounts, Limits
 from fleet.model.supply import Supply
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import all_stages
 from fleet.placement.stages import gpu
 from tests.benchmarks.figures import Figure
@@ -131,15 +131,15 @@ def timed(calls: Iterator[Callable[[], object]]) -> Times:
     return Times(sorted(times))
 
 
-def asked(snapshot: Snapshot, request: PlacementRequest, times: int) -> Iterator[Callable[[], object]]:
+def asked(view: ClusterView, request: PlacementRequest, times: int) -> Iterator[Callable[[], object]]:
     for seed in range(times):
         # Advance the time, as in the service, so that nothing is reused from the previous decision.
-        snapshot.now_us = NOW_US + seed
-        yield lambda seed=seed: _ranked(request, snapshot, seed)  # type: ignore[misc]
+        view.now_us = NOW_US + seed
+        yield lambda seed=seed: _ranked(request, view, seed)  # type: ignore[misc]
 
 
-def _ranked(request: PlacementRequest, snapshot: Snapshot, seed: int) -> None:
-    decision = decide(request, snapshot, seed)
+def _ranked(request: PlacementRequest, view: ClusterView, seed: int) -> None:
+    decision = decide(request, view, seed)
     assert decision.ranked_indices.size, decision.summary
 
 
@@ -148,12 +148,12 @@ def decide_alone() -> list[Figure]:
     figures: list[Figure] = []
     normal: dict[int, float] = {}
     for count in COUNTS:
-        snapshot = Snapshot.from_records(records(count), ClusterConfig(), NOW_US, neighbours(count))
+        view = ClusterView.from_records(records(count), ClusterConfig(), NOW_US, neighbours(count))
         times = DECISIONS if count < COUNTS[-1] else DECISIONS // 2
-        plain = timed(asked(snapshot, parse_placement_request(SIZE), times))
+        plain = timed(asked(view, parse_placement_request(SIZE), times))
         request = parse_placement_request({**SIZE, **CONSTRAINTS})
-        _ranked(request, snapshot, 0)
-        full = timed(asked(snapshot, request, times))
+        _ranked(request, view, 0)
+        full = timed(asked(view, request, times))
         normal[count] = full.ascending[0] / (count * math.log2(count)) * 1e6
         bars = {10_000: (3.0, 6.0), 100_000: (None, 60.0)}.get(count, (None, None))
         figures += [
@@ -166,7 +166,7 @@ def decide_alone() -> list[Figure]:
             ),
         ]
         if count >= 10_000:
-            figures.append(_after_changes(snapshot, request, count))
+            figures.append(_after_changes(view, request, count))
     return [*figures, _growth(normal)]
 
 
@@ -175,13 +175,13 @@ def _figure(name: str, times: Times, below: float | None, detail: str) -> Figure
     return Figure(name=name, value=times.p50, unit="ms", below=below, detail="; ".join(parts))
 
 
-def _after_changes(snapshot: Snapshot, request: PlacementRequest, count: int) -> Figure:
+def _after_changes(view: ClusterView, request: PlacementRequest, count: int) -> Figure:
     """The first decision after a label of one node changed."""
 
     def labels() -> Iterator[Callable[[], object]]:
         for number, node in enumerate(records(CHANGES)):
-            snapshot.update_records([replace(node, labels={**node.labels, "rack": f"moved-{number}"})])
-            yield lambda number=number: _ranked(request, snapshot, number)  # type: ignore[misc]
+            view.update_records([replace(node, labels={**node.labels, "rack": f"moved-{number}"})])
+            yield lambda number=number: _ranked(request, view, number)  # type: ignore[misc]
 
     bar = 60.0 if count == COUNTS[-1] else 6.0
     return _figure(f"the same, first after a label changed, {count:,} nodes, p50", timed(labels()), bar, "")
@@ -202,7 +202,7 @@ def _growth(normal: dict[int, float]) -> Figure:
 def with_custom_resources(rounds: int, count: int = 10_000) -> list[Figure]:
     """A decision with three custom resources beside one without, in turns on a fleet where every node has them."""
     nodes = [replace(node, supplies=_supplies(number)) for number, node in enumerate(records(count))]
-    snapshot = Snapshot.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
     requests = {
         "no custom resource": parse_placement_request(SIZE),
         "three custom resources": parse_placement_request({**SIZE, "custom_resources": dict.fromkeys(COUNTED, 1)}),
@@ -211,9 +211,9 @@ def with_custom_resources(rounds: int, count: int = 10_000) -> list[Figure]:
 
     def calls(request: PlacementRequest) -> Iterator[Callable[[], object]]:
         """As in the service, the supplies of a node have changed before each decision."""
-        for call in asked(snapshot, request, DECISIONS):
+        for call in asked(view, request, DECISIONS):
             number, node = next(changes)
-            snapshot.update_supplies({node.node_id: _supplies(number)})
+            view.update_supplies({node.node_id: _supplies(number)})
             yield call
 
     times_ms: dict[str, list[float]] = {name: [] for name in requests}
@@ -241,11 +241,11 @@ def gpu_stage() -> list[Figure]:
     cards = [(node.gpus, node.gpu_model) for node in read_nodes(path)] if from_trace else list(MADE_UP)
     named = "openb" if from_trace else "made up after openb: FLEET_TEST_TRACES names no folder with the trace"
     nodes = [replace(node, gpu=inventory(number, *cards[number])) for number, node in enumerate(records(len(cards)))]
-    snapshot = Snapshot.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
     figures = []
     for form in GPU_ASKS:
         request = parse_placement_request({**SIZE, **form})
-        times = timed(_judged(snapshot, request, nodes))
+        times = timed(_judged(view, request, nodes))
         words = " ".join(str(value) for value in form.values())
         detail = f"{named}; asked: {words}; one node's cards changed before each"
         figures.append(_figure(f"GPU stage alone, {len(nodes):,} nodes, p50", times, 3.0, detail))
@@ -253,12 +253,12 @@ def gpu_stage() -> list[Figure]:
 
 
 def _judged(
-    snapshot: Snapshot, request: PlacementRequest, nodes: Sequence[NodeRecord]
+    view: ClusterView, request: PlacementRequest, nodes: Sequence[NodeRecord]
 ) -> Iterator[Callable[[], object]]:
     holders = cycle(node for node in nodes if node.gpu is not NO_GPUS)
     for node in islice(holders, DECISIONS):
-        snapshot.update_gpus({node.node_id: replace(node.gpu, used=0)})
-        frame = snapshot.frame
+        view.update_gpus({node.node_id: replace(node.gpu, used=0)})
+        frame = view.frame
         query = PlacementQuery.of(request, frame)
         yield lambda query=query, frame=frame: gpu.drops(query, frame)  # type: ignore[misc]
 

@@ -68,7 +68,7 @@ def measure() -> list[Figure]:
         _figure("a running instance, with its create", running - bare, NODES * GUESTS),
         _figure("a create and its delete", deleted - bare, NODES * GUESTS),
         _figure("a guest's usage events of a day", after_a_day - running, USAGE_GUESTS),
-        Figure(name=f"database: a stored snapshot of {NODES:,} equal nodes", value=base_bytes, unit="B"),
+        Figure(name=f"database: a stored view of {NODES:,} equal nodes", value=base_bytes, unit="B"),
         Figure(name="retention of usage events", value=usage_rate, unit="/s", at_least=USAGE_PER_SECOND),
         Figure(name="retention of operations, with their events and decisions", value=operations_rate, unit="/s"),
     ]

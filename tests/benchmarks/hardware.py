@@ -11,7 +11,7 @@ from fleet.model.hardware import HardwareOffer
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.stock import Stock
 from fleet.model.supply import Supply
-from fleet.placement.snapshot import Snapshot
+from fleet.placement.cluster_view import ClusterView
 from tests.benchmarks.create_comparison import in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
 from tests.benchmarks.decisions import DECISIONS, NOW_US, SIZE, asked, records, timed
@@ -43,7 +43,7 @@ def plain_creates(server: MariaDBServer, pace: Pace, nodes: int = 1000) -> list[
 def dedicated_decisions(rounds: int, count: int = 10_000) -> list[Figure]:
     states = _with_more_and_more_guests()
     nodes = [replace(node, supplies=supplies) for node, supplies in zip(records(count), cycle(states))]
-    snapshot = Snapshot.from_records(nodes, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(nodes, ClusterConfig(), NOW_US)
     changes = zip(cycle(nodes), cycle(reversed(states)))
     requests = {
         "plain": parse_placement_request(SIZE),
@@ -51,9 +51,9 @@ def dedicated_decisions(rounds: int, count: int = 10_000) -> list[Figure]:
     }
 
     def calls(request: PlacementRequest) -> Iterator[Callable[[], object]]:
-        for call in asked(snapshot, request, DECISIONS):
+        for call in asked(view, request, DECISIONS):
             node, supplies = next(changes)
-            snapshot.update_supplies({node.node_id: supplies})
+            view.update_supplies({node.node_id: supplies})
             yield call
 
     times_ms: dict[str, list[float]] = {name: [] for name in requests}

@@ -9,11 +9,11 @@ from itertools import cycle
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.node import NodeRecord
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.mix import SHAPES_MAX, Mix, Shape
 from fleet.placement.pipeline import decide_on
 from fleet.placement.recent_requests import PER_NAMESPACE_MAX, RecentRequest, RecentRequests
-from fleet.placement.snapshot import Snapshot
 from tests.benchmarks.decisions import MADE_UP, NOW_US, SIZE, inventory, records
 from tests.benchmarks.figures import Figure
 
@@ -35,7 +35,7 @@ def beside_best_fit() -> list[Figure]:
 
 
 def _figure(case: str, nodes: list[NodeRecord], body: dict[str, int]) -> Figure:
-    frame = Snapshot.from_records(nodes, ClusterConfig(), NOW_US).frame
+    frame = ClusterView.from_records(nodes, ClusterConfig(), NOW_US).frame
     mix = _mix(frame)
     times_ms: dict[str, list[float]] = {"keep-room": [], "best-fit": []}
     for seed in range(ROUNDS):

@@ -10,8 +10,8 @@ import pytest
 
 from fleet.model.request import parse_placement_request
 from fleet.placement.ask import Ask
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.frame import charged, row
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStrategy
 from tests.documents import a_document, a_node, a_request
 
@@ -38,7 +38,7 @@ def frame():
         a_node(name="c", labels={"rack": "r2"}, used_memory_mb=1024),
         instances=[{"uuid": "i1", "node": "a", "tags": {"role": "db"}}],
     )
-    return Snapshot.from_json(document).frame
+    return ClusterView.from_json(document).frame
 
 
 def test_example_is_unchanged_and_ranks_by_rack(frame):

@@ -82,8 +82,8 @@ def test_gpu_binding_by_uuid_shows_on_instance_and_node(
     assert {one["uuid"]: one["state"] for one in shown(admin, name)["gpus"]} == {first: "missing", second: "free"}
     events = admin.get(f"/instances/{instance['uuid']}/events").json()["items"]
     assert "instance bound to a gpu that is gone" in {event["message"] for event in events}
-    snapshot = admin.get("/admin/snapshot").json()
-    (form,) = [one for one in snapshot["nodes"] if one["name"] == name]
+    view = admin.get("/admin/snapshot").json()
+    (form,) = [one for one in view["nodes"] if one["name"] == name]
     assert {one["uuid"]: one.get("missing", False) for one in form["gpus"]} == {first: True, second: False}
     assert admin.post("/admin/ledger/verify").json()["differences"] == []
 

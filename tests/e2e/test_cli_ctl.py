@@ -131,7 +131,7 @@ def test_bad_setting_is_refused_with_accepted_values(
     assert said in ended.err
 
 
-def test_ctl_verifies_migrates_and_saves_replayable_snapshot(
+def test_ctl_verifies_migrates_and_saves_replayable_view(
     fleet: Callable[..., Ended], served: Served, tmp_path: Path
 ) -> None:
     served.node("saved", memory_max=2**20, memory_available=2**20, cpu_schedulable=200, cpu_threads=202)

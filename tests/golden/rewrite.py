@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from fleet.model.request import parse_stored_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 
 CASES = Path(__file__).parent / "decisions"
 
@@ -19,7 +19,7 @@ CASES = Path(__file__).parent / "decisions"
 def answer(case: dict[str, Any]) -> dict[str, Any]:
     """The decision of a case after a JSON round trip."""
     request = parse_stored_request(case["request"])
-    decision = decide(request, Snapshot.from_json(case["snapshot"]), case["seed"], explain=case["explain"])
+    decision = decide(request, ClusterView.from_json(case["snapshot"]), case["seed"], explain=case["explain"])
     read: dict[str, Any] = json.loads(json.dumps(decision.as_dict()))
     return read
 

@@ -23,9 +23,9 @@ def test_decision_matches_golden_file(path: Path) -> None:
 def test_decision_stored_before_images_and_networks_replays() -> None:
     """The bytes are those that a version without these stages and columns wrote. Only the wording differs."""
     stored = json.loads((CASES.parent / "stored_before_images.json").read_text())
-    snapshot = decode(b64decode(stored["base"]), b64decode(stored["changes"]))
+    view = decode(b64decode(stored["base"]), b64decode(stored["changes"]))
 
-    again = decide(parse_stored_request(stored["request"]), snapshot, stored["seed"])
+    again = decide(parse_stored_request(stored["request"]), view, stored["seed"])
 
     assert json.loads(json.dumps(again.as_dict())) == stored["decision"] | {"summary": again.summary}
     assert decode_decision(b64decode(stored["record"])).summary == stored["decision"]["summary"]

@@ -70,7 +70,7 @@ def test_node_stays_active_takes_no_guest_loses_no_disk_and_recovers(rig: Rig, h
     with hanging(rig.instances_folder, host.pids()["init"]):
         eventually(lambda: node().metrics.get("storage_offline") == problem, "the sample names the storage")
         limit_gb = node().row.limits.disk_gb
-        rig.context.snapshots.refresh()
+        rig.context.views.refresh()
         request = {"name": "new", "cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": "n1"}}
         refusal = create_instance(rig.context, "system", InstanceRequest.model_validate(request))
         assert isinstance(refusal, Refusal)
@@ -107,7 +107,7 @@ def test_hanging_pool_stalls_only_its_own_guests(rig: Rig, host: LibvirtHost) ->
         return pools_in(nodes.get(rig.db, "n1").metrics).get("bulk", PoolSample())
 
     eventually(lambda: nodes.get(rig.db, "n1").worker and pool().total_gb, "the node's first reports")
-    rig.context.snapshots.refresh()
+    rig.context.views.refresh()
     guest = rig.create("db", memory_mb=64, data_disks=[{"name": "data", "size_gb": 1, "pool": "bulk"}])
     eventually(lambda: rig.instance(guest.uuid).state == "running", "the guest runs")
     disk = rig.folder / "bulk" / guest.uuid / "data.data.qcow2"

@@ -23,7 +23,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.neighbours import NeighbourCache
-from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.view_cache import ViewCache
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.runtime.reconciler import Leadership, Reconciler
 from tests.overlap.announced_losses import AnnouncedLosses
@@ -70,14 +70,14 @@ class World:
             blobs_path=f"{self._files.name}/blobs",
         )
         configuration = Configuration(self.db, self.clock, _settings())
-        snapshots = SnapshotCache(self.db, configuration, self.clock, self.new_uuid)
+        views = ViewCache(self.db, configuration, self.clock, self.new_uuid)
         self.ctx = Context(
             settings=settings,
             database=self.db,
             configuration=configuration,
-            snapshots=snapshots,
+            views=views,
             neighbours=NeighbourCache(self.db, self.clock),
-            census=CensusCache(self.db, snapshots, self.clock),
+            census=CensusCache(self.db, views, self.clock),
             failing=FailingNodes(self.db, self.clock),
             error_limit=ErrorLimit(self.db, self.clock),
             wake=lambda wake_up: self.put_missing([wake_up]),

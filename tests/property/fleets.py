@@ -196,7 +196,7 @@ def known_nodes(draw: st.DrawFn, name: str) -> dict[str, Any]:
 
 @st.composite
 def known_documents(draw: st.DrawFn) -> dict[str, Any]:
-    """A snapshot document in which every figure is known."""
+    """A cluster view document in which every figure is known."""
     names = draw(st.permutations(NAMES))[: draw(st.sampled_from([5, 4, 3, 6, 2, 1, 0]))]
     return a_document(
         *[draw(known_nodes(name)) for name in names],
@@ -230,7 +230,7 @@ CONFIGS = st.fixed_dictionaries(
 
 @st.composite
 def documents(draw: st.DrawFn) -> dict[str, Any]:
-    """A snapshot document of up to six nodes with four instances."""
+    """A cluster view document of up to six nodes with four instances."""
     names = draw(st.permutations(NAMES))[: draw(st.sampled_from([5, 4, 3, 6, 2, 1, 0]))]
     return a_document(
         *[draw(nodes(name)) for name in names],

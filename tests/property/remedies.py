@@ -1,4 +1,4 @@
-"""Apply remedies literally to the request body and the snapshot document."""
+"""Apply remedies literally to the request body and the cluster view document."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from fleet.model.request import PlacementRequest, parse_placement_request
-from fleet.placement.snapshot import Snapshot
+from fleet.placement.cluster_view import ClusterView
 
 Change = Mapping[str, Any]
 
@@ -128,6 +128,6 @@ def _node(shape: Mapping[str, Any], document: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def read(body: dict[str, Any], document: dict[str, Any]) -> tuple[PlacementRequest, Snapshot]:
-    """Parse a body and a document into a request and a snapshot."""
-    return parse_placement_request(body), Snapshot.from_json(document)
+def read(body: dict[str, Any], document: dict[str, Any]) -> tuple[PlacementRequest, ClusterView]:
+    """Parse a body and a document into a request and a cluster view."""
+    return parse_placement_request(body), ClusterView.from_json(document)

@@ -67,7 +67,7 @@ def blind_plan(ctx, namespace, create, *, is_enforced):
     """The plan of a decision that has seen no neighbour."""
     body = {"cpus": 1, "memory_mb": 1, "tags": create["tags"], "placement": {"node": create["node"]}}
     new = prepare(ctx, namespace, InstanceRequest.model_validate(body))
-    plan = new.plan(decide(ctx, new.applicant, ctx.snapshots.view()).first_candidate())
+    plan = new.plan(decide(ctx, new.applicant, ctx.views.view()).first_candidate())
     request = InstanceRequest.model_validate({**body, "placement_rules": create["rules"]})
     arrival = plan.charge.arrival and replace(plan.charge.arrival, may_break=not is_enforced)
     return replace(

@@ -12,11 +12,11 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import limit
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Filter, all_stages
 from tests.property.fleets import CREATE, GPU_ASKS, LAWS, METRICS, PLAIN, SEEDS, documents, requests
 
@@ -45,7 +45,7 @@ def keeping(request: PlacementRequest, frame: FleetColumns) -> dict[str, set[str
 
 def only_less(request: PlacementRequest, less: dict[str, Any], more: dict[str, Any]) -> None:
     """No stage keeps a node of `less` that it drops in `more`."""
-    kept, kept_of_more = (keeping(request, Snapshot.from_json(each).frame) for each in (less, more))
+    kept, kept_of_more = (keeping(request, ClusterView.from_json(each).frame) for each in (less, more))
     assert {name: nodes - kept_of_more[name] for name, nodes in kept.items() if nodes - kept_of_more[name]} == {}
 
 
@@ -66,7 +66,7 @@ def test_missing_figure_never_adds_capacity(document: dict[str, Any], request: P
 @LAWS
 @given(document=documents())
 def test_fleet_wide_charges_match_per_node_charges(document: dict[str, Any]) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     columns = {"cpu_total_instance_vcpus": frame.charged_cpus, "memory_total_instance_actual": frame.charged_memory}
     for (name, column), used in zip(columns.items(), frame.used[:2], strict=True):
         assert column.tolist() == list(map(charged, frame.sample.column(name).tolist(), used.tolist()))
@@ -80,7 +80,7 @@ def test_node_without_figures_is_never_chosen(document: dict[str, Any], request:
         if node.get("capacity") is not None:
             node["capacity"] = {}
 
-    assert decide(request, Snapshot.from_json(document), seed).ranked == ()
+    assert decide(request, ClusterView.from_json(document), seed).ranked == ()
 
 
 def roomier(node: dict[str, Any], more: int) -> dict[str, Any]:
@@ -116,7 +116,7 @@ def test_gpus_fit_iff_they_can_be_allocated(
     document: dict[str, Any], request: PlacementRequest, asked: dict[str, Any]
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE, **asked})
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     query = PlacementQuery.of(create, frame)
 
     kept = keeping(create, frame).get("gpu", set(frame.nodes.names))
@@ -140,11 +140,11 @@ FOREIGN = {
 
 @LAWS
 @given(metrics=st.fixed_dictionaries({**METRICS, **FOREIGN}))
-def test_publish_and_snapshot_compute_same_limits(metrics: dict[str, Any]) -> None:
+def test_publish_and_view_compute_same_limits(metrics: dict[str, Any]) -> None:
     present = {name: value for name, value in metrics.items() if value is not None}
     config = ClusterConfig()
 
-    frame = Snapshot.from_json({"nodes": [{"name": "n1", "metrics": present}]}).frame
+    frame = ClusterView.from_json({"nodes": [{"name": "n1", "metrics": present}]}).frame
     published = node_limits(measured_of(present, config), config.ratios, None).limits
 
     assert frame.limits[:, 0].tolist() == [limit(value) for value in published.as_dict().values()]

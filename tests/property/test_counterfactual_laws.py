@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, KIND_MAX, REMEDIES_MAX, Remedy, remedies
 from fleet.placement.explain.what_if import emptied_for
 from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 from tests.property.remedies import apply, body_of, read
 from tests.support.sizes import sized
@@ -39,14 +39,14 @@ def is_waiting(remedy: Remedy) -> bool:
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_every_remedy_works_when_applied(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    snapshot = Snapshot.from_json(document)
+    view = ClusterView.from_json(document)
 
-    for remedy in remedies(request, snapshot, seed):
+    for remedy in remedies(request, view, seed):
         body, changed = body_of(request), document
         if awaits_sample(remedy):
             continue
         if is_waiting(remedy):
-            frame, at = snapshot.frame, snapshot.index_of(remedy.change[0]["node"])
+            frame, at = view.frame, view.index_of(remedy.change[0]["node"])
             decision = decide_on(request, emptied_for(frame, at, PlacementQuery.of(request, frame)), seed)
         else:
             for change in remedy.change:
@@ -59,7 +59,7 @@ def test_every_remedy_works_when_applied(document: dict[str, Any], request: Plac
 @MANY
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_suggested_amount_is_largest_that_fits(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    for remedy in remedies(request, Snapshot.from_json(document), seed):
+    for remedy in remedies(request, ClusterView.from_json(document), seed):
         lowered = [change for change in remedy.change if change.get("field") in AMOUNTS and change["to"]]
         body, changed = body_of(request), document
         for change in remedy.change if lowered else ():
@@ -75,10 +75,10 @@ def test_suggested_amount_is_largest_that_fits(document: dict[str, Any], request
 def test_ranking_has_no_remedies_and_refusal_has_few(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    snapshot = Snapshot.from_json(document)
-    found = remedies(request, snapshot, seed)
+    view = ClusterView.from_json(document)
+    found = remedies(request, view, seed)
 
-    assert not (decide(request, snapshot, seed).ranked and found)
+    assert not (decide(request, view, seed).ranked and found)
     assert len(found) <= REMEDIES_MAX + 4
     assert len({remedy.text for remedy in found}) == len(found)
     assert KIND_MAX < DECISIONS_MAX
@@ -89,13 +89,13 @@ def test_ranking_has_no_remedies_and_refusal_has_few(
 def test_remedies_survive_storage_and_node_reordering(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
-    snapshot = Snapshot.from_json(document)
+    view = ClusterView.from_json(document)
     order = data.draw(orders(len(document["nodes"])))
 
-    found = remedies(request, snapshot, seed)
+    found = remedies(request, view, seed)
 
-    assert found == remedies(request, decode(encode_base(snapshot)), seed, decide(request, snapshot, seed))
-    assert found == remedies(request, Snapshot.from_json(shuffled(document, order)), seed)
+    assert found == remedies(request, decode(encode_base(view)), seed, decide(request, view, seed))
+    assert found == remedies(request, ClusterView.from_json(shuffled(document, order)), seed)
 
 
 @MANY
@@ -103,12 +103,12 @@ def test_remedies_survive_storage_and_node_reordering(
 def test_nearest_and_cordoned_nodes_fit_after_suggested_fix(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    snapshot = Snapshot.from_json(document)
-    frame = snapshot.frame
-    remedy = decide(request, snapshot, seed).remedy
+    view = ClusterView.from_json(document)
+    frame = view.frame
+    remedy = decide(request, view, seed).remedy
 
     if nearest := re.match(r"nearest is (\S+):", remedy):
-        freed = emptied_for(frame, snapshot.index_of(nearest[1]), PlacementQuery.of(request, frame))
+        freed = emptied_for(frame, view.index_of(nearest[1]), PlacementQuery.of(request, frame))
         assert nearest[1] in decide_on(request, freed, seed).ranked
     if cordoned := re.match(r"uncordon (?:one of \d+ nodes, such as )?(\S+)", remedy):
         change = {"action": "uncordon", "node": cordoned[1]}
@@ -120,9 +120,9 @@ def test_nearest_and_cordoned_nodes_fit_after_suggested_fix(
 def test_wait_remedy_names_shortfall_of_nearest_node(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    snapshot = Snapshot.from_json(document)
-    decision = decide(request, snapshot, seed)
-    waits = [remedy for remedy in remedies(request, snapshot, seed, decision) if is_waiting(remedy)]
+    view = ClusterView.from_json(document)
+    decision = decide(request, view, seed)
+    waits = [remedy for remedy in remedies(request, view, seed, decision) if is_waiting(remedy)]
     for wait in waits:
         if decision.remedy.startswith(f"nearest is {wait.change[0]['node']}:"):
             shortfalls = decision.remedy.partition("it lacks ")[2].split(" and ")
@@ -140,9 +140,9 @@ def test_emptied_node_with_full_disk_fits_diskless_instance() -> None:
     limits = dict.fromkeys(("limit_cpus", "limit_memory_mb", "limit_disk_gb", "limit_instances"))
     used = dict.fromkeys(("used_cpus", "used_memory_mb", "used_disk_gb", "used_instances", "pending_disk_gb"), 0)
     node = {"name": "n1", "state": "active", "scheduling": "enabled", "sample_age_seconds": 1, "metrics": metrics}
-    snapshot = Snapshot.from_json({"nodes": [{**node, "capacity": limits | used}]})
+    view = ClusterView.from_json({"nodes": [{**node, "capacity": limits | used}]})
     request = parse_placement_request({"cpus": 1, "memory_mb": 1, "disk_gb": 0})
 
-    freed = emptied_for(snapshot.frame, 0, PlacementQuery.of(request, snapshot.frame))
+    freed = emptied_for(view.frame, 0, PlacementQuery.of(request, view.frame))
 
     assert decide_on(request, freed, 0).ranked == ("n1",)

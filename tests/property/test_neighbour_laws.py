@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from fleet.model.affinity import AffinitySpec, TagMatch
 from fleet.model.request import PlacementRequest
 from fleet.model.rules import RULES_MAX, AnyOf, Node, Operator, Resource, Rule, leaves, parse_rules
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.document import read_instance
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import RuleScope, satisfying
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity, affinity_constraints, placement_rules
 from tests.property.fleets import (
     LAWS,
@@ -83,7 +83,7 @@ def test_rules_match_reference(document: dict[str, Any], request: PlacementReque
     rules = parse_rules(trees)
     asked = request.model_copy(update={"placement_rules": rules})
 
-    found = kept(placement_rules, asked, Snapshot.from_json(document).frame)
+    found = kept(placement_rules, asked, ClusterView.from_json(document).frame)
 
     assert found == [all(holds(rule, document, node, asked) for rule in rules) for node in document["nodes"]]
 
@@ -99,7 +99,7 @@ def test_tag_affinity_matches_reference(
     require_with, require_without, prefer_with, prefer_without = ((entry,) for entry in entries)
     spec = AffinitySpec(require_with, require_without, prefer_with, prefer_without)
     asked = request.model_copy(update={"affinity": spec, "metadata": None})
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     there = [[one["tags"] for one in neighbours_on(document, node["name"], asked)] for node in document["nodes"]]
 
     def matching(entry: TagMatch) -> list[int]:
@@ -122,7 +122,7 @@ SPREADABLE = rule_lists(2, 3).filter(lambda trees: rule_count([trees[0], *trees]
 @LAWS
 @given(document=documents(), request=requests(), trees=SPREADABLE)
 def test_groups_obey_boolean_algebra(document: dict[str, Any], request: PlacementRequest, trees: list[Any]) -> None:
-    ground = seen_by(request, Snapshot.from_json(document).frame)
+    ground = seen_by(request, ClusterView.from_json(document).frame)
     first, *others = parse_rules(trees)
 
     def of(form: Any) -> list[bool]:
@@ -149,7 +149,7 @@ def opposite(form: dict[str, Any]) -> dict[str, Any]:
 def test_tree_and_its_negation_partition_nodes(
     document: dict[str, Any], request: PlacementRequest, tree: dict[str, Any]
 ) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     ground = seen_by(request, frame)
     (rule,), (other,) = parse_rules([tree]), parse_rules([opposite(tree)])
     keys = {leaf.within for leaf in leaves((rule,)) if leaf.within is not None}
@@ -166,7 +166,7 @@ def test_tree_and_its_negation_partition_nodes(
 def test_node_without_label_is_in_no_group(
     document: dict[str, Any], request: PlacementRequest, leaf: dict[str, Any]
 ) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     ground = seen_by(request, frame)
 
     for operator in ("has", "has_not"):
@@ -189,8 +189,8 @@ def test_tags_of_non_neighbours_have_no_effect(
         one if counts(one) else {**one, "tags": data.draw(st.sampled_from(TAGS))} for one in document["instances"]
     ]
 
-    plain = decide(request, Snapshot.from_json(document), seed, explain=True)
-    other = decide(request, Snapshot.from_json({**document, "instances": retagged}), seed, explain=True)
+    plain = decide(request, ClusterView.from_json(document), seed, explain=True)
+    other = decide(request, ClusterView.from_json({**document, "instances": retagged}), seed, explain=True)
 
     assert plain.as_dict() == other.as_dict()
 
@@ -199,7 +199,7 @@ def test_tags_of_non_neighbours_have_no_effect(
 @given(document=documents(), tags=st.sampled_from([one for one in TAGS if one]))
 def test_moving_instance_counts_on_both_of_its_nodes(document: dict[str, Any], tags: dict[str, str]) -> None:
     one = {**document["instances"][0], "namespace": "", "terminating": False, "tags": tags}
-    frame = Snapshot.from_json({**document, "instances": [one]}).frame
+    frame = ClusterView.from_json({**document, "instances": [one]}).frame
 
     found = verdict(parse_rules([{**LEAVES[-1], "operator": "has", "tags": tags, "within": None}]), ground_of(frame))
 

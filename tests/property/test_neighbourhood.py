@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from fleet.model.neighbour_rules import Break, NeighbourRules
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.rules import RuleScope, holding
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_node
 
 LABELS = [{"rack": "a", "row": "x"}, {"rack": "a", "row": "y"}, {"rack": "b", "row": "y"}, {"rack": "b"}, {}]
@@ -20,7 +20,7 @@ FLEETS = 60
 @pytest.fixture(scope="module")
 def frame():
     nodes = [a_node(name=name, labels=labels) for name, labels in zip(NODES, LABELS, strict=True)]
-    return Snapshot.from_json({**a_document(), "nodes": nodes}).frame
+    return ClusterView.from_json({**a_document(), "nodes": nodes}).frame
 
 
 def some_tags(draw, least=0):

@@ -12,10 +12,10 @@ from fleet.model.decision import Decision
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts, Limits
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.document import inventory_of
 from fleet.placement.formats.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
 from tests.property.fleets import (
     CAPACITY,
@@ -55,7 +55,7 @@ def first_failures(decision: Decision) -> dict[str, tuple[str, str]]:
 def test_ranked_and_dropped_partition_candidates(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    decision = decide(request, Snapshot.from_json(document), seed)
+    decision = decide(request, ClusterView.from_json(document), seed)
     assume(decision.code != "node_not_found")
 
     assert sorted([*decision.ranked, *dropped_once(decision)]) == sorted(node["name"] for node in document["nodes"])
@@ -71,8 +71,8 @@ def test_node_order_does_not_affect_decision(
 ) -> None:
     order = data.draw(orders(len(document["nodes"])))
 
-    one = decide(request, Snapshot.from_json(document), seed)
-    other = decide(request, Snapshot.from_json(shuffled(document, order)), seed)
+    one = decide(request, ClusterView.from_json(document), seed)
+    other = decide(request, ClusterView.from_json(shuffled(document, order)), seed)
 
     assert one.ranked == other.ranked
     assert one.counts == other.counts
@@ -93,22 +93,24 @@ def test_instance_order_does_not_affect_decision(
 ) -> None:
     other = {**document, "instances": data.draw(st.permutations(document["instances"]))}
 
-    one, two = (decide(request, Snapshot.from_json(each), seed, explain=True).as_dict() for each in (document, other))
+    one, two = (
+        decide(request, ClusterView.from_json(each), seed, explain=True).as_dict() for each in (document, other)
+    )
 
     assert one == two
 
 
 @LAWS
 @given(document=documents(), request=requests(), before=requests(), seed=SEEDS, other_seed=SEEDS)
-def test_decision_depends_only_on_request_snapshot_and_seed(
+def test_decision_depends_only_on_request_view_and_seed(
     document: dict[str, Any], request: PlacementRequest, before: PlacementRequest, seed: int, other_seed: int
 ) -> None:
     """Earlier decisions on the same view have no effect, and the seed affects only the order."""
-    used = Snapshot.from_json(document)
+    used = ClusterView.from_json(document)
     decide(before, used, other_seed, explain=True)
 
     one = decide(request, used, seed)
-    other = decide(request, Snapshot.from_json(document), seed)
+    other = decide(request, ClusterView.from_json(document), seed)
     elsewhere = decide(request, used, other_seed)
 
     assert one.as_dict() == other.as_dict()
@@ -123,15 +125,15 @@ def test_decision_depends_only_on_request_snapshot_and_seed(
 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
-def test_decision_and_snapshot_round_trip_through_json(
+def test_decision_and_view_round_trip_through_json(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    snapshot = Snapshot.from_json(document)
-    form = decide(request, snapshot, seed).as_dict()
-    saved = json.loads(json.dumps(snapshot.to_json(), allow_nan=False))
+    view = ClusterView.from_json(document)
+    form = decide(request, view, seed).as_dict()
+    saved = json.loads(json.dumps(view.to_json(), allow_nan=False))
 
     assert form == json.loads(json.dumps(form, allow_nan=False))
-    assert form == decide(request, Snapshot.from_json(saved), seed).as_dict()
+    assert form == decide(request, ClusterView.from_json(saved), seed).as_dict()
 
 
 @LAWS
@@ -139,20 +141,20 @@ def test_decision_and_snapshot_round_trip_through_json(
 def test_decision_replays_from_its_stored_base_and_changes(
     document: dict[str, Any], request: PlacementRequest, seed: int, data: st.DataObject
 ) -> None:
-    snapshot = Snapshot.from_json(document)
-    base, version = encode_base(snapshot), snapshot.version
+    view = ClusterView.from_json(document)
+    base, version = encode_base(view), view.version
     names = [node["name"] for node in document["nodes"]]
     changed = data.draw(st.lists(st.sampled_from(names), unique=True)) if names else []
     for name in changed:
-        other = Snapshot.from_json({**document, "nodes": [data.draw(nodes(name))]}).frame
-        at = np.array([snapshot.index_of(name)])
-        snapshot._replace_counters(at, other.ledger)
-        snapshot._replace_samples(at, other.sample.matrix)
-        snapshot.update_gpus({snapshot.node_id(int(at[0])): other.gpus.inventory(0)})
-    snapshot.now_us += data.draw(st.integers(0, 100_000_000))
+        other = ClusterView.from_json({**document, "nodes": [data.draw(nodes(name))]}).frame
+        at = np.array([view.index_of(name)])
+        view._replace_counters(at, other.ledger)
+        view._replace_samples(at, other.sample.matrix)
+        view.update_gpus({view.node_id(int(at[0])): other.gpus.inventory(0)})
+    view.now_us += data.draw(st.integers(0, 100_000_000))
 
-    decision = decide(request, snapshot, seed)
-    replayed = decide(request, decode(base, encode_changes(snapshot, version)), seed)
+    decision = decide(request, view, seed)
+    replayed = decide(request, decode(base, encode_changes(view, version)), seed)
     stored = decode_decision(encode_decision(decision, "0"))
 
     assert decision.as_dict() == replayed.as_dict()
@@ -163,9 +165,9 @@ def test_decision_replays_from_its_stored_base_and_changes(
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_explain_does_not_change_result(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    snapshot = Snapshot.from_json(document)
+    view = ClusterView.from_json(document)
 
-    plain, explained = decide(request, snapshot, seed), decide(request, snapshot, seed, explain=True)
+    plain, explained = decide(request, view, seed), decide(request, view, seed, explain=True)
 
     assert first_failures(plain).items() <= first_failures(explained).items()
     assert plain.ranked == explained.ranked
@@ -183,7 +185,7 @@ def test_explain_does_not_change_result(document: dict[str, Any], request: Place
 def test_strategy_orders_by_band_and_drops_no_node(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    decision = decide(request, Snapshot.from_json(document), seed)
+    decision = decide(request, ClusterView.from_json(document), seed)
 
     buckets = [decision.ordered_by(int(at))["bucket"] for at in decision.ranked_indices]
     moved = buckets[1:] if request.reason is Reason.RESIZE else buckets
@@ -238,7 +240,7 @@ def quietened(document: dict[str, Any]) -> dict[str, Any]:
 def test_filters_match_guard_on_idle_nodes(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE})
 
-    decision = decide(create, Snapshot.from_json(quietened(document)), seed)
+    decision = decide(create, ClusterView.from_json(quietened(document)), seed)
 
     assert {node["name"] for node in document["nodes"] if granted(document, node, create)} == set(decision.ranked)
 
@@ -250,7 +252,7 @@ def test_measured_figures_may_only_refuse_more_than_guard(
 ) -> None:
     create = request.model_copy(update={**PLAIN, **CREATE})
 
-    decision = decide(create, Snapshot.from_json(document), seed)
+    decision = decide(create, ClusterView.from_json(document), seed)
 
     assert set(decision.ranked) <= {node["name"] for node in document["nodes"] if granted(document, node, create)}
 
@@ -262,7 +264,7 @@ def test_retry_is_not_charged_twice(document: dict[str, Any], request: Placement
     retry = request.model_copy(update={"reason": Reason.CREATE, "instance": "i1", "destinations": None})
     held = {document["instances"][0][key] for key in ("node", "incoming_node")}
 
-    decision = decide(retry, Snapshot.from_json(document), seed, explain=True)
+    decision = decide(retry, ClusterView.from_json(document), seed, explain=True)
 
     assert not [
         (stage.name, name)
@@ -272,30 +274,30 @@ def test_retry_is_not_charged_twice(document: dict[str, Any], request: Placement
     ]
 
 
-# --- the snapshot follows the ledger -------------------------------------------------------------------------------
+# --- the view follows the ledger -------------------------------------------------------------------------------
 
 
 @LAWS
 @given(document=documents(), data=st.data())
 def test_incremental_update_matches_full_reload(document: dict[str, Any], data: st.DataObject) -> None:
-    snapshot = Snapshot.from_json(document)
-    before, version = snapshot.frame, snapshot.version
+    view = ClusterView.from_json(document)
+    before, version = view.frame, view.version
     names = [node["name"] for node in document["nodes"]]
     final = {node["name"]: node for node in document["nodes"]}
     for name in data.draw(st.lists(st.sampled_from(names), max_size=6)) if names else []:
         final[name] = data.draw(nodes(name))
-        other = Snapshot.from_json({**document, "nodes": [final[name]]}).frame
-        at = np.array([snapshot.index_of(name)])
-        snapshot._replace_counters(at, other.ledger)
-        snapshot._replace_samples(at, other.sample.matrix)
+        other = ClusterView.from_json({**document, "nodes": [final[name]]}).frame
+        at = np.array([view.index_of(name)])
+        view._replace_counters(at, other.ledger)
+        view._replace_samples(at, other.sample.matrix)
 
-    whole = Snapshot.from_json({**document, "nodes": [final[name] for name in names]}).frame
+    whole = ClusterView.from_json({**document, "nodes": [final[name] for name in names]}).frame
     # Node declarations are not columns, so row updates do not cover them.
     differs = (before.ledger != whole.ledger).any(axis=0) | (before.sample.matrix != whole.sample.matrix).any(axis=0)
 
-    assert np.array_equal(snapshot.frame.ledger, whole.ledger)
-    assert np.array_equal(snapshot.frame.sample.matrix, whole.sample.matrix)
-    assert set(np.flatnonzero(differs).tolist()) <= set(snapshot.rows_changed_since(version).tolist())
+    assert np.array_equal(view.frame.ledger, whole.ledger)
+    assert np.array_equal(view.frame.sample.matrix, whole.sample.matrix)
+    assert set(np.flatnonzero(differs).tolist()) <= set(view.rows_changed_since(version).tolist())
 
 
 @st.composite
@@ -319,17 +321,17 @@ def test_redeclared_fleet_matches_its_latest_records(
     changes: list[NodeRecord | str], request: PlacementRequest
 ) -> None:
     create = request.model_copy(update=CREATE)
-    snapshot, last = Snapshot.from_records([], ClusterConfig(), 2_000_000), dict[str, NodeRecord]()
+    view, last = ClusterView.from_records([], ClusterConfig(), 2_000_000), dict[str, NodeRecord]()
     for change in changes:
         if isinstance(change, NodeRecord):
-            snapshot.update_records([change])
+            view.update_records([change])
             last[change.name] = change
         elif change in last:
-            snapshot.remove(last.pop(change).node_id)
+            view.remove(last.pop(change).node_id)
         # Deciding fills caches, which the next change must invalidate.
-        decide(create, snapshot, 0)
-    whole = Snapshot.from_records([last[snapshot.name(at)] for at in range(len(snapshot))], snapshot.config, 2_000_000)
+        decide(create, view, 0)
+    whole = ClusterView.from_records([last[view.name(at)] for at in range(len(view))], view.config, 2_000_000)
 
-    assert snapshot.to_json() == whole.to_json()
-    assert decide(create, snapshot, 0).as_dict() == decide(create, whole, 0).as_dict()
-    assert [snapshot.index_of_id(one.node_id) for one in last.values()] == [snapshot.index_of(name) for name in last]
+    assert view.to_json() == whole.to_json()
+    assert decide(create, view, 0).as_dict() == decide(create, whole, 0).as_dict()
+    assert [view.index_of_id(one.node_id) for one in last.values()] == [view.index_of(name) for name in last]

@@ -9,8 +9,8 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import AFFINITIES, LAWS, SEEDS, bodies, known_documents
 from tests.property.naive import Naive
 
@@ -27,7 +27,7 @@ def test_ranked_nodes_match_reference(document: dict[str, Any], body: dict[str, 
     pin = body.get("placement", {}).get("node")
     assume(names >= ({pin} if pin else set()) | set(body.get("destinations", [])))
 
-    decision = decide(parse_placement_request(body), Snapshot.from_json(document), seed)
+    decision = decide(parse_placement_request(body), ClusterView.from_json(document), seed)
 
     assert set(decision.ranked) == Naive(document, body).fitting()
 

@@ -8,11 +8,11 @@ import numpy as np
 from hypothesis import given
 
 from fleet.model.request import PlacementRequest
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import Constraints
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import affinity_constraints, arch, labels, placement_rules, region
 from tests.property.fleets import LAWS, documents, requests
 
@@ -20,7 +20,7 @@ from tests.property.fleets import LAWS, documents, requests
 @LAWS
 @given(document=documents(), request=requests())
 def test_rule_check_under_lock_matches_pipeline(document: dict[str, Any], request: PlacementRequest) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     query = PlacementQuery.of(request, frame)
     dropped = np.zeros(len(frame), dtype=np.bool_)
     for stage in (region, arch, labels, affinity_constraints, placement_rules):

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from fleet.model.gpu_inventory import choose
 from fleet.model.request import PlacementRequest, Reason
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.shape_count import DIMENSIONS, count_shape
 from fleet.placement.formats.document import inventory_of
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.property.fleets import LAWS, documents, requests
 from tests.support.sizes import sized
 
@@ -71,7 +71,7 @@ def placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> di
     taken: dict[str, int] = {node["name"]: 0 for node in document["nodes"]}
     overhead = int(document["config"].get("INSTANCE_OVERHEAD_MB", 0))
     for _ in range(COUNTED_MAX + 1):
-        decision = decide(request, Snapshot.from_json(document), 0)
+        decision = decide(request, ClusterView.from_json(document), 0)
         if decision.refused:
             return taken
         node = next(node for node in document["nodes"] if node["name"] == decision.ranked[0])
@@ -85,19 +85,19 @@ def placed_one_by_one(document: dict[str, Any], request: PlacementRequest) -> di
 @given(document=documents(), request=shapes())
 def test_count_matches_placing_one_by_one(document: dict[str, Any], request: PlacementRequest) -> None:
     document["config"].pop("ADMIT_UNSIZED_NODES", None)
-    snapshot = Snapshot.from_json(document)
-    found = count_shape(request, snapshot.frame)
+    view = ClusterView.from_json(document)
+    found = count_shape(request, view.frame)
     assume(found.counts.sum() <= COUNTED_MAX)
 
-    taken = placed_one_by_one(snapshot.to_json(), request)
+    taken = placed_one_by_one(view.to_json(), request)
 
-    assert dict(zip(snapshot.frame.nodes.names, found.counts.tolist(), strict=True)) == taken
+    assert dict(zip(view.frame.nodes.names, found.counts.tolist(), strict=True)) == taken
 
 
 @LAWS
 @given(document=documents(), request=shapes())
 def test_every_node_reports_its_limiting_resource(document: dict[str, Any], request: PlacementRequest) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     found = count_shape(request, frame)
 
     assert len(found.bound) == len(frame)

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStage, Scorer, all_stages
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
 
@@ -33,9 +33,9 @@ def verdicts(item: NamedStage, query: PlacementQuery, frame: FleetColumns) -> di
 def test_stage_is_pure_function_of_nodes(
     document: dict[str, Any], request: PlacementRequest, data: st.DataObject
 ) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
-    other = Snapshot.from_json(shuffled(document, data.draw(orders(len(frame))))).frame
+    other = ClusterView.from_json(shuffled(document, data.draw(orders(len(frame))))).frame
     query, other_query = PlacementQuery.of(request, frame), PlacementQuery.of(request, other)
 
     for item in all_stages():
@@ -53,7 +53,7 @@ def test_stage_is_pure_function_of_nodes(
 @LAWS
 @given(document=documents(), request=requests())
 def test_drops_have_declared_reasons_and_json_figures(document: dict[str, Any], request: PlacementRequest) -> None:
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     query = PlacementQuery.of(request, frame)
 
     for item in all_stages():
@@ -72,7 +72,7 @@ def test_drops_have_declared_reasons_and_json_figures(document: dict[str, Any], 
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_node_is_kept_iff_no_stage_drops_it(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    decision = decide(request, Snapshot.from_json(document), seed, explain=True)
+    decision = decide(request, ClusterView.from_json(document), seed, explain=True)
     names = {node["name"] for node in document["nodes"]}
     reported = {name: [stage.name for stage in decision.stages if name in stage.dropped] for name in names}
 
@@ -83,7 +83,7 @@ def test_node_is_kept_iff_no_stage_drops_it(document: dict[str, Any], request: P
 @given(document=documents(), request=requests())
 def test_every_drop_reason_includes_figures(document: dict[str, Any], request: PlacementRequest) -> None:
     """A reason is useful only with the values that the stage compared."""
-    decision = decide(request, Snapshot.from_json(document), 0, explain=True)
+    decision = decide(request, ClusterView.from_json(document), 0, explain=True)
 
     assert [
         (stage.name, name) for stage in decision.stages for name, reported in stage.dropped.items() if len(reported) < 2

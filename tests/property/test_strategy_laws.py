@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import UNKNOWN, UNLIMITED
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import NamedStrategy, Ordering, own_strategies
 from tests.documents import a_document, a_node
 from tests.property.fleets import LAWS, SEEDS, documents, orders, requests, shuffled
@@ -56,7 +56,7 @@ def racked(document: dict[str, Any]) -> dict[str, Any]:
 
 def ordering_of(name: str, request: PlacementRequest, document: dict[str, Any], seed: int, chosen: set[str]) -> Any:
     """The names in order, the note on each place, and the figures of each node."""
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     query = PlacementQuery.of(request, frame)
     candidates = np.array([at for at, node in enumerate(frame.nodes.names) if node in chosen], dtype=np.intp)
     ordering = STRATEGIES[name].order(query, frame, candidates, seed)
@@ -127,7 +127,7 @@ def test_strategy_is_monotone_on_its_axis_and_puts_unknown_last(
 @LAWS
 @given(document=documents(), request=requests(), seed=SEEDS)
 def test_strategy_never_changes_view(document: dict[str, Any], request: PlacementRequest, seed: int) -> None:
-    frame = Snapshot.from_json(racked(document)).frame
+    frame = ClusterView.from_json(racked(document)).frame
     ledger, sample = frame.ledger.copy(), frame.sample.matrix.copy()
 
     for name, item in STRATEGIES.items():
@@ -142,11 +142,11 @@ def test_strategy_never_changes_view(document: dict[str, Any], request: Placemen
 def test_strategy_does_not_affect_filter_results(
     document: dict[str, Any], request: PlacementRequest, seed: int
 ) -> None:
-    snapshot = Snapshot.from_json(racked(document))
+    view = ClusterView.from_json(racked(document))
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("fleet.placement.stage.all_strategies", lambda: STRATEGIES)
-        found = [decide(request.model_copy(update={"strategy": name}), snapshot, seed) for name in STRATEGIES]
+        found = [decide(request.model_copy(update={"strategy": name}), view, seed) for name in STRATEGIES]
 
     assert len({frozenset(decision.ranked) for decision in found}) == 1
     assert all(decision.counts == found[0].counts for decision in found)
@@ -288,7 +288,7 @@ def test_order_matches_exact_fractions(
     name: str, document: dict[str, Any], sleepy: int, memory: int, disk: int
 ) -> None:
     body = {"cpus": 2, "memory_mb": min(max(1, memory), 2**40), "disk_gb": disk, "sleep_after_idle_seconds": sleepy}
-    frame = Snapshot.from_json(document).frame
+    frame = ClusterView.from_json(document).frame
     query = PlacementQuery.of(parse_placement_request(body), frame)
 
     found: Ordering = STRATEGIES[name].order(query, frame, np.arange(len(frame)), 0)

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from fleet.placement.stage import all_strategies
-from fleet.services.base import snapshots
+from fleet.services.base import view_cache
 from fleet.simulation.ledger import MemoryLedger
 from fleet.simulation.run import RunResult
 from fleet.simulation.scenario import SECOND_US, InstanceShape, NodeSpec, Scenario
@@ -80,7 +80,7 @@ def test_only_stale_view_causes_refused_attempts() -> None:
 
 
 def test_default_staleness_matches_service() -> None:
-    assert round(snapshots.QUICK_SECONDS * SECOND_US) == a_world([], []).staleness_us
+    assert round(view_cache.QUICK_SECONDS * SECOND_US) == a_world([], []).staleness_us
 
 
 def test_five_concurrent_requests_bind_one_gpu_once() -> None:

@@ -102,7 +102,7 @@ class SimulatedFleet:
             )
             reports.append(SampleIn(name, metrics, age_seconds=Decimal(0)))
         samples.publish(self.db, reports, self.ctx.configuration())
-        self.ctx.snapshots.refresh()
+        self.ctx.views.refresh()
         self.published_at = time.monotonic()
 
     def publish_if_due(self) -> None:

@@ -121,7 +121,7 @@ def racing(url: str, size: int, *, walk_seconds: float = WALK_SECONDS) -> Iterat
 
 
 def naively(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make admission trust the snapshot: no rule and no locked group refuses an instance."""
+    """Make admission trust the cluster view: no rule and no locked group refuses an instance."""
     monkeypatch.setattr(locked_rules, "judge", lambda *_args: ())
 
 

@@ -24,7 +24,7 @@ def node(ctx: Context, name: str, **counts: int) -> int:
 
 def set_counts(ctx: Context, name: str, **counts: int | None) -> None:
     node_registry.update(ctx.database, name, {"backend": "simulated", "custom_resources": counts})
-    ctx.snapshots.peek()
+    ctx.views.peek()
 
 
 def used(db: Database, name: str = "licence") -> dict[str, int]:

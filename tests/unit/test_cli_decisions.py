@@ -11,15 +11,15 @@ from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 STORAGE = {"resource": "metal_server", "operator": "has", "tags": {"type": "storage"}}
 
 
 def explained(*nodes: dict[str, Any], config: Any = None, **request: Any) -> dict[str, Any]:
-    asked, snapshot = request_of(**request), snapshot_of(*nodes, config=config)
-    decision = decide(asked, snapshot, 0, explain=True)
-    found = remedies(asked, snapshot, 0, decision)
+    asked, view = request_of(**request), view_of(*nodes, config=config)
+    decision = decide(asked, view, 0, explain=True)
+    found = remedies(asked, view, 0, decision)
     return {**decision.as_dict(), "remedies": [one.as_dict() for one in found]}
 
 

@@ -107,7 +107,7 @@ def test_unknown_key_names_nearest() -> None:
     assert "did you mean CPU_OVERCOMMIT_RATIO?" in refusal("CPU_OVERCOMIT_RATIO", "3")
 
 
-def test_snapshot_may_hold_json_values_and_reservations() -> None:
+def test_view_may_hold_json_values_and_reservations() -> None:
     config = ClusterConfig.from_mapping(
         {
             "CPU_OVERCOMMIT_RATIO": 3.0,
@@ -128,7 +128,7 @@ def test_snapshot_may_hold_json_values_and_reservations() -> None:
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf"), 1e300, True, None, [3], Decimal("1E+400")])
-def test_snapshot_ratio_must_be_number_in_range(value: object) -> None:
+def test_view_ratio_must_be_number_in_range(value: object) -> None:
     with pytest.raises(ConfigError, match="RAM_OVERCOMMIT_RATIO"):
         ClusterConfig.from_mapping({"RAM_OVERCOMMIT_RATIO": value})
 

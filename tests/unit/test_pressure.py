@@ -9,9 +9,9 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import NodeLoad
 from fleet.model.request import PlacementRequest
 from fleet.placement.choice import as_tried
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats import document, record
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import own_strategies
 from tests.documents import a_document, a_node, a_request
 
@@ -52,10 +52,10 @@ def test_gap_is_no_evidence() -> None:
 def test_pressed_node_follows_one_over_its_load_target_also_in_a_replay(strategy: str) -> None:
     pressed = a_node(name="pressed")
     pressed["metrics"]["under_cpu_pressure"] = True
-    live = Snapshot(document.read_document(a_document(pressed, a_node(name="loaded", cpu_load_1=500))))
+    live = ClusterView(document.read_document(a_document(pressed, a_node(name="loaded", cpu_load_1=500))))
     stored = record.decode(record.encode_base(live))
-    exported = Snapshot(document.read_document(document.write_document(live.frame)))
+    exported = ClusterView(document.read_document(document.write_document(live.frame)))
 
-    for snapshot in (live, stored, exported):
-        decision = decide(PlacementRequest(**a_request(strategy=strategy)), snapshot, 1)
+    for view in (live, stored, exported):
+        decision = decide(PlacementRequest(**a_request(strategy=strategy)), view, 1)
         assert as_tried(decision).ranked == ("loaded", "pressed")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.documents import a_node
-from tests.unit.placement.decisions import decision_on, reason_on, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, view_of
 
 pytestmark = pytest.mark.vectors
 
@@ -33,7 +33,7 @@ def a_host(memory: int, disk: int = 20480, **changes: Any) -> dict[str, Any]:
 
 def free_on(node: dict[str, Any], instances: Sequence[dict[str, Any]] = ()) -> tuple[int, int]:
     """Measured headroom, never negative."""
-    frame = snapshot_of(node, config=RATIOS, instances=instances).frame
+    frame = view_of(node, config=RATIOS, instances=instances).frame
     return max(0, int(frame.measured_memory[0])), max(0, int(frame.measured_disk[0]))
 
 
@@ -128,7 +128,7 @@ def test_fuse_v7_all_slots_taken() -> None:
 
 
 def test_fuse_v8_headroom_is_limit_minus_used() -> None:
-    frame = snapshot_of(a_box(8, 4096, 100, used_cpus=2, used_memory_mb=1024)).frame
+    frame = view_of(a_box(8, 4096, 100, used_cpus=2, used_memory_mb=1024)).frame
 
     # After the vector's own request of 2 vCPUs and 512 MiB.
     assert (int(frame.headroom_cpus[0]) - 2, int(frame.headroom_memory[0]) - 512) == (4, 2560)

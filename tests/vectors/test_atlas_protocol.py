@@ -44,13 +44,13 @@ def test_atlas_v09_move_reserves_full_destination_only_until_it_ends(
 
 
 class Watched:
-    """A context that records its snapshot reads, pauses and random draws."""
+    """A context that records its cluster view reads, pauses and random draws."""
 
     def __init__(self, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
         self.fresh: list[bool] = []
         self.pauses: list[float] = []
         self.most: list[float] = []
-        view, uniform = ctx.snapshots.view, ctx.uniform
+        view, uniform = ctx.views.view, ctx.uniform
 
         def viewed(**asked: Any) -> Any:
             self.fresh.append(asked["fresh_since"] is not None)
@@ -61,7 +61,7 @@ class Watched:
                 self.most.append(high)
             return uniform(low, high)
 
-        monkeypatch.setattr(ctx.snapshots, "view", viewed)
+        monkeypatch.setattr(ctx.views, "view", viewed)
         self.ctx = replace(ctx, sleep=self.pauses.append, uniform=drawn)
 
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from fleet.model import capacity
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
-from tests.unit.placement.decisions import decision_on, reason_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, request_of, view_of
 
 pytestmark = pytest.mark.vectors
 
@@ -102,7 +102,7 @@ def test_shakenfist_v9_each_dimension_alone_binds(request_amounts: dict[str, Any
         (n2(cpu_load_1=49), {"SCHEDULER_TARGET_LOAD": -1}, False),
     ],
 )
-def test_shakenfist_v20_demand_clause_on_snapshot(node: Any, config: dict[str, Any], over: bool) -> None:
+def test_shakenfist_v20_demand_clause_on_view(node: Any, config: dict[str, Any], over: bool) -> None:
     small, large = (decision_on(node, config=config, cpus=cpus) for cpus in (1, 16))
 
     assert [[over], [over]] == [small.over_demand.tolist(), large.over_demand.tolist()]
@@ -134,9 +134,9 @@ def test_shakenfist_v22_16_small_placements_reach_12_thread_target() -> None:
     assert walked_over == [False] * 16 + [True]
 
 
-def v25_fleet() -> Snapshot:
+def v25_fleet() -> ClusterView:
     shape = {"memory_total_instance_actual": 0, "used_memory_mb": 0}
-    return snapshot_of(
+    return view_of(
         a_node(name="first", cpu_threads=12, cpu_schedulable=12, cpu_load_1=2.9, **shape),
         a_node(name="second", cpu_threads=22, cpu_schedulable=22, cpu_load_1=4.4, **shape),
         a_node(name="third", cpu_threads=12, cpu_schedulable=12, cpu_load_1=11.0, **shape),
@@ -144,9 +144,9 @@ def v25_fleet() -> Snapshot:
 
 
 def test_shakenfist_v25_twice_headroom_draws_about_twice_share() -> None:
-    snapshot = v25_fleet()
+    view = v25_fleet()
 
-    rankings = [decide(request_of(), snapshot, seed) for seed in range(1000)]
+    rankings = [decide(request_of(), view, seed) for seed in range(1000)]
 
     leads = Counter(decision.ranked[0] for decision in rankings)
     assert rankings[0].weights == {"first": 6.1, "second": 12.1, "third": 0.1}
@@ -248,10 +248,10 @@ def test_terabytes_are_exact() -> None:
         without=["capacity"],
     )
 
-    snapshot = snapshot_of(node)
+    view = view_of(node)
     decision = decision_on(node, cpus=256, memory_mb=int(2.5 * GB * GB), disk_gb=100 * GB)
 
-    limits = [int(snapshot.frame.counter(name)[0]) for name in ("limit_cpus", "limit_memory_mb", "limit_disk_gb")]
+    limits = [int(view.frame.counter(name)[0]) for name in ("limit_cpus", "limit_memory_mb", "limit_disk_gb")]
     assert limits == [1530, 3 * total - 4096, 200 * GB - 20]
     assert decision.ranked == ("n1",)
 

@@ -32,7 +32,7 @@ REQUEST_SECONDS = Histogram(
 PROBLEMS = Counter("fleet_http_problems", "Refused or failed requests, by problem code.", ("code",))
 DECISION_SECONDS = Histogram(
     "fleet_decision_seconds",
-    "Time to decide a placement, including reading the snapshot.",
+    "Time to decide a placement, including reading the cluster view.",
     ("outcome",),
     buckets=(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0),
 )

@@ -1,4 +1,4 @@
-"""Makes a placement decision from a snapshot file and a request file."""
+"""Makes a placement decision from a cluster view file and a request file."""
 
 import json
 from pathlib import Path
@@ -7,15 +7,15 @@ from typing import Any
 from fleet.config.plain_file import read_json, syntax_hints
 from fleet.model.errors import InvalidRequest, StrategyUnavailable
 from fleet.model.request import parse_stored_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.formats.record import decode_decision, encode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import strategy_problems
 
 
 def decide_files(
-    snapshot_path: str, request_path: str, seed: int = 0, strategy: str = "", *, as_stored: bool = False
+    view_path: str, request_path: str, seed: int = 0, strategy: str = "", *, as_stored: bool = False
 ) -> tuple[dict[str, Any], int]:
     """Return the decision, or the errors of both files, and the exit code.
 
@@ -24,9 +24,9 @@ def decide_files(
     errors: list[dict[str, str]] = []
     body: Any = None
     try:
-        snapshot = Snapshot.from_json(_read(snapshot_path))
+        view = ClusterView.from_json(_read(view_path))
     except InvalidRequest as invalid:
-        errors += [{"file": snapshot_path, **error} for error in invalid.extra["errors"]]
+        errors += [{"file": view_path, **error} for error in invalid.extra["errors"]]
     try:
         body = _read(request_path)
         request = parse_stored_request(body)
@@ -38,7 +38,7 @@ def decide_files(
     override = {"strategy": strategy} if strategy else {}
     request = request.model_copy(update=override)
     try:
-        decision = decide(request, snapshot, seed)
+        decision = decide(request, view, seed)
     except InvalidRequest as invalid:
         return {"code": invalid.code, "errors": invalid.extra["errors"]}, 1
     except StrategyUnavailable as missing:
@@ -48,7 +48,7 @@ def decide_files(
         record = decode_decision(encode_decision(decision)).as_dict(decision.evidence.names)
         document |= {"namespace": request.namespace, "seed": seed, "request": body | override, "record": record}
     if decision.refused:
-        record["remedies"] = [remedy.as_dict() for remedy in remedies(request, snapshot, decision.seed, decision)]
+        record["remedies"] = [remedy.as_dict() for remedy in remedies(request, view, decision.seed, decision)]
     return document, int(decision.refused)
 
 

@@ -66,7 +66,7 @@ class Busy:
 
 @dataclass(frozen=True, slots=True)
 class RuleBroken:
-    """A rule held on the snapshot but no longer holds under the locks."""
+    """A rule held on the cluster view but no longer holds under the locks."""
 
     node_id: int
     rule: str  # such as `placement_rules[0]` or `require_without_tag role=db`

@@ -115,25 +115,25 @@ class ClusterConfig(ReservationKeys):
         parsed = {}
         problems: list[ConfigProblem] = []
         for name, value in values.items():
-            if known := SNAPSHOT_KEYS.get(canonical_name(name)):
+            if known := VIEW_KEYS.get(canonical_name(name)):
                 text = str(value) if isinstance(value, str) else str(value).removesuffix(".0")  # JSON's 120.0 is 120
                 try:
                     parsed[known.name.lower()] = known.parse(text)
                 except ConfigError as error:
                     problems += error.problems
             elif not ignore_unknown:
-                problems.append(_unknown(name, SNAPSHOT_KEYS))
+                problems.append(_unknown(name, VIEW_KEYS))
         if problems:
             raise ConfigError(problems)
         return cls(**parsed)
 
     def to_mapping(self) -> dict[str, str]:
-        return {name: format_value(getattr(self, name.lower())) for name in SNAPSHOT_KEYS}
+        return {name: format_value(getattr(self, name.lower())) for name in VIEW_KEYS}
 
 
-SNAPSHOT_KEYS = keys_of(ClusterConfig, Scope.CLUSTER)
+VIEW_KEYS = keys_of(ClusterConfig, Scope.CLUSTER)
 FALLBACK_NAMES = tuple(keys_of(ReservationKeys, Scope.NODE))
-CLUSTER_KEYS = {name: known for name, known in SNAPSHOT_KEYS.items() if name not in FALLBACK_NAMES}
+CLUSTER_KEYS = {name: known for name, known in VIEW_KEYS.items() if name not in FALLBACK_NAMES}
 
 
 def canonical_name(name: str) -> str:

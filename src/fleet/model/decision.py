@@ -1,6 +1,6 @@
 """The result of the placement pipeline. It reserves nothing; admission does.
 
-Names, reasons and figures are computed on first use from an immutable snapshot, so an unexplained decision is cheap.
+Names, reasons and figures are computed on first use from an immutable view, so an unexplained decision is cheap.
 """
 
 from collections.abc import Callable, Mapping, Sequence

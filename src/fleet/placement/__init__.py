@@ -1,1 +1,1 @@
-"""The pure core: (request, snapshot, seed) -> Decision. No I/O, no clock, no randomness of its own."""
+"""The pure core: (request, cluster view, seed) -> Decision. No I/O, no clock, no randomness of its own."""

@@ -1,4 +1,4 @@
-"""The columns of a snapshot, and the conversion of published figures to them.
+"""The columns of a cluster view, and the conversion of published figures to them.
 
 All columns are int64. A missing figure is `UNKNOWN`, which never counts as zero or as free capacity. Both sentinels
 are far from any amount, and a sentinel plus an amount fits 64 bits. `LEDGER` has the columns that change often, in
@@ -180,7 +180,7 @@ def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[in
 
 
 class LocalCharge(NamedTuple):
-    """A charge on node `at` that the snapshot has not read from the ledger yet."""
+    """A charge on node `at` that the cluster view has not read from the ledger yet."""
 
     at: int
     cpus: int

@@ -1,4 +1,4 @@
-"""The mix: a few shapes with weights that stand for the recent requests. It is a part of the snapshot."""
+"""The mix: a few shapes with weights that stand for the recent requests. It is a part of the cluster view."""
 
 from typing import Final, NamedTuple, TypeAlias
 

@@ -1,6 +1,6 @@
 """The decision: filters drop nodes, a scorer prefers some, load shedding drops busy ones, a strategy orders the rest.
 
-The same request, snapshot and seed always give the same decision. The first stage that drops a node is that node's
+The same request, cluster view and seed always give the same decision. The first stage that drops a node is that node's
 reason. The stage that drops the last node determines the refusal code.
 """
 
@@ -13,11 +13,11 @@ from fleet.model.decision import Decision, Outcome
 from fleet.model.input_errors import refusal_of
 from fleet.model.request import PlacementRequest
 from fleet.placement import cause
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.seeded_random import SEED_MAX
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Drops, NamedStage, Ordering, Scorer, all_stages, cluster_strategy, strategy_named
 from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace, StageStep
@@ -30,14 +30,14 @@ class FilterResult:
     emptied: NamedStage | None = None  # the stage that dropped the last node
 
 
-def decide(request: PlacementRequest, snapshot: Snapshot, seed: int, *, explain: bool = False) -> Decision:
+def decide(request: PlacementRequest, view: ClusterView, seed: int, *, explain: bool = False) -> Decision:
     """Return the nodes that fit, best first, or a refusal. With `explain`, every stage reports on every node.
 
     Raises:
         InvalidRequest: the strategy or the instance is unknown, or the seed is out of range.
         StrategyUnavailable: the request needs the cluster's strategy, which is not installed here.
     """
-    return decide_on(request, snapshot.frame, seed, explain=explain)
+    return decide_on(request, view.frame, seed, explain=explain)
 
 
 def decide_on(

@@ -38,14 +38,14 @@ class PlacementQuery:
 
     @classmethod
     def of(cls, request: PlacementRequest, frame: FleetColumns) -> Self:
-        """Raises InvalidRequest if a resize, move or fork names no instance of the snapshot."""
+        """Raises InvalidRequest if a resize, move or fork names no instance of the cluster view."""
         amounts = request.amounts(frame.config.instance_overhead_mb)
         index = frame.nodes.index
         reason = request.reason
         names = request.destinations
         instance = None if request.instance is None else frame.instances.get(request.instance)
         if instance is None and reason is not Reason.CREATE:
-            problem = "is required" if request.instance is None else "is not in the snapshot"
+            problem = "is required" if request.instance is None else "is not in the cluster view"
             message = f"{problem}; a request with reason {reason} starts from a placed instance"
             raise refusal_of([{"field": "instance", "message": message}])
         home = index.get(instance.node, -1) if instance and instance.node else -1

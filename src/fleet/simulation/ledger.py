@@ -13,8 +13,8 @@ from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory, GpuReque
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import DIMENSIONS, Amounts, DimensionFigure, Limits
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide_on
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import uses_mix
 from fleet.simulation.mix import StaleMix
 from fleet.simulation.scenario import SECOND_US, NodeSpec, Scenario
@@ -179,7 +179,7 @@ class MemoryLedger:
 
 
 class StaleView:
-    """One worker's snapshot. Its counters expire after `staleness_us`, its samples after `SCHEDULER_CACHE_TIMEOUT`."""
+    """One worker's view. Its counters expire after `staleness_us`, its samples after `SCHEDULER_CACHE_TIMEOUT`."""
 
     def __init__(self, ledger: MemoryLedger, staleness_us: int) -> None:
         self._ledger = ledger
@@ -187,25 +187,25 @@ class StaleView:
         self._commits = len(ledger.commit_log)
         self._samples = len(ledger.sample_log)
         self._counters_at_us = self._samples_at_us = 0
-        self._snapshot = Snapshot.from_records([row.committed for row in ledger.rows], ledger.config, 0)
+        self._snapshot = ClusterView.from_records([row.committed for row in ledger.rows], ledger.config, 0)
 
     def decide(self, request: PlacementRequest, seed: int, now_us: int, *, fresh: bool) -> Decision:
         """Run the production engine. `fresh` reads the counters first, whatever their age."""
         ledger = self._ledger
-        snapshot = self._snapshot
+        view = self._snapshot
         if fresh or now_us - self._counters_at_us >= self._staleness_us:
             rows = [ledger.rows[node] for node in sorted(set(ledger.commit_log[self._commits :]))]
-            snapshot.update_counters([row.counters for row in rows])
-            snapshot.update_gpus({row.committed.node_id: row.committed.gpu for row in rows if row.spec.gpus})
+            view.update_counters([row.counters for row in rows])
+            view.update_gpus({row.committed.node_id: row.committed.gpu for row in rows if row.spec.gpus})
             self._commits = len(ledger.commit_log)
             self._counters_at_us = now_us
         if now_us - self._samples_at_us >= int(ledger.config.scheduler_cache_timeout * SECOND_US):
             sampled = sorted(set(ledger.sample_log[self._samples :]))
-            snapshot.update_records([ledger.rows[node].committed for node in sampled])
+            view.update_records([ledger.rows[node].committed for node in sampled])
             self._samples = len(ledger.sample_log)
             self._samples_at_us = now_us
-        snapshot.now_us = max(1, self._counters_at_us)
-        frame = snapshot.frame
+        view.now_us = max(1, self._counters_at_us)
+        frame = view.frame
         if uses_mix(request.strategy or ledger.config.placement_strategy):
             frame = frame.with_mix(ledger.mix.seen_by(request, frame, now_us))
         return decide_on(request, frame, seed)

@@ -98,7 +98,7 @@ class Scenario:
     config: ClusterConfig = field(default_factory=ClusterConfig)
     seed: int = 0
     concurrency: int = 16
-    workers: int = 2  # API processes, each with its own snapshot
+    workers: int = 2  # API processes, each with its own cluster view
     wait_us: int = 0  # `wait_for_capacity_seconds` of every request
     until_us: int | None = None  # None: until the last answer and the last departure
     staleness_us: int = 10_000  # the age at which a worker reads the counters again

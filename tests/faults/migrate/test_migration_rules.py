@@ -47,7 +47,7 @@ def used(rig: Rig, dimension: str) -> list[int]:
 
 def refused(rig: Rig, uuid: str, node: str | None = None) -> Refusal:
     """Return the refusal of a migration, which must change nothing."""
-    rig.context.snapshots.peek()  # reads what the test has just declared
+    rig.context.views.peek()  # reads what the test has just declared
     before = rig.instance(uuid), used(rig, "memory_mb"), operations.listing(rig.db, 100)
     refusal = migrate_instance(rig.context, rig.instance(uuid), node)
     assert isinstance(refusal, Refusal), refusal
@@ -174,7 +174,7 @@ def test_shared_storage_without_room_refuses_create_and_admits_migration(rig: Ri
     shape = InstanceRequest.model_validate({"name": "big", "cpus": 1, "memory_mb": 512, "disk_gb": 600})
     assert capacity(rig.context, "system", shape).summary()["on_nodes"] == 2
     uuid, _ = running(rig, "n1", disk_gb=600), running(rig, "n3", disk_gb=600)
-    rig.context.snapshots.peek()
+    rig.context.views.peek()
 
     refusal = create_instance(rig.context, "system", shape)
     operation = begin(rig, uuid, "n2")

@@ -94,7 +94,7 @@ def test_guest_stays_while_a_pool_of_its_source_is_offline(site: Outage, pool: s
     site.work()
     with pytest.raises(Conflict, match=problem):
         move(site, uuid, "n2")
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     assert rebalance.preview(site.context).details["left_out"] == {"with an offline pool": 1}
     assert isinstance(resize_instance(site.context, uuid, {"cpus": 2}), Refusal)
 

@@ -20,12 +20,12 @@ def uuid(site, request):
     (uuid,) = site.fill(1)
     site.schedule("cordoned", "n3", "n4")
     site.schedule("draining", "n1")
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     resize = resize_instance(site.context, uuid, {"cpus": 2}).operation_id
     for _ in range(3):
         assert site.carry_out(resize) is WorkResult.REDIRECTED
     site.schedule("enabled", "n1")
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     back = begin(site, uuid, "n1")
     assert rows(site.db, "SELECT operation_uuid FROM charges WHERE role = 'incoming'") == [{"operation_uuid": back}]
     if request.param != "named":

@@ -100,7 +100,7 @@ def given_up(site, backend="simulated", **fields) -> str:
 
 def admits(site, disk_gb: int) -> bool:
     samples.open_compared(site.db)
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "disk_gb": disk_gb, **ON_N1})
     return isinstance(create_instance(site.context, "system", request), Created)
 

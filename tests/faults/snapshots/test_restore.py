@@ -92,7 +92,7 @@ def test_create_holds_its_snapshot_while_it_waits_for_capacity(site: Outage) -> 
         site.accept(snapshot="base", disk_gb=1)
     site.limit("n1", 1)
     site.schedule("cordoned", *sites.OTHERS)
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     waiting = site.accept(snapshot="base", disk_gb=0, wait_for_capacity_seconds=600)
     assert (waiting.state, site.instance(waiting.uuid).disk_gb) == ("pending", 2)
     with pytest.raises(Conflict, match="is getting its disk"):

@@ -97,7 +97,7 @@ def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site:
     site.publish("n1", "n2", storage="nfs")
     site.fill(1)
     site.publish("n2", storage="nfs", storage_offline=PROBLEM, disk_total_gb=None)
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
 
     task = site.run(site.evacuate(), rounds=2)
 
@@ -105,7 +105,7 @@ def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site:
     assert "storage does not answer" in task.moves[0].why
     assert [node.name for node in node_figures.gauged(site.db, 10, "") if node.storage_offline] == ["n2"]
     site.publish("n2", storage="nfs")
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     assert site.run(task).state == "done"
 
 

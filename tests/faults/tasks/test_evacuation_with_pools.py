@@ -50,7 +50,7 @@ def files(site: Outage) -> PoolFiles:
 
 def foreseen(site: Outage, **options: bool) -> Move:
     site.kill("n1")
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
     return evacuate.preview(site.context, "n1", **options).moves[0]
 
 

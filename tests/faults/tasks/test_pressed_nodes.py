@@ -37,7 +37,7 @@ def press(site, *, calm_slots):
     site.publish("n3", cpu_load_1=500, storage="nfs")
     execute(site.db, PRESS)
     site.publish("n2", pressure_memory=0, storage="nfs")
-    site.context.snapshots.refresh()  # as the API does in the background
+    site.context.views.refresh()  # as the API does in the background
 
 
 def homes(site, uuids):

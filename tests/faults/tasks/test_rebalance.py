@@ -416,7 +416,7 @@ def test_a_tenant_previews_a_migration_without_seeing_other_nodes(fleet: Cluster
     fleet.post(path, 403, dry_run=True, node=others[0])
     fleet.post(f"/instances/{foreign.uuid}/migrate", 404, dry_run=True)
     fleet.publish(*others, memory_available=0)
-    fleet.context.snapshots.refresh()
+    fleet.context.views.refresh()
     refusal = fleet.post(path, 507, dry_run=True)
 
     assert (preview["to"], len(fleet.charges(own["uuid"]))) == (None, 1)

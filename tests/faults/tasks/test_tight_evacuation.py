@@ -11,12 +11,12 @@ site = sites.site
 
 
 def leave_free(site: Outage, **free_cpus: int) -> None:
-    limit = int(site.context.snapshots.peek().frame.limits[0, 0])
+    limit = int(site.context.views.peek().frame.limits[0, 0])
     for node, free in free_cpus.items():
         site.publish(node, storage="nfs", cpu_max_per_instance=limit)
-        site.context.snapshots.refresh()
+        site.context.views.refresh()
         site.accept(external=True, cpus=limit - free, placement={"node": node})
-    site.context.snapshots.refresh()
+    site.context.views.refresh()
 
 
 @pytest.mark.parametrize("parallel", [16, 1])

@@ -61,7 +61,7 @@ def test_create_in_deleted_namespace_leaves_nothing(db: Database) -> None:
 def test_create_and_deletion_of_its_namespace_never_both_succeed(db: Database) -> None:
     fleet_setup.node(db, cpus=1000, cpu_max_per_instance=8, memory_mb=1 << 20, disk_gb=10_000)
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
-    ctx.snapshots.view()
+    ctx.views.view()
     for round_number in range(ROUNDS):
         name = f"ns-{round_number}"
         namespaces.ensure(db, name)

@@ -177,7 +177,7 @@ def test_guard_and_stage_compute_the_same_headroom(db, first_storage):
             fleet_setup.execute(db, f"UPDATE scheduler_node_capacity SET {columns} WHERE {where}")
             fleet_setup.execute(db, f"UPDATE node_metrics SET sample_at = {values['sample_at']} WHERE {where}")
 
-            frame = placement_setup.process(db).snapshots.peek().frame
+            frame = placement_setup.process(db).views.peek().frame
             assert failure_reserve.read(db, 120).headroom == stage.headroom(frame), values
 
 

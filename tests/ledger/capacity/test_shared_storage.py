@@ -13,7 +13,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import Difference, verify
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, samples, snapshots
+from fleet.ledger.nodes import node_registry, samples, view_rows
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.leases import LeaderLease
 from fleet.model.admission import Admitted, Refused, Stage
@@ -142,13 +142,13 @@ def test_node_joins_and_leaves_storage_with_its_disks(db: Database) -> None:
     assert (used(db), total(db)) == ([1, 6, 6], 150)
 
 
-def test_snapshot_reads_node_whose_storage_changed(db: Database) -> None:
+def test_view_reads_node_whose_storage_changed(db: Database) -> None:
     a, b, _ = three(db)
-    since = snapshots.changed(db, 0).now_us
+    since = view_rows.changed(db, 0).now_us
     fleet_setup.tick(db)
     admitted(db, ask(a, disk_gb=60))
 
-    assert sorted((row[0], row[7], row[11]) for row in snapshots.changed(db, since).rows) == [(a, 60, 60), (b, 60, 60)]
+    assert sorted((row[0], row[7], row[11]) for row in view_rows.changed(db, since).rows) == [(a, 60, 60), (b, 60, 60)]
 
 
 def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: LeaderLease) -> None:

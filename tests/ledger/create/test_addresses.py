@@ -56,7 +56,7 @@ def ctx(db):
 
 def offer(ctx, name, **abilities):
     node_registry.report_worker(ctx.database, name, asdict(Abilities(version="1", networks=("lan",), **abilities)))
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
 
 
 def report(ctx, uuid, info):
@@ -239,7 +239,7 @@ def test_search_domains_need_a_new_worker_and_block_a_rollback(db, ctx):
     offer(ctx, "new", features=(Feature.ADDRESSES, Feature.DNS_SEARCH))
     made = created(ctx, naming(search=["example.org"]))
     node_registry.report_worker(db, "a", asdict(Abilities(version="1", networks=("search",), features=tuple(Feature))))
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     created(ctx, naming("search", dns=["192.0.2.1"]))
 
     [interface] = domain_interfaces(db, instances.get(db, made.uuid), is_new=True)

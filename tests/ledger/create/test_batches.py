@@ -1,4 +1,4 @@
-"""Batched admission: one snapshot, one transaction, and a result of its own for each create."""
+"""Batched admission: one cluster view, one transaction, and a result of its own for each create."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NoSuch
 from fleet.model.request import InstanceRequest
 from fleet.placement.formats.record import encode_decision
-from fleet.services.base import snapshots
+from fleet.services.base import view_cache
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.explaining.decisions import SnapshotReader, replay
+from fleet.services.explaining.decisions import ViewReader, replay
 from fleet.services.operations.create import Created
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.scheduling import place
@@ -66,7 +66,7 @@ def test_each_create_sees_earlier_charges_and_its_decision_replays(db):
     assert [wake.operation_uuid for wake in woken] == [made.operation_id for made in results[:6]]
     for number, made in enumerate(results[:6]):
         row = decisions.get(db, made.decision_id)
-        assert SnapshotReader(db).load(row).frame.counter("used_cpus").sum() == number
+        assert ViewReader(db).load(row).frame.counter("used_cpus").sum() == number
         assert encode_decision(replay(db, row)) == row.record
     assert (
         len(fleet_setup.rows(db, "SELECT * FROM instance_tags"))
@@ -79,21 +79,21 @@ def test_each_create_sees_earlier_charges_and_its_decision_replays(db):
 def test_planned_charge_changes_view_as_admission_changes_ledger(db):
     ctx, ids = fleet(db, a=8)
     plan = fleet_setup.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))
-    expected = ctx.snapshots.view().after(plan.charge).snapshot.frame.ledger
+    expected = ctx.views.view().after(plan.charge).cluster.frame.ledger
 
     apply(db, [plan])
-    assert ctx.snapshots.peek().frame.ledger.tolist() == expected.tolist()
+    assert ctx.views.peek().frame.ledger.tolist() == expected.tolist()
 
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_own_charges_count_once_before_and_after_next_read(db, monkeypatch, count):
-    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 3600.0)
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 3600.0)
     ctx, _ = fleet(db, a=8)
 
     create_batch(ctx, [waiting()] * count)
 
     for fresh_since in (None, ctx.elapsed()):
-        assert ctx.snapshots.view(fresh_since=fresh_since).snapshot.frame.counter("used_cpus").tolist() == [count]
+        assert ctx.views.view(fresh_since=fresh_since).cluster.frame.counter("used_cpus").tolist() == [count]
 
 
 @pytest.mark.parametrize("count", [1, 12])
@@ -231,7 +231,7 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
 @pytest.mark.parametrize(
     ("failing", "message", "node"),
     [
-        ("base.snapshots.SnapshotCache.view", "schedule could not read the capacity counters", None),
+        ("base.snapshots.ViewCache.view", "schedule could not read the capacity counters", None),
         ("scheduling.admit.apply", "instance placement write failed", "a"),
     ],
 )

@@ -12,7 +12,7 @@ from fleet.ledger.plan import Postponed, SurvivalProof
 from fleet.model.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.model.update import InstanceUpdate
-from fleet.services.base import batch_neighbours, neighbours, snapshots
+from fleet.services.base import batch_neighbours, neighbours, view_cache
 from fleet.services.operations.create import Created
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.new_instance import prepare
@@ -34,7 +34,7 @@ CACHE = {"tags": {"role": "cache"}}
 
 @pytest.fixture(autouse=True)
 def independent_of_speed(monkeypatch):
-    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 0.0)
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 0.0)
     monkeypatch.setattr(place, "DEADLINE_SECONDS", 60.0)
 
 
@@ -278,7 +278,7 @@ def test_tight_survival_proof_does_not_outlive_a_tagged_create_that_is_left_out(
 
     def plan_of(body):
         new = prepare(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body))
-        plan = new.plan(decide(ctx, new.applicant, ctx.snapshots.view()).first_candidate())
+        plan = new.plan(decide(ctx, new.applicant, ctx.views.view()).first_candidate())
         return replace(plan, guards=replace(plan.guards, keep_reserve=True, proof=proof))
 
     plans = [plan_of(on("a")), plan_of({**CACHE, "placement": {"labels": {"rack": "r2"}}})]

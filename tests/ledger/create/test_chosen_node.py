@@ -59,7 +59,7 @@ def test_older_node_gets_reservations_of_evaluating_process(db):
     ctx = bootstrap.with_parts(settings, db, lambda _wake: None, {})
     node(db, ctx, "old", cpu_threads=16, cpu_schedulable=None, memory_reserved_mb=None, disk_reservation_gb=None)
 
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
 
     assert (frame.schedulable[0], frame.sample.memory_reserved[0], frame.sample.disk_reserved[0]) == (10, 8192, 50)
     assert frame.limits[0][0] == 10

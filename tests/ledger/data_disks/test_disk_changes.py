@@ -52,7 +52,7 @@ class Site:
         node_id = fleet_setup.register(self.db, name, backend="simulated")
         pools = {"bulk": asdict(PoolSample(total_gb=size_gb, free_gb=size_gb, foreign_gb=0))}
         fleet_setup.publish(self.db, name, cpus=8, cpu_max_per_instance=8, disk_gb=size_gb, storage_pools=pools)
-        self.ctx.snapshots.refresh()
+        self.ctx.views.refresh()
         return node_id
 
     def create(self, *disks, **fields):
@@ -61,7 +61,7 @@ class Site:
     def configure(self, key, value):
         cluster_config.store(self.db, key, value)
         self.ctx.configuration.forget()
-        self.ctx.snapshots.refresh()
+        self.ctx.views.refresh()
 
     def call(self, method, path, status=202, key=None, **body):
         headers = {"Idempotency-Key": key} if key else {}

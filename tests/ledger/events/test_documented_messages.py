@@ -161,17 +161,17 @@ def stages(db: Database, ctx: Context) -> None:
     node(db, ctx, "no-disk", cpus=16, **gib, disk_free_gb=1)
     node(db, ctx, "queue", cpus=16, **gib, queue_waiting=30)
     node(db, ctx, "busy", cpus=16, **gib, disk_busy_ms_per_second=2000)
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     made = created(ctx, cpus=2, memory_mb=1024, disk_gb=5, tags={"web": ""})
     settled(db, made)
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     created(ctx, memory_mb=1024, affinity={"prefer_with_tag": ["web"], "require_without_tag": ["quiet"]})
     refused(db, ctx, affinity={"require_with_tag": ["nobody"]})
     refused(db, ctx, affinity={"require_without_tag": ["web"]}, placement={"node": made.node})
     refused(db, ctx, cpus=500)
     created(ctx, affinity={"web": 5, "loud": -1})
     fleet_setup.register(db, "bare")
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     refused(db, ctx, placement={"node": "bare"})
     refused(db, ctx, placement={"node": "nowhere"})
 
@@ -658,7 +658,7 @@ def test_every_documented_message_is_produced_with_its_keys(
     ]
     for part in parts:
         part()
-        ctx.snapshots.view(fresh_since=ctx.elapsed())
+        ctx.views.view(fresh_since=ctx.elapsed())
     seen = everything(db, ctx, log)
 
     problems = [problem for known in KNOWN if (problem := seen.problem(known))]

@@ -75,7 +75,7 @@ def test_placement_event_has_documented_keys(db: Database) -> None:
     node(db, ctx, "a", cpus=4)
     first = created(ctx, cpus=1, memory_mb=64, disk_gb=5)
     # Decisions within a few milliseconds may share one cached read.
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     made = created(ctx, cpus=2, memory_mb=100, disk_gb=7)
     placed = payload(whole(ctx, made.uuid), "instance placed")
 
@@ -258,7 +258,7 @@ def test_guard_refusal_shows_every_denial(db: Database) -> None:
     assert {event.payload["node"] for event in recorded if event.message == GUARD} == {"a", "b"}
 
 
-def test_missing_snapshot_falls_back_to_record_with_notice(db: Database) -> None:
+def test_missing_view_falls_back_to_record_with_notice(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)

@@ -101,7 +101,7 @@ def test_less_preferred_node_shows_score(db: Database) -> None:
     node(db, ctx, "b", cpus=4)
     first = created(ctx, tags={"web": ""})
     other = {"a": "b", "b": "a"}[first.node]
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
     created(ctx, affinity={"prefer_with_tag": ["web"]})
 
     last = whole(ctx, other)[-1]
@@ -187,7 +187,7 @@ def test_page_reads_bounded_number_of_decisions(db: Database, monkeypatch: pytes
     assert (found, pages) == ([], 3)
 
 
-def test_without_snapshot_only_chosen_node_shows_decision(db: Database) -> None:
+def test_without_view_only_chosen_node_shows_decision(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     created(ctx)

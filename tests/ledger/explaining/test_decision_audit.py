@@ -15,9 +15,9 @@ from fleet.ledger.records import decisions as stored
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import STORED_NODES_MAX, encode_base, encode_changes, encode_decision
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions
 from tests.benchmarks.decisions import NOW_US, records
@@ -29,7 +29,7 @@ STATES = ("active", "active", "active", "active", "missing", "error")
 ASKED: Mapping[str, Any] = {"cpus": 40, "memory_mb": 700_000, "disk_gb": 3000, "region": "eu"}
 
 
-def of_every_kind() -> Snapshot:
+def of_every_kind() -> ClusterView:
     """Nodes that fail at many stages for many reasons, in an order that compresses badly."""
     made = [
         replace(
@@ -41,24 +41,24 @@ def of_every_kind() -> Snapshot:
         )
         for number, node in enumerate(records(NODES))
     ]
-    snapshot = Snapshot.from_records(made, ClusterConfig(), NOW_US)
+    view = ClusterView.from_records(made, ClusterConfig(), NOW_US)
     # The otherwise eligible nodes are full.
-    ledger = snapshot.frame.ledger.copy()
+    ledger = view.frame.ledger.copy()
     ledger[4] = ledger[0]
-    return Snapshot(replace_ledger(snapshot, ledger))
+    return ClusterView(replace_ledger(view, ledger))
 
 
-def replace_ledger(snapshot: Snapshot, ledger: Any) -> Any:
-    old = snapshot.frame
+def replace_ledger(view: ClusterView, ledger: Any) -> Any:
+    old = view.frame
     return type(old)(old.nodes, ledger, old.sample, old.now_us, old.instances, old.gpus)
 
 
 @pytest.fixture(scope="module")
 def refusal() -> tuple[bytes, DecisionRow]:
-    """A refusal by ten thousand nodes, after the base of its snapshot."""
-    snapshot = of_every_kind()
-    base, version = encode_base(snapshot), snapshot.version
-    decision = decide(parse_placement_request(ASKED), snapshot, 7)
+    """A refusal by ten thousand nodes, after the base of its cluster view."""
+    view = of_every_kind()
+    base, version = encode_base(view), view.version
+    decision = decide(parse_placement_request(ASKED), view, 7)
     assert decision.refused
     row = DecisionRow(
         id="d" * 36,
@@ -70,7 +70,7 @@ def refusal() -> tuple[bytes, DecisionRow]:
         node_id=None,
         seed=7,
         base_id="b" * 36,
-        changes=encode_changes(snapshot, version),
+        changes=encode_changes(view, version),
         record=encode_decision(decision),
         request=ASKED,
         walk=[],
@@ -112,7 +112,7 @@ def test_every_node_is_counted_and_first_ones_have_their_figures(refused: tuple[
         assert figures == {"stage": stage.name, **stage.dropped[name]}
 
 
-def test_omitted_details_can_be_computed_from_saved_snapshot(refused: tuple[Context, DecisionRow]) -> None:
+def test_omitted_details_can_be_computed_from_saved_view(refused: tuple[Context, DecisionRow]) -> None:
     ctx, row = refused
 
     replayed = decisions.replay(ctx.database, row)
@@ -130,7 +130,7 @@ def test_remedies_are_recomputed_from_stored_decision(refused: tuple[Context, De
     assert first
 
 
-def test_decision_without_snapshot_has_counts_but_no_figures(
+def test_decision_without_view_has_counts_but_no_figures(
     refused: tuple[Context, DecisionRow],
 ) -> None:
     ctx, row = refused

@@ -1,4 +1,4 @@
-"""Stored decisions replay bit for bit from the stored snapshot, neighbours and seed."""
+"""Stored decisions replay bit for bit from the stored cluster view, neighbours and seed."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def test_decision_sees_only_queried_instances_and_tags(db: Database) -> None:
     row = stored.get(db, made.decision_id)
     assert row is not None
 
-    seen = decisions.SnapshotReader(ctx.database).load(row).frame.instances
+    seen = decisions.ViewReader(ctx.database).load(row).frame.instances
     assert {uuid: dict(one.tags) for uuid, one in seen.items()} == {db_one.uuid: {"role": "db"}}
 
 
@@ -132,10 +132,10 @@ def test_migration_uses_current_charge_and_excludes_own_instance(db: Database) -
             "instance": made.uuid,
         }
     )
-    view = ctx.neighbours.around(ctx.snapshots.view(), request, fresh_since=ctx.elapsed())
-    decision = decide(request, view.snapshot, 5)
+    view = ctx.neighbours.around(ctx.views.view(), request, fresh_since=ctx.elapsed())
+    decision = decide(request, view.cluster, 5)
 
-    assert view.snapshot.frame.instances[made.uuid].amounts.cpus == 3
+    assert view.cluster.frame.instances[made.uuid].amounts.cpus == 3
     assert made.node not in decision.ranked
     assert len(decision.ranked) == NODES - 1
     assert decision.counts["scheduling_state"] == {"migration_source": 1}
@@ -150,7 +150,7 @@ def test_neighbours_are_updated_as_instances_move(db: Database) -> None:
     )
 
     def seen() -> list[tuple[str | None, str | None]]:
-        found = ctx.neighbours.seen(ctx.snapshots.view().snapshot.frame, request)
+        found = ctx.neighbours.seen(ctx.views.view().cluster.frame, request)
         assert found is not None
         return [(one.node, one.incoming_node) for one in found.values()]
 

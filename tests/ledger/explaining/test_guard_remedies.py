@@ -267,7 +267,7 @@ def test_explain_matches_guard_for_diskless_create(db: Database, ctx: Context) -
     assert isinstance(create(ctx, disk_gb=50), Created)
     # A disk was removed: unclaimed usage exceeds the cluster total.
     fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
-    ctx.snapshots.refresh()
+    ctx.views.refresh()
 
     explained = explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, disk_gb=0)).as_dict()
     refusal = create(ctx, disk_gb=0)
@@ -285,7 +285,7 @@ def test_dropping_disk_is_not_suggested_if_it_would_not_help(db: Database, ctx: 
     placement_setup.node(db, ctx, "b", cpus=8, disk_gb=5)
     assert isinstance(create(ctx, disk_gb=50), Created)
     fleet_setup.publish(db, "a", config=ctx.configuration(), cpus=8, disk_gb=40)
-    ctx.snapshots.refresh()
+    ctx.views.refresh()
 
     code, found = code_and_remedies(ctx, create(ctx, disk_gb=3))
 

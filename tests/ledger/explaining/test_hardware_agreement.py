@@ -13,7 +13,7 @@ from fleet.model.sample import HUGE_PAGES_MB, SampleIn
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.query import PlacementQuery
 from fleet.services.base.census import CensusReader
-from fleet.services.explaining.decisions import SnapshotReader, replay_last
+from fleet.services.explaining.decisions import ViewReader, replay_last
 from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.operations.create import Created
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
@@ -139,7 +139,7 @@ def test_batch_sees_and_stores_the_falling_limit(db):
 
     batch = create_batch(ctx, [WaitingCreate(NAMESPACE, InstanceRequest(**DEDICATED)) for _ in range(3)])
 
-    seen = [SnapshotReader(db).load(decisions.get(db, made.decision_id)).frame for made in batch]
+    seen = [ViewReader(db).load(decisions.get(db, made.decision_id)).frame for made in batch]
     assert [frame.limits[1, 0] for frame in seen] == [60_000, 58_000, 56_000]
     assert replay_last(db, 3).same == 3
     assert decisions.recent_creates(db, since_us=0, limit=3) == []
@@ -160,7 +160,7 @@ def test_census_has_the_true_size_and_another_page_size_needs_a_proof(db):
     node(ctx, "n1", cell(0, 2, pages_mb={2: 2048}, groups=[2]))
     body = {"cpus": 3, "memory_mb": 2048, "dedicated": True, "huge_pages_mb": 2, "custom_resources": {DEVICE: 1}}
     placement_setup.created(ctx, body)
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     reader = CensusReader(db, frame)
 
     reader.read(frame.nodes.node_ids)

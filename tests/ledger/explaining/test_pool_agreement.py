@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 from fleet.ledger.capacity import charges
-from fleet.ledger.nodes import node_registry, samples, snapshots, supplies
+from fleet.ledger.nodes import node_registry, samples, supplies, view_rows
 from fleet.ledger.records import decisions, instances
 from fleet.model.admission import Admitted
 from fleet.model.disks import Disk
@@ -16,8 +16,8 @@ from fleet.model.request import InstanceRequest, Reason
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.model.task import Task, TaskKind
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.edits import updated
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.explaining.decisions import replay_last
 from fleet.services.explaining.explain import capacity, explain, explain_again
@@ -221,7 +221,7 @@ def test_backtest_applies_its_ratio_to_the_pools(db):
     ctx, _ = fleet_with_guests(db, (30, "nfs"), (30, "nfs"))
     config = replace(ctx.configuration(), disk_overcommit_ratio=Decimal(2))
 
-    emptied = model_fleet._emptied(next(snapshots.everything(db)).records[0], config)
+    emptied = model_fleet._emptied(next(view_rows.everything(db)).records[0], config)
 
     assert [supply.free for supply in emptied.supplies] == [60]
 
@@ -230,7 +230,7 @@ def test_batch_shares_a_ranking_until_a_shared_pool_is_full(db):
     ctx = placement_setup.context(db, scheduler_target_load="0")
     for number in range(33):
         node(ctx, f"n{number}", bulk=(20, f"nfs-{number % 2}"))
-    snapshot = Snapshot.from_records(next(snapshots.everything(db)).records, ctx.configuration(), 0)
+    view = ClusterView.from_records(next(view_rows.everything(db)).records, ctx.configuration(), 0)
 
     batch = create_batch(ctx, [WaitingCreate(NAMESPACE, request_with(disks(default=2, bulk=10)))] * 4)
 
@@ -238,8 +238,8 @@ def test_batch_shares_a_ranking_until_a_shared_pool_is_full(db):
     assert seeds[0] == seeds[1] != seeds[2]
     assert replay_last(db, 4).same == 4
     assert {recent.size["disk_gb"] for recent in decisions.recent_creates(db, since_us=0, limit=4)} == {5}
-    snapshot.update_records(next(snapshots.everything(db)).records)
-    assert not len(snapshot.supplies_changed_since(0))  # or each stored decision would list all nodes of the pool
+    view.update_records(next(view_rows.everything(db)).records)
+    assert not len(view.supplies_changed_since(0))  # or each stored decision would list all nodes of the pool
 
 
 @pytest.mark.parametrize("size_gb", [0, 20])

@@ -26,7 +26,7 @@ def admitted(ctx: Context, asked: InstanceRequest) -> tuple[int, str]:
     """
     body = asked.model_dump(exclude_defaults=True)
     for count in range(MORE_THAN_FIT):
-        ctx.snapshots.refresh()
+        ctx.views.refresh()
         outcome = placement_setup.create(ctx, body)
         if not isinstance(outcome, Created):
             return count, outcome.code

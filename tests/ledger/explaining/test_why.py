@@ -78,7 +78,7 @@ def test_waiver_is_reported(db: Database) -> None:
     ]
 
 
-def test_missing_snapshot_falls_back_to_counts(db: Database) -> None:
+def test_missing_view_falls_back_to_counts(db: Database) -> None:
     ctx = context(db)
     node(db, ctx, "a", cpus=4)
     node(db, ctx, "b", cpus=4, memory_mb=32)
@@ -88,7 +88,7 @@ def test_missing_snapshot_falls_back_to_counts(db: Database) -> None:
 
     assert found.verdict == "no_choice"
     assert found.sentences[1:] == [
-        f"Only counts are available: the snapshot of decision {made.decision_id} is not kept any more.",
+        f"Only counts are available: the cluster view of decision {made.decision_id} is not kept any more.",
         "There was no choice: only one node was left to score, so affinity had no effect.",
         "Filters dropped 1 of 2 nodes: 1 at sufficient_idle_memory (over_limit_memory_mb).",
         "The result for b is not known any more.",

@@ -13,7 +13,7 @@ from fleet.agent.dispatch import carry_out
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import instances, operations
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.errors import InvalidRequest
@@ -118,7 +118,7 @@ def test_explain_shows_currently_free_gpus(db: Database) -> None:
 
 
 def test_gpu_guard_refusal_counts_as_capacity_and_walk_continues(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The snapshot is stale: other requests took the cards between the decision and the guard."""
+    """The cluster view is stale: other requests took the cards between the decision and the guard."""
     ctx = context(db)
     nodes = {name: node(db, ctx, name, [card(f"GPU-{name}")]) for name in "ab"}
     create(ctx, 0)

@@ -21,7 +21,7 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_names, node_registry, snapshots, supplies
+from fleet.ledger.nodes import node_names, node_registry, supplies, view_rows
 from fleet.ledger.nodes.node_registry import NodeIn, NodeView
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.cluster_config import load
@@ -36,8 +36,8 @@ from fleet.model.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind
 from fleet.model.node import NodeState
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.calls import NodeScope
 from tests.support import fleet_setup
 from tests.support.certificates import certificate_until
@@ -261,8 +261,8 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
 
 def dropped_at(db: Database, stage: str) -> Mapping[str, int]:
     """Return the reasons for which a stage drops nodes for a small request."""
-    [page] = snapshots.everything(db)
-    seen = Snapshot.from_records(page.records, load(db), page.now_us)
+    [page] = view_rows.everything(db)
+    seen = ClusterView.from_records(page.records, load(db), page.now_us)
     request = parse_placement_request({"cpus": 1, "memory_mb": 64, "disk_gb": 1, "reason": "create"})
     return decide(request, seen, 0, explain=True).counts.get(stage, {})
 
@@ -285,8 +285,8 @@ def test_node_with_over_twenty_waiting_operations_is_shed(db: Database, tmp_path
     a_queue(db, "b", 20)
     assert Resources(NodeScope(db), measurer).turn() == 3
 
-    [page] = snapshots.everything(db)
-    seen = Snapshot.from_records(page.records, load(db), page.now_us)
+    [page] = view_rows.everything(db)
+    seen = ClusterView.from_records(page.records, load(db), page.now_us)
     request = parse_placement_request({"cpus": 1, "memory_mb": 64, "disk_gb": 1, "reason": "create"})
     decision = decide(request, seen, 0, explain=True)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, snapshots
+from fleet.ledger.nodes import node_registry, view_rows
 from fleet.model.node import Offer
 from tests.support import fleet_setup
 
@@ -38,12 +38,12 @@ def test_report_of_unknown_node_is_refused(db: Database) -> None:
     assert not node_registry.report_worker(db, "n", ABILITIES)
 
 
-def test_snapshot_refresh_reads_report_with_declared_fields(db: Database) -> None:
+def test_view_refresh_reads_report_with_declared_fields(db: Database) -> None:
     fleet_setup.register(db, "n", backend="libvirt")
-    (page,) = snapshots.everything(db)
+    (page,) = view_rows.everything(db)
     assert page.records[0].offer is None
 
     node_registry.report_worker(db, "n", ABILITIES)
 
-    (record,) = snapshots.declared_since(db, page.now_us)
+    (record,) = view_rows.declared_since(db, page.now_us)
     assert record.offer == Offer(("lan",), ("pc-q35-7.2",), ("EPYC",))

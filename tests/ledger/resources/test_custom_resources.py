@@ -159,7 +159,7 @@ def test_remedies_combine_two_resources(ctx):
 def test_remedy_for_a_count_of_the_file_names_the_file(db, ctx):
     node(ctx, "n1")
     fleet_setup.publish(db, "n1", **placement_setup.ROOM, custom_resources={"licence": 1})
-    ctx.snapshots.peek()
+    ctx.views.peek()
 
     remedy = refused(create(ctx, licences(2))).remedies()[1]
 
@@ -363,7 +363,7 @@ def test_older_worker_gets_no_custom_resources(db, ctx):
     uuid = running(ctx, {}).uuid
     holder = instances.get(db, running(ctx, licences(1)).uuid)
     node_registry.report_worker(db, "n1", {"features": ["restart"], "resizes": True, "forks": True})
-    ctx.snapshots.peek()
+    ctx.views.peek()
 
     assert refused(create(ctx, licences(1))).stage == "features"
     with pytest.raises(Conflict, match="lacks the feature `custom_resources`"):

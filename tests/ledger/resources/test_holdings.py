@@ -115,8 +115,8 @@ def test_admits_exactly_what_fits(db: Database, seed: int) -> None:
         if step == "create":
             wanted = fleet_setup.ask(node_id, resources=needs)
             uuid = wanted.instance_uuid
-            view = ctx.snapshots.view(fresh_since=ctx.elapsed(), needs=needs)
-            for frame in (view.snapshot.frame, record.decode(record.encode_base(view.snapshot)).frame):
+            view = ctx.views.view(fresh_since=ctx.elapsed(), needs=needs)
+            for frame in (view.cluster.frame, record.decode(record.encode_base(view.cluster)).frame):
                 expected = [model.fits(other, needs, uuid) for other in frame.nodes.node_ids]
                 assert stocks.fitting(frame, needs).tolist() == expected
             outcome = fleet_setup.admit(db, wanted)

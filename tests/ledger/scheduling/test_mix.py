@@ -8,12 +8,12 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions as stored
 from fleet.model.request import InstanceRequest, parse_stored_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import decode_mix, encode_decision
 from fleet.placement.mix import Shape
 from fleet.placement.pipeline import decide
 from fleet.placement.recent_requests import REFRESH_SECONDS
-from fleet.placement.snapshot import Snapshot
-from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.view_cache import ViewCache
 from fleet.services.explaining import decisions, explain
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.delete import delete_instance
@@ -49,9 +49,9 @@ def test_refusal_in_other_process_keeps_room_and_decision_replays(db: Database, 
     assert encode_decision(decisions.replay(db, row)) == row.record
     inputs = decisions.saved_inputs(db, row)
     request = parse_stored_request(inputs["request"])
-    assert encode_decision(decide(request, Snapshot.from_json(inputs["snapshot"]), row.seed)) == row.record
+    assert encode_decision(decide(request, ClusterView.from_json(inputs["snapshot"]), row.seed)) == row.record
     del inputs["snapshot"]["mix"]
-    assert decide(request, Snapshot.from_json(inputs["snapshot"]), row.seed).ranked[0] == "tight"
+    assert decide(request, ClusterView.from_json(inputs["snapshot"]), row.seed).ranked[0] == "tight"
 
 
 def test_batch_explanation_and_export_see_mix(db: Database) -> None:
@@ -59,7 +59,7 @@ def test_batch_explanation_and_export_see_mix(db: Database) -> None:
     request = InstanceRequest(cpus=1, memory_mb=64, strategy="keep-room")
 
     assert explain.explain(ctx, fleet_setup.NAMESPACE, request).decision.ranked[0] == "wide"
-    assert Shape(**LARGE) in dict(ctx.snapshots.export().frame.mix)
+    assert Shape(**LARGE) in dict(ctx.views.export().frame.mix)
     results = create_batch(ctx, [WaitingCreate(fleet_setup.NAMESPACE, request)] * 3)
     assert [node_of(db, made.decision_id) for made in results] == ["wide"] * 3
     assert not decisions.replay_last(db, 100).differing
@@ -71,7 +71,7 @@ def test_other_strategy_reads_and_stores_no_mix(db: Database, monkeypatch) -> No
 
     placement_setup.created(ctx)
 
-    assert not ctx.snapshots.peek().frame.mix
+    assert not ctx.views.peek().frame.mix
     assert fleet_setup.rows(db, "SELECT id FROM decisions WHERE mix IS NOT NULL") == []
 
 
@@ -79,7 +79,7 @@ def test_running_process_learns_each_new_request_once(db: Database) -> None:
     ctx = placement_setup.context(db, placement_strategy="keep-room")
     placement_setup.node(db, ctx, "n1")
     clock = [time.monotonic()]
-    ctx = replace(ctx, snapshots=SnapshotCache(db, ctx.configuration, lambda: clock[0], ctx.new_uuid))
+    ctx = replace(ctx, views=ViewCache(db, ctx.configuration, lambda: clock[0], ctx.new_uuid))
 
     for cpus in (1, 2, 3, 4):
         made = placement_setup.created(ctx, cpus=cpus)

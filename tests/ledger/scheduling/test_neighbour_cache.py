@@ -9,18 +9,18 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import neighbours as rows
-from fleet.ledger.nodes.snapshots import THOROUGH_OVERLAP_US
+from fleet.ledger.nodes.view_rows import THOROUGH_OVERLAP_US
 from fleet.ledger.records import namespaces
 from fleet.model.request import PlacementRequest
 from fleet.placement.stages.affinity import VALUE_SHOWN_MAX
 from fleet.services.base import neighbours
 from fleet.services.base.context import Context
 from fleet.services.base.neighbours import NeighbourCache
-from fleet.services.base.snapshots import RELOAD_SECONDS
+from fleet.services.base.view_cache import RELOAD_SECONDS
 from tests.documents import a_node
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.rule_setup import apart
-from tests.unit.placement.decisions import snapshot_of
+from tests.unit.placement.decisions import view_of
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def looking(cache: NeighbourCache, namespace: str = fleet_setup.NAMESPACE) -> Ca
     """Look for the instances tagged role=db, on the node of these tests."""
     body = {"cpus": 1, "memory_mb": 64, "namespace": namespace, **apart("db")}
     request = PlacementRequest.model_validate(body)
-    frame = snapshot_of(a_node(name="n", node_id=1)).frame
+    frame = view_of(a_node(name="n", node_id=1)).frame
 
     def seen(*, fresh_since: float | None = None) -> set[str]:
         found = cache.seen(frame, request, fresh_since=fresh_since)
@@ -106,7 +106,7 @@ def test_long_values_are_truncated_unless_compared(db: Database, ctx: Context, m
         placement_setup.created(ctx, {"tags": {"role": long, "other": long}})
     placement_setup.created(ctx, {"tags": {"role": asked}})
     body = {"cpus": 1, "memory_mb": 64, "namespace": fleet_setup.NAMESPACE}
-    frame = snapshot_of(a_node(name="n", node_id=1)).frame
+    frame = view_of(a_node(name="n", node_id=1)).frame
 
     def tags(*entries: str) -> list[dict[str, str]]:
         request = PlacementRequest.model_validate({**body, "affinity": {"prefer_with_tag": list(entries)}})

@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_names, node_registry
-from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.nodes import view_cache as rows
 from fleet.ledger.records import cluster_config
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.supply import Need
-from fleet.services.base import snapshots
+from fleet.services.base import view_cache
 from fleet.services.base.configuration import Configuration
 from tests.support import fleet_setup, gpu_setup
 from tests.support.placement_setup import context, created, node
@@ -20,7 +20,7 @@ from tests.support.placement_setup import context, created, node
 def ctx(db):
     made = context(db)
     node(db, made, "old")
-    made.snapshots.view()
+    made.views.view()
     return made
 
 
@@ -45,20 +45,20 @@ def meanwhile(monkeypatch):
 
 
 def fresh_frame(ctx):
-    return ctx.snapshots.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)]).snapshot.frame
+    return ctx.views.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)]).cluster.frame
 
 
 def cached_frame(ctx, monkeypatch):
     """What a thread sees that has made its own read already."""
-    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 3600)
-    return ctx.snapshots.view().snapshot.frame
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 3600)
+    return ctx.views.view().cluster.frame
 
 
 @pytest.mark.parametrize(
     ("unfinished_read", "placement"), [("some", {"node": "new"}), ("declared_since", {"labels": {"rack": "r1"}})]
 )
 def test_create_does_not_rely_on_unfinished_read(db, ctx, meanwhile, monkeypatch, unfinished_read, placement):
-    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 3600)
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 3600)
     if "node" in placement:
         node(db, ctx, "new")
     else:
@@ -76,25 +76,25 @@ def test_create_does_not_rely_on_unfinished_read(db, ctx, meanwhile, monkeypatch
 @pytest.mark.parametrize("slow_read", ["changed", "declared_since", "published_since", "everything"])
 def test_slow_read_does_not_undo_later_one(db, ctx, meanwhile, monkeypatch, slow_read):
     def change_and_read():
-        monkeypatch.setattr(snapshots, "RELOAD_SECONDS", 3600)
+        monkeypatch.setattr(view_cache, "RELOAD_SECONDS", 3600)
         node_registry.update(db, "old", {"labels": {"rack": "r1"}})
         node(db, ctx, "new")
         fleet_setup.admitted(db, fleet_setup.ask(node_names.ids(db)["old"], cpus=5))
         fresh_frame(ctx)
 
     if slow_read == "changed":  # a quick read, which nothing follows that would repair the damage
-        monkeypatch.setattr(snapshots, "QUICK_SECONDS", 0)
+        monkeypatch.setattr(view_cache, "QUICK_SECONDS", 0)
         monkeypatch.setattr(rows, "QUICK_OVERLAP_US", 3600_000_000)
     elif slow_read == "everything":
-        monkeypatch.setattr(snapshots, "RELOAD_SECONDS", 0)
+        monkeypatch.setattr(view_cache, "RELOAD_SECONDS", 0)
     elif slow_read == "published_since":
-        monkeypatch.setattr(ctx.snapshots, "_samples_at", float("-inf"))
+        monkeypatch.setattr(ctx.views, "_samples_at", float("-inf"))
     meanwhile(rows, slow_read, change_and_read)
 
     if slow_read == "changed":
-        ctx.snapshots.view()
+        ctx.views.view()
     else:
-        ctx.snapshots.refresh()
+        ctx.views.refresh()
 
     frame = cached_frame(ctx, monkeypatch)
     assert frame.nodes.names == ("old", "new")
@@ -105,9 +105,9 @@ def test_slow_read_does_not_undo_later_one(db, ctx, meanwhile, monkeypatch, slow
 def test_slow_read_of_records_keeps_later_counters(db, ctx, meanwhile, monkeypatch):
     def charge_and_read_counters():
         fleet_setup.admitted(db, fleet_setup.ask(node_names.ids(db)["old"], cpus=5))
-        ctx.snapshots.view()
+        ctx.views.view()
 
-    monkeypatch.setattr(snapshots, "QUICK_SECONDS", 0)
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 0)
     monkeypatch.setattr(rows, "QUICK_OVERLAP_US", 3600_000_000)
     meanwhile(rows, "declared_since", charge_and_read_counters)
 
@@ -121,12 +121,12 @@ def test_slow_read_keeps_later_gpus(db, ctx, meanwhile, monkeypatch, slow_read):
 
     def bind_and_read_gpus():
         fleet_setup.admitted(db, gpu_setup.ask(node_id, 1))
-        ctx.snapshots.view(needs=[Need("gpus", 1)])
+        ctx.views.view(needs=[Need("gpus", 1)])
 
     monkeypatch.setattr(rows, "QUICK_OVERLAP_US", 3600_000_000)
     meanwhile(rows, slow_read, bind_and_read_gpus)
 
-    ctx.snapshots.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)] if slow_read == "gpus_changed" else [])
+    ctx.views.view(fresh_since=ctx.elapsed(), needs=[Need("gpus", 1)] if slow_read == "gpus_changed" else [])
 
     frame = cached_frame(ctx, monkeypatch)
     assert frame.gpus.free(GpuRequest(1))[frame.nodes.by_id[node_id]] == 1

@@ -1,6 +1,6 @@
 """Rules under contention: repeated concurrent placements of one group on a real MariaDB.
 
-The naive control trusts the snapshot that all racers decided on, and so violates the rules.
+The naive control trusts the cluster view that all racers decided on, and so violates the rules.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def test_eight_racers_excluding_tag_place_one_per_node(maria: Database, racers: 
 
 
 @pytest.mark.parametrize("within", [None, "rack"])
-def test_walk_that_trusts_snapshot_violates_anti_affinity(
+def test_walk_that_trusts_view_violates_anti_affinity(
     racers: Racers, monkeypatch: pytest.MonkeyPatch, within: str | None
 ) -> None:
     rule_setup.naively(monkeypatch)

@@ -166,7 +166,7 @@ def test_region_or_architecture_change_is_seen_under_lock(
 ) -> None:
     ctx, _ = fleet_of_two(db)
     node_registry.update(db, "a", declared)
-    ctx.snapshots.view(fresh_since=ctx.elapsed())
+    ctx.views.view(fresh_since=ctx.elapsed())
 
     outcome = refused(create(overtaken(ctx, lambda: node_registry.update(db, "a", other)), declared))
 

@@ -13,7 +13,7 @@ from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.formats.record import encode_decision
 from fleet.placement.pipeline import decide
 from fleet.services.backtest import window
-from fleet.services.explaining.decisions import SnapshotReader, replay
+from fleet.services.explaining.decisions import ViewReader, replay
 from fleet.services.explaining.why import why
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.scheduling.shared_ranking import PLAIN_FIELDS
@@ -56,7 +56,7 @@ def test_equal_creates_take_the_ranked_nodes_in_turn_until_too_many_are_taken(db
 
     assert [taken_before(row) for row in rows] == [0, 1, 2, 3, 4, 0, 1]
     assert [row.request["name"] for row in rows] == [f"web-{number}" for number in range(7)]
-    assert SnapshotReader(db).load(rows[5]).frame.counter("used_cpus").sum() == 5
+    assert ViewReader(db).load(rows[5]).frame.counter("used_cpus").sum() == 5
     assert f"is choice 3 of the {NODES} nodes that fit; the earlier ones went to concurrent creates" in rows[2].summary
     sentences = why(ctx, instances.get(db, rows[2].instance_uuid)).sentences
     assert f"Better nodes went to concurrent creates, such as {rows[0].node}." in sentences
@@ -106,14 +106,14 @@ def test_other_create_sees_the_earlier_charges_and_its_node_counts_as_taken(db, 
     first, other, last = placed(ctx, [waiting(), waiting(**body), waiting()])
 
     assert first.seed == last.seed != other.seed
-    assert SnapshotReader(db).load(other).frame.counter("used_cpus").sum() == 1
+    assert ViewReader(db).load(other).frame.counter("used_cpus").sum() == 1
     assert last.node not in {first.node, other.node}
 
 
 def test_node_of_a_pinned_create_is_not_taken_again(db):
     ctx, _ = fleet(db)
     ctx = replace(ctx, seed=lambda: 7)
-    second = decide(PlacementRequest(cpus=8, memory_mb=64), ctx.snapshots.view().snapshot, 7).ranked[1]
+    second = decide(PlacementRequest(cpus=8, memory_mb=64), ctx.views.view().cluster, 7).ranked[1]
 
     rows = placed(ctx, [waiting(cpus=8), waiting(cpus=8, placement={"node": second}), waiting(cpus=8)])
 

@@ -192,7 +192,7 @@ def test_move_that_was_decided_before_an_update_is_decided_again(db, ctx):
 
     migrate_instance(late, instances.get(db, uuid))
 
-    assert holds(db, uuid)["incoming"][0] == ctx.snapshots.peek().frame.nodes.node_ids[2]
+    assert holds(db, uuid)["incoming"][0] == ctx.views.peek().frame.nodes.node_ids[2]
 
 
 def test_pin_that_arrives_during_the_decision_stops_the_move(db, ctx):
@@ -205,7 +205,7 @@ def test_pin_that_arrives_during_the_decision_stops_the_move(db, ctx):
 
 
 def destination(db, ctx, uuid):
-    return ctx.snapshots.peek().frame.nodes.name_of(holds(db, uuid)["incoming"][0])
+    return ctx.views.peek().frame.nodes.name_of(holds(db, uuid)["incoming"][0])
 
 
 @pytest.mark.parametrize("pin", ["b", "c"])

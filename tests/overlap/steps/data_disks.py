@@ -20,7 +20,7 @@ def pool(world, name, storage=""):
     node = node_named(world, name)
     node.host.pools[BULK] = world.pool(name, BULK, storage)
     node.sample()
-    world.ctx.snapshots.refresh()
+    world.ctx.views.refresh()
 
 
 @step(0, choices.new_names, one_of("", "", "sleepy"))

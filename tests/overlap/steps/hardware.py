@@ -37,4 +37,4 @@ def equip(world, name, layout="smt"):
     node.host.offer = hardware.offer_of(layout)
     if node.host.is_on:
         node.sample()
-        world.ctx.snapshots.refresh()
+        world.ctx.views.refresh()

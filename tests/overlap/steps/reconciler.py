@@ -13,7 +13,7 @@ from tests.overlap.steps.base import node_named, step
 @step(12, choices.tasks, is_optional=False)
 def lead(world, kind=None):
     """The leading reconciler runs one step of each task, or of those of one kind."""
-    world.ctx.snapshots.refresh()
+    world.ctx.views.refresh()
     lease = world.reconciler.leadership.acquire()
     for task in world.running_tasks():
         if kind in {None, task["kind"]}:
@@ -53,4 +53,4 @@ def wait(world, seconds):
     """Time passes, and the sweeper runs. Live nodes renew their leases and send samples."""
     world.wait(float(seconds))
     world.reconciler.sweep()
-    world.ctx.snapshots.refresh()
+    world.ctx.views.refresh()

@@ -7,8 +7,8 @@ from typing import Any
 
 from fleet.model.decision import Decision
 from fleet.model.request import PlacementRequest, parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_request
 
 Form = Mapping[str, Any]
@@ -18,8 +18,8 @@ def request_of(**changes: Any) -> PlacementRequest:
     return parse_placement_request(a_request(**changes))
 
 
-def snapshot_of(*nodes: Form, config: Form | None = None, instances: Sequence[Form] = ()) -> Snapshot:
-    return Snapshot.from_json(a_document(*nodes, config=config, instances=instances))
+def view_of(*nodes: Form, config: Form | None = None, instances: Sequence[Form] = ()) -> ClusterView:
+    return ClusterView.from_json(a_document(*nodes, config=config, instances=instances))
 
 
 def decision_on(
@@ -30,7 +30,7 @@ def decision_on(
     explain: bool = False,
     **request: Any,
 ) -> Decision:
-    return decide(request_of(**request), snapshot_of(*nodes, config=config, instances=instances), seed, explain=explain)
+    return decide(request_of(**request), view_of(*nodes, config=config, instances=instances), seed, explain=explain)
 
 
 def reason_on(decision: Decision, node: str) -> tuple[str, str]:

@@ -190,7 +190,7 @@ def test_facts_are_json_and_only_text_truncates_lists() -> None:
 
 
 @pytest.mark.parametrize("asked", [{}, WEB])
-def test_record_without_snapshot_reports_counts(asked: Mapping[str, Any]) -> None:
+def test_record_without_view_reports_counts(asked: Mapping[str, Any]) -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2), **asked)
     facts = recorded_facts(decode_decision(encode_decision(decision)), request_of(**asked))
 

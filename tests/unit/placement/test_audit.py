@@ -295,7 +295,7 @@ def test_events_do_not_grow_from_200_to_900_nodes() -> None:
     assert (len(final["candidates"]), len(final["weights"]), final["candidates_total"]) == (200, 200, 450)
 
 
-def test_node_after_adds_request_to_snapshot_usage() -> None:
+def test_node_after_adds_request_to_view_usage() -> None:
     decision = decision_on(a_node(name="n1"), cpus=2)
 
     assert audit.node_after(decision, "n1") == {
@@ -307,7 +307,7 @@ def test_node_after_adds_request_to_snapshot_usage() -> None:
     assert audit.node_after(decision, "gone") == {}
 
 
-def test_record_without_snapshot_has_counts_and_explains_missing_names() -> None:
+def test_record_without_view_has_counts_and_explains_missing_names() -> None:
     decision = decision_on(a_node(name="n1"), a_node(name="n2", limit_cpus=2))
     events = audit.recorded_events(decode_decision(encode_decision(decision)), {"requested_cpus": 1}, "gone")
     found = {event.message: event.payload for event in events}

@@ -13,14 +13,14 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.labels import LABELS_MAX
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain import counterfactuals
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import Example, all_stages
 from tests.benchmarks.decisions import NOW_US, records
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 DB = {"tags": {"role": "db"}, "cpus": 1, "memory_mb": 1024, "disk_gb": 10}
 NO_DB = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
@@ -30,7 +30,7 @@ BUDGET_SECONDS = 1.0
 
 def remedy_texts(*nodes: dict[str, Any], config: Any = None, instances: Any = (), **request: Any) -> list[str]:
     """The remedy texts of a refusal, except the one about a new node."""
-    found = remedies(request_of(**request), snapshot_of(*nodes, config=config, instances=instances), 0)
+    found = remedies(request_of(**request), view_of(*nodes, config=config, instances=instances), 0)
     return [remedy.text for remedy in found if remedy.node is not None]
 
 
@@ -79,7 +79,7 @@ def test_suggests_dropping_region_arch_and_pin() -> None:
 def test_new_node_is_described_with_what_the_old_hypervisor_lacks(config: Any, asked: Any, need: str) -> None:
     node = a_node(worker=True, machines=["pc-q35-7.2"], cpu_models=["EPYC"])
 
-    (remedy,) = remedies(request_of(**asked), snapshot_of(node, config=config), 0)
+    (remedy,) = remedies(request_of(**asked), view_of(node, config=config), 0)
 
     assert remedy.text.endswith(f", with {need}.")
 
@@ -167,7 +167,7 @@ def test_rule_within_missing_label_names_unlabelled_nodes() -> None:
 
 
 def test_suggests_dropping_required_tag() -> None:
-    found = remedies(request_of(affinity={"require_with_tag": ["web", "db"]}), snapshot_of(a_node()), 0)
+    found = remedies(request_of(affinity={"require_with_tag": ["web", "db"]}), view_of(a_node()), 0)
     one = remedy_texts(
         a_node(), instances=[{"uuid": "i1", "node": "n1", **DB}], affinity={"require_with_tag": ["web", "role"]}
     )
@@ -244,7 +244,7 @@ def test_suggests_unpinning_plus_new_node_if_no_node_helps(
     request_of_it: dict[str, Any], change: str, begins: str
 ) -> None:
     for nodes in ([], [a_node(cpu_total_instance_vcpus=None, memory_available=None)]):
-        (found,) = remedies(request_of(**request_of_it), snapshot_of(*nodes), 0)
+        (found,) = remedies(request_of(**request_of_it), view_of(*nodes), 0)
 
         assert [one.get("field", one.get("action")) for one in found.change] == [change, "register"]
         assert found.text.startswith(begins)
@@ -296,23 +296,23 @@ def test_unknown_figure_says_to_try_again_and_to_check_the_node(example: Example
     asked: dict[str, Any] = {"cpus": 2, "memory_mb": 1024, "disk_gb": 2, **example.request}
     if reason == "resize":
         asked |= {"reason": "resize", "instance": "i1"}
-    snapshot = snapshot_of(a_node(**example.node), config=example.config, instances=[held])
+    view = view_of(a_node(**example.node), config=example.config, instances=[held])
 
-    found = remedies(request_of(**asked), snapshot, 0)
+    found = remedies(request_of(**asked), view, 0)
 
     assert [(remedy.text, remedy.by) for remedy in found[:2]] == [
         ("Try again in 60 s: a node that may fit is not fully measured.", "time"),
         ("Check the node if that lasts: run `fleet node check` on n1.", "operator"),
     ]
     assert [remedy.change[0]["action"] for remedy in found[2:]] in ([], ["register"])
-    assert "ask for less" not in decide(request_of(**asked), snapshot, 0).remedy
+    assert "ask for less" not in decide(request_of(**asked), view, 0).remedy
 
 
 @pytest.mark.parametrize("other_cause", [{"scheduling": "cordoned"}, {"limit_memory_mb": 512}])
 def test_no_retry_is_advised_for_an_unmeasured_node_that_would_not_fit_anyway(other_cause: dict[str, Any]) -> None:
-    snapshot = snapshot_of(a_node(memory_available=None, **other_cause))
+    view = view_of(a_node(memory_available=None, **other_cause))
 
-    found = remedies(request_of(memory_mb=1024), snapshot, 0)
+    found = remedies(request_of(memory_mb=1024), view, 0)
 
     assert [remedy.change[0]["action"] for remedy in found] == ["register"]
 
@@ -368,7 +368,7 @@ def test_resize_remedy_only_lowers_amounts() -> None:
 def test_suggested_node_matches_request_constraints() -> None:
     request = request_of(region="eu", gpus=2, gpu_kind="a100", **selector(disk="nvme"))
 
-    found = remedies(request, snapshot_of(a_node()), 0)[-1]
+    found = remedies(request, view_of(a_node()), 0)[-1]
 
     assert (found.node, found.nodes) == (None, 1)
     assert found.text == (
@@ -378,7 +378,7 @@ def test_suggested_node_matches_request_constraints() -> None:
 
 
 def changes(*nodes: dict[str, Any], **request: Any) -> set[str]:
-    found = remedies(request_of(**request), snapshot_of(*nodes), 0)
+    found = remedies(request_of(**request), view_of(*nodes), 0)
     return {str(one.get("action")) for remedy in found for one in remedy.change}
 
 
@@ -403,7 +403,7 @@ def test_suggested_node_is_checked_against_neighbours_in_its_rack() -> None:
         instances = [{**DB, "uuid": "i1", "node": f"n{'ab'.index(rack) + 1}"}]
         rules = [in_rack, {**NO_DB, "operator": operator, "within": "rack"}]
         request = request_of(**{"cpus": 10_000, "placement_rules": rules, **more})
-        found = remedies(request, snapshot_of(*nodes, instances=instances), 0)
+        found = remedies(request, view_of(*nodes, instances=instances), 0)
         return any(remedy.node is None for remedy in found)
 
     assert not advised("a")
@@ -431,15 +431,15 @@ def test_gpu_count_above_node_maximum_is_skipped_cheaply() -> None:
 
 
 def test_empty_fleet_needs_node() -> None:
-    (only,) = remedies(request_of(), snapshot_of(), 0)
+    (only,) = remedies(request_of(), view_of(), 0)
 
     assert only.change[0]["action"] == "register"
 
 
 @functools.cache
-def many(count: int) -> Snapshot:
+def many(count: int) -> ClusterView:
     labelled = [replace(node, labels={"rack": f"r{at % 50}"}) for at, node in enumerate(records(count))]
-    return Snapshot.from_records(labelled, ClusterConfig(), NOW_US)
+    return ClusterView.from_records(labelled, ClusterConfig(), NOW_US)
 
 
 @pytest.mark.parametrize(
@@ -452,8 +452,8 @@ def many(count: int) -> Snapshot:
     ],
 )
 def test_work_is_bounded_on_ten_thousand_nodes(body: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    snapshot, request = many(10_000), parse_placement_request(body)
-    decision, made = decide(request, snapshot, 0), []
+    view, request = many(10_000), parse_placement_request(body)
+    decision, made = decide(request, view, 0), []
 
     def counted(*given: Any) -> Any:
         made.append(given)
@@ -461,7 +461,7 @@ def test_work_is_bounded_on_ten_thousand_nodes(body: dict[str, Any], monkeypatch
 
     monkeypatch.setattr(counterfactuals, "decide_on", counted)
     started = time.thread_time()
-    found = remedies(request, snapshot, 0, decision)
+    found = remedies(request, view, 0, decision)
 
     assert time.thread_time() - started < BUDGET_SECONDS
     assert len(made) <= DECISIONS_MAX
@@ -479,7 +479,7 @@ def test_work_is_bounded_on_ten_thousand_nodes(body: dict[str, Any], monkeypatch
     ],
 )
 def test_no_remedy_is_too_small_for_a_guest(node: dict[str, Any], asked: dict[str, Any]) -> None:
-    found = remedies(request_of(**asked), snapshot_of(a_node(**node)), 0)
+    found = remedies(request_of(**asked), view_of(a_node(**node)), 0)
 
     assert {remedy.by for remedy in found} == {"time", "operator"}
 
@@ -510,11 +510,11 @@ def test_no_remedy_sends_a_real_guest_to_a_simulated_node() -> None:
 
 
 def test_pin_to_a_node_without_a_sample_says_to_start_its_daemon() -> None:
-    snapshot = snapshot_of(a_node(name="n1"), a_node(name="new", state="created", sample_age_seconds=None))
+    view = view_of(a_node(name="n1"), a_node(name="new", state="created", sample_age_seconds=None))
     request = request_of(placement={"node": "new"})
 
-    assert "start sf-resources on it" in decide(request, snapshot, 0).summary
-    assert [remedy.text for remedy in remedies(request, snapshot, 0)] == [
+    assert "start sf-resources on it" in decide(request, view, 0).summary
+    assert [remedy.text for remedy in remedies(request, view, 0)] == [
         "Start sf-resources on new, which has sent no sample.",
         "Drop the pin to new: then n1 fits.",
     ]

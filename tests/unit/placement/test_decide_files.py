@@ -103,8 +103,8 @@ def test_argument_overrides_request_which_overrides_config(files: Any) -> None:
 
 
 def test_seed_decides_shuffle(files: Any) -> None:
-    snapshot, request = files(a_document(*[a_node(name=f"n{i}") for i in range(8)]), a_request())
+    view, request = files(a_document(*[a_node(name=f"n{i}") for i in range(8)]), a_request())
 
-    first, again, other = (decide_files(snapshot, request, seed)[0]["ranked"] for seed in (1, 1, 2))
+    first, again, other = (decide_files(view, request, seed)[0]["ranked"] for seed in (1, 1, 2))
 
     assert first == again != other

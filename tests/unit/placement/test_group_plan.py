@@ -9,14 +9,14 @@ from fleet.placement.explain.what_if import with_figures
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.moves.group_plan import DEAD_ENDS_MAX, Member, Stuck, plan_group
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 TOGETHER = {"tags": ["app"], "affinity": {"require_with_tag": ["app"]}}
 
 
 def plan(slots, bodies, fields=None, others=()):
     nodes = [a_node(name=name, **(fields or {}).get(name, {})) for name in ("old", *slots)]
-    frame = snapshot_of(*nodes).frame
+    frame = view_of(*nodes).frame
     for name, count in slots.items():
         frame = with_figures(frame, frame.nodes.index[name], limit_instances=count, used_instances=0)
     requests = {

@@ -4,19 +4,19 @@ import pytest
 
 from fleet.model.request import parse_placement_request
 from fleet.model.stock import Stock
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.formats import record
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.services.scheduling import redaction
 from tests.documents import a_node
 from tests.support.cell_offers import cell, supplies_of
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 NVME = {"custom_resources": {"nvme": 1}}
 
 
-def host(*cells, guests=(), lockable_mb=60_000, **figures) -> Snapshot:
+def host(*cells, guests=(), lockable_mb=60_000, **figures) -> ClusterView:
     """A fleet of one such node and a plain one. The guests are called i0, i1 and so on."""
     stock = Stock(supplies_of(*cells, lockable_mb=lockable_mb))
     instances = []
@@ -28,7 +28,7 @@ def host(*cells, guests=(), lockable_mb=60_000, **figures) -> Snapshot:
         held = [holding._asdict() for holding in holdings]
         instances.append({"uuid": f"i{number}", "node": "n1", "holdings": held, **size})
     node = a_node(node_id=1, resources=[supply._asdict() for supply in stock.supplies], **figures)
-    return snapshot_of(node, a_node(name="plain"), instances=instances)
+    return view_of(node, a_node(name="plain"), instances=instances)
 
 
 def dedicated(cpus, **more):
@@ -39,11 +39,11 @@ def half_used():
     return host(cell(0, 4), cell(1, 6), guests=[dedicated(1), dedicated(8)])
 
 
-def refusal(snapshot, **body):
+def refusal(view, **body):
     request = request_of(**body)
-    decision = decide(request, snapshot, 0)
+    decision = decide(request, view, 0)
     assert decision.refused
-    found = remedies(request, snapshot, 0)
+    found = remedies(request, view, 0)
     for remedy in found:
         if remedy.by == "caller":
             fields = {change["field"]: change["to"] for change in remedy.change if change["field"] in body}
@@ -83,9 +83,9 @@ def test_guest_larger_than_every_cell_cannot_wait(body, sentence, first):
 
 
 def test_cores_in_one_cell_and_the_device_in_another():
-    snapshot = host(cell(0, 2, groups=[1]), cell(1, 3), guests=[dedicated(2)])
+    view = host(cell(0, 2, groups=[1]), cell(1, 3), guests=[dedicated(2)])
 
-    decision, advice = refusal(snapshot, **dedicated(4, **NVME))
+    decision, advice = refusal(view, **dedicated(4, **NVME))
 
     assert decision.summary.endswith("all that the guest needs: cell 0 lacks 2 threads, cell 1 lacks 1 nvme")
     assert advice[0] == "Ask for 2 vCPUs instead of 4."
@@ -103,7 +103,7 @@ def test_pages_are_offered_whole_or_in_the_other_size():
 
 
 def test_hardware_that_no_node_offers_names_its_setting():
-    decision, advice = refusal(snapshot_of(a_node()), **dedicated(2, huge_pages_mb=1024))
+    decision, advice = refusal(view_of(a_node()), **dedicated(2, huge_pages_mb=1024))
 
     assert "no node offers dedicated cores; an operator sets them with NODE_DEDICATED_CPUS" in decision.summary
     assert "no node offers huge pages of 1G; an operator reserves them with sf_node_huge_pages" in decision.summary
@@ -142,17 +142,17 @@ def test_remedies_count_the_lost_overcommit():
 
 
 def test_plain_guest_can_wait_for_a_limit_that_locked_memory_has_lowered():
-    snapshot = host(cell(0, 2), guests=[dedicated(2, memory_mb=4096)], limit_memory_mb=8192)
+    view = host(cell(0, 2), guests=[dedicated(2, memory_mb=4096)], limit_memory_mb=8192)
 
-    decision, _ = refusal(snapshot, memory_mb=10_000, placement={"node": "n1"})
+    decision, _ = refusal(view, memory_mb=10_000, placement={"node": "n1"})
 
     assert decision.transient
 
 
 def test_resize_stays_in_the_cell_of_its_devices():
-    snapshot = host(cell(0, 2, groups=[1]), cell(1, 4, groups=[1]), guests=[dedicated(2, **NVME)])
+    view = host(cell(0, 2, groups=[1]), cell(1, 4, groups=[1]), guests=[dedicated(2, **NVME)])
 
-    decision, advice = refusal(snapshot, **dedicated(6, **NVME), reason="resize", instance="i0")
+    decision, advice = refusal(view, **dedicated(6, **NVME), reason="resize", instance="i0")
 
     assert decision.summary.endswith("the guest stays in the cell of its devices, and cell 0 lacks 2 threads")
     assert advice[0] == "Ask for 4 vCPUs instead of 6."
@@ -174,14 +174,14 @@ def test_tenant_learns_nothing_about_cells():
 
 
 def test_stored_changes_hold_only_the_supplies_that_differ():
-    snapshot = half_used()
-    base = record.encode_base(snapshot)
-    version = snapshot.version
-    stock = Stock(snapshot.frame.supplies.of_node(0))
+    view = half_used()
+    base = record.encode_base(view)
+    version = view.version
+    stock = Stock(view.frame.supplies.of_node(0))
     holdings = stock.fit(request_of(**dedicated(2)).needs)
-    snapshot.update_supplies({1: stock.taking(holdings, "").supplies})
+    view.update_supplies({1: stock.taking(holdings, "").supplies})
 
-    changes = record.encode_changes(snapshot, version)
+    changes = record.encode_changes(view, version)
 
     assert len(record.RecordReader(record.CHANGES, changes).header["changed_supplies"]) == len(holdings)
-    assert record.decode(base, changes).to_json() == snapshot.to_json()
+    assert record.decode(base, changes).to_json() == view.to_json()

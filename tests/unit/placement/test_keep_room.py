@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import parse_placement_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.mix import SHAPES_MAX, WEIGHT_MAX
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_node, a_request
 from tests.unit.placement.scripted_walk import follow
 
@@ -21,8 +21,8 @@ def with_free(name, cpus, *models, **more):
 
 
 def decision_on(nodes, mix, **request):
-    snapshot = Snapshot.from_json({**a_document(*nodes), "mix": mix})
-    return decide(parse_placement_request(a_request(strategy="keep-room", **request)), snapshot, 0)
+    view = ClusterView.from_json({**a_document(*nodes), "mix": mix})
+    return decide(parse_placement_request(a_request(strategy="keep-room", **request)), view, 0)
 
 
 def test_empty_mix_gives_tightest_fit() -> None:

@@ -9,7 +9,7 @@ from fleet.placement.columns import LocalCharge
 from fleet.placement.pipeline import decide
 from fleet.placement.strategies.load_aware import LAST_BAND, bands, weights
 from tests.documents import a_node
-from tests.unit.placement.decisions import decision_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, request_of, view_of
 
 
 def figures_of(**changes: Any) -> Any:
@@ -74,9 +74,9 @@ def test_bands_come_in_order_regardless_of_seed(seed: int) -> None:
 
 def test_every_band_is_shuffled() -> None:
     nodes = [a_node(name=f"n{i}", cpu_load_1=8.0 if i < 4 else 0.5) for i in range(8)]
-    snapshot = snapshot_of(*nodes)
+    view = view_of(*nodes)
 
-    orders = [decide(request_of(), snapshot, seed).ranked for seed in range(40)]
+    orders = [decide(request_of(), view, seed).ranked for seed in range(40)]
 
     assert len({order[:4] for order in orders}) > 10
     assert len({order[4:] for order in orders}) > 10
@@ -102,7 +102,7 @@ def test_burst_spreads_because_charges_count_immediately() -> None:
 
 def test_terms_that_a_batch_shares_hide_no_charge() -> None:
     everywhere = slice(None)
-    before = snapshot_of(a_node()).frame
+    before = view_of(a_node()).frame
     (band_before,) = bands(before, everywhere)
     charge = LocalCharge(at=0, cpus=1, memory_mb=150_000, disk_gb=0, instances=1, demand_milli=0, sleepy_memory_mb=0)
     after = before.after(charge)

@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from fleet.model.resources import Amounts
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import NEIGHBOURS, UUID_BYTES, RecordWriter, neighbour_bytes, read_neighbours
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 SLOT = Amounts(0, 0, 0, 1)
 APART = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}}
@@ -39,8 +39,8 @@ def neighbours(count: int, nodes: int) -> list[InstanceRecord]:
     ]
 
 
-def fleet(count: int) -> Snapshot:
-    return snapshot_of(
+def fleet(count: int) -> ClusterView:
+    return view_of(
         *(a_node(name=f"node-{at:04}", node_id=at + 1, labels={"rack": f"r{at // 8}"}) for at in range(count))
     )
 
@@ -105,13 +105,13 @@ def test_round_trip_keeps_neighbours_and_order() -> None:
     ],
 )
 def test_stored_neighbours_give_same_decision(asked: dict[str, Any]) -> None:
-    snapshot = fleet(200)
+    view = fleet(200)
     request = request_of(namespace="tenant", **asked)
     index = InstanceIndex(neighbours(400, 200))
-    frame = snapshot.frame.with_instances(index)
-    again = snapshot.frame.with_instances(read_neighbours(neighbour_bytes(frame.nodes, index.values()), frame.nodes))
+    frame = view.frame.with_instances(index)
+    again = view.frame.with_instances(read_neighbours(neighbour_bytes(frame.nodes, index.values()), frame.nodes))
 
-    assert decide(request, Snapshot(frame), 3).as_dict() == decide(request, Snapshot(again), 3).as_dict()
+    assert decide(request, ClusterView(frame), 3).as_dict() == decide(request, ClusterView(again), 3).as_dict()
 
 
 def test_wrong_format_is_refused() -> None:

@@ -11,7 +11,7 @@ from fleet.placement.pipeline import decide, walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, NamedStage, Scorer, all_stages
 from tests.documents import a_node
-from tests.unit.placement.decisions import decision_on, reason_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, request_of, view_of
 
 ON_N1 = ({"uuid": "i1", "node": "n1", "cpus": 2, "memory_mb": 4096, "disk_gb": 20},)
 
@@ -341,7 +341,7 @@ def with_scorer(*liked: str) -> Sequence[NamedStage]:
 
 
 def left_after(stages: Sequence[NamedStage], *nodes: dict[str, Any]) -> tuple[set[str], dict[str, bool], str | None]:
-    frame = snapshot_of(*nodes).frame
+    frame = view_of(*nodes).frame
     walk = walk_stages(stages, PlacementQuery.of(request_of(), frame), frame, explain=False)
     names = {frame.nodes.names[at] for at in np.flatnonzero(walk.left)}
     return (
@@ -384,17 +384,17 @@ def test_shedding_all_nodes_fails_even_with_scorer() -> None:
     assert emptied == "sufficient_idle_disk"
 
 
-def test_snapshot_updates_do_not_change_earlier_decision() -> None:
-    snapshot = snapshot_of(a_node(name="n1", node_id=1), a_node(name="n2", node_id=2, used_cpus=42))
-    decision = decide(request_of(), snapshot, 3)
-    row = (2, 42, 192512, 980, None, 0, 0, 0, 0, 0, 0, 0, 0, 14, "active", "cordoned", snapshot.now_us, True, 0)
+def test_view_updates_do_not_change_earlier_decision() -> None:
+    view = view_of(a_node(name="n1", node_id=1), a_node(name="n2", node_id=2, used_cpus=42))
+    decision = decide(request_of(), view, 3)
+    row = (2, 42, 192512, 980, None, 0, 0, 0, 0, 0, 0, 0, 0, 14, "active", "cordoned", view.now_us, True, 0)
 
-    snapshot.update_counters([row])
-    snapshot.remove(1)
+    view.update_counters([row])
+    view.remove(1)
 
     assert decision.ranked == ("n1",)
     assert decision.stages[4].dropped["n2"]["committed_cpus"] == 42
-    assert decide(request_of(), snapshot, 3).code == "no_schedulable_nodes"
+    assert decide(request_of(), view, 3).code == "no_schedulable_nodes"
 
 
 @pytest.mark.parametrize("explain", [False, True])

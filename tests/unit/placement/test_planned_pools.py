@@ -4,13 +4,13 @@ import random
 
 import pytest
 
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.make_room import plan_room, possible_targets
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.support.move_planning import World, disks, pools, random_disks, random_pools, request_for
 from tests.support.sizes import sized
 from tests.support.surviving import destinations_of
@@ -33,13 +33,13 @@ def world_with(*bulk, guests=0):
 
 
 def advice(world, request):
-    return [remedy.advice for remedy in remedies(request, Snapshot(world.frame()), 0)]
+    return [remedy.advice for remedy in remedies(request, ClusterView(world.frame()), 0)]
 
 
 def test_refusal_tells_missing_offline_and_full_apart_also_when_it_is_read_back():
-    snapshot = Snapshot(world_with(None, (0, "nfs"), (8, LOCAL)).frame())
+    view = ClusterView(world_with(None, (0, "nfs"), (8, LOCAL)).frame())
 
-    for seen in (snapshot, decode(encode_base(snapshot)), Snapshot.from_json(snapshot.to_json())):
+    for seen in (view, decode(encode_base(view)), ClusterView.from_json(view.to_json())):
         refusal = decide(guest(bulk=10), seen, 0)
         assert refusal.transient  # the offline pool may be large enough
         assert refusal.summary == (

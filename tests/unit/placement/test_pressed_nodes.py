@@ -8,13 +8,13 @@ import pytest
 from fleet.model.admission import Busy, Refused, Stage
 from fleet.model.cluster_config import ClusterConfig
 from fleet.placement.choice import as_tried
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.affinity_answer import affinity_facts, affinity_sentences
 from fleet.placement.formats import document
 from fleet.placement.moves.appetites import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.walk import NO_NODES, Try, Walk
 from tests.documents import a_document, a_node
 from tests.support.move_planning import World, request_for
@@ -34,8 +34,8 @@ def decision_of(body, webs, config=None, others=(), **nodes):
     """`webs` names the node of each instance with `role=web`. The nodes whose names begin with `hot` are pressed."""
     records = [a_node(name=name, under_cpu_pressure=name.startswith("hot"), **nodes[name]) for name in nodes]
     instances = [{"uuid": f"w{at}", "node": node, "tags": {"role": "web"}} for at, node in enumerate(webs)]
-    snapshot = Snapshot(document.read_document(a_document(*records, config=config, instances=[*instances, *others])))
-    return decide(request_of(**body), snapshot, 1)
+    view = ClusterView(document.read_document(a_document(*records, config=config, instances=[*instances, *others])))
+    return decide(request_of(**body), view, 1)
 
 
 def first(*arguments, **nodes):

@@ -6,6 +6,7 @@ import random
 import pytest
 
 from fleet.model.gpu_inventory import owned_units
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.mix import SHAPES_MAX, Shape
 from fleet.placement.recent_requests import (
     AGE_MAX_US,
@@ -14,12 +15,11 @@ from fleet.placement.recent_requests import (
     RecentRequest,
     RecentRequests,
 )
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_node
 
 CARDS = [{"uuid": f"GPU-{at}", "model": "NVIDIA A100-SXM4-40GB"} for at in range(8)]
-PLAIN = Snapshot.from_json(a_document(a_node())).frame
-WITH_GPUS = Snapshot.from_json(a_document(a_node(gpus=CARDS), a_node(name="n2", gpu_count=1, gpu_kind="t4"))).frame
+PLAIN = ClusterView.from_json(a_document(a_node())).frame
+WITH_GPUS = ClusterView.from_json(a_document(a_node(gpus=CARDS), a_node(name="n2", gpu_count=1, gpu_kind="t4"))).frame
 SMALL = Shape(1, 1024, 10)
 LARGE = Shape(32, 32768, 10)
 T4 = Shape(2, 2048, 10)._replace(gpus=1, gpu_kind="t4")

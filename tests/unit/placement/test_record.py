@@ -1,10 +1,11 @@
-"""Stored snapshots and decisions: small, and they replay to the same decision."""
+"""Stored cluster views and decisions: small, and they replay to the same decision."""
 
 from typing import Any
 
 import numpy as np
 import pytest
 
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import COLUMN_MAX, LEDGER, UNKNOWN, UNLIMITED
 from fleet.placement.formats import record
 from fleet.placement.formats.record import (
@@ -17,33 +18,32 @@ from fleet.placement.formats.record import (
     unpack,
 )
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 
-def a_fleet(count: int) -> Snapshot:
+def a_fleet(count: int) -> ClusterView:
     nodes = [
         a_node(
             name=f"node-{i:04}", node_id=i + 1, cpu_load_1=i % 7, scheduling="cordoned" if i % 50 == 0 else "enabled"
         )
         for i in range(count)
     ]
-    return snapshot_of(*nodes, instances=[{"uuid": "i1", "node": "node-0001", "cpus": 2, "memory_mb": 1024}])
+    return view_of(*nodes, instances=[{"uuid": "i1", "node": "node-0001", "cpus": 2, "memory_mb": 1024}])
 
 
-def grow(snapshot: Snapshot, at: int) -> None:
+def grow(view: ClusterView, at: int) -> None:
     """Place one more instance on a node, as the ledger would."""
-    row: list[Any] = [None if value == UNLIMITED else value for value in snapshot.frame.ledger[:, at].tolist()]
+    row: list[Any] = [None if value == UNLIMITED else value for value in view.frame.ledger[:, at].tolist()]
     row[4:8] = [row[4] + 2, row[5] + 4096, row[6] + 20, row[7] + 1]
     row[8], row[11] = (row[8] + 1200) / 1000, row[11] / 1000
     names = ("created", "active"), ("enabled", "cordoned")
     row[13], row[14] = names[0][row[13]], names[1][row[14]]
-    assert snapshot.update_counters([(at + 1, *row[:-2], row[-1])]) == []
+    assert view.update_counters([(at + 1, *row[:-2], row[-1])]) == []
 
 
-def answers(snapshot: Snapshot, **changes: Any) -> Any:
-    return decide(request_of(**changes), snapshot, 77).as_dict()
+def answers(view: ClusterView, **changes: Any) -> Any:
+    return decide(request_of(**changes), view, 77).as_dict()
 
 
 @pytest.mark.parametrize(
@@ -66,17 +66,17 @@ def test_packing_keeps_every_value(values: list[int]) -> None:
 
 
 def test_base_replays_to_same_decision() -> None:
-    snapshot = a_fleet(60)
+    view = a_fleet(60)
 
-    again = decode(encode_base(snapshot))
+    again = decode(encode_base(view))
 
-    assert answers(snapshot) == answers(again)
-    assert snapshot.to_json() == again.to_json()
+    assert answers(view) == answers(again)
+    assert view.to_json() == again.to_json()
 
 
 def test_base_keeps_worker_reports_and_image_locations() -> None:
     real = {"worker": True, "networks": ["lan"], "machines": ["pc"], "cpu_models": ["EPYC"], "region": "north"}
-    snapshot = snapshot_of(
+    view = view_of(
         a_node(name="n1", **real, blobs_share_instances_disk=True),
         a_node(name="n2"),
         a_node(name="n3", **real, blobs_free_gb=30, blobs_reservation_gb=0.5),
@@ -84,83 +84,83 @@ def test_base_keeps_worker_reports_and_image_locations() -> None:
         a_node(name="n5", storage="nfs", storage_offline="storage nfs at /mnt does not answer"),
     )
 
-    again = decode(encode_base(snapshot))
+    again = decode(encode_base(view))
 
-    assert snapshot.to_json() == again.to_json() == Snapshot.from_json(snapshot.to_json()).to_json()
-    assert snapshot.frame.nodes.attributes == again.frame.nodes.attributes
+    assert view.to_json() == again.to_json() == ClusterView.from_json(view.to_json()).to_json()
+    assert view.frame.nodes.attributes == again.frame.nodes.attributes
 
 
 def test_changes_replay_onto_their_base() -> None:
-    snapshot = a_fleet(60)
-    base, version = encode_base(snapshot), snapshot.version
+    view = a_fleet(60)
+    base, version = encode_base(view), view.version
     for at in (1, 2, 9):
-        grow(snapshot, at)
-    snapshot.now_us += 5_000_000
+        grow(view, at)
+    view.now_us += 5_000_000
 
-    again = decode(base, encode_changes(snapshot, version))
+    again = decode(base, encode_changes(view, version))
 
-    assert answers(snapshot) == answers(again)
-    assert snapshot.to_json() == again.to_json()
+    assert answers(view) == answers(again)
+    assert view.to_json() == again.to_json()
 
 
 def test_changes_replay_onto_checkpoint() -> None:
-    snapshot = a_fleet(60)
-    base, full = encode_base(snapshot), snapshot.version
-    grow(snapshot, 1)
-    checkpoint = encode_changes(snapshot, full)
-    version = snapshot.mark()
-    grow(snapshot, 1)
-    grow(snapshot, 3)
+    view = a_fleet(60)
+    base, full = encode_base(view), view.version
+    grow(view, 1)
+    checkpoint = encode_changes(view, full)
+    version = view.mark()
+    grow(view, 1)
+    grow(view, 3)
 
-    again = decode(base, checkpoint, encode_changes(snapshot, version))
+    again = decode(base, checkpoint, encode_changes(view, version))
 
-    assert snapshot.to_json() == again.to_json()
+    assert view.to_json() == again.to_json()
 
 
 def test_changes_since_unmarked_version_use_full_rows() -> None:
-    snapshot = a_fleet(30)
-    base, version = encode_base(snapshot), snapshot.version
+    view = a_fleet(30)
+    base, version = encode_base(view), view.version
     for at in range(1, 9):
-        grow(snapshot, at)
-        snapshot.mark()
+        grow(view, at)
+        view.mark()
 
-    assert snapshot.marked(version) is None
-    assert answers(snapshot) == answers(decode(base, encode_changes(snapshot, version)))
+    assert view.marked(version) is None
+    assert answers(view) == answers(decode(base, encode_changes(view, version)))
 
 
 def test_new_sample_is_part_of_changes() -> None:
-    snapshot = a_fleet(30)
-    base, version = encode_base(snapshot), snapshot.version
-    twin = snapshot_of(a_node(name="node-0004", node_id=5, memory_available=4096, cpu_load_1=4)).frame
-    snapshot._replace_samples(np.array([4]), twin.sample.matrix)
+    view = a_fleet(30)
+    base, version = encode_base(view), view.version
+    twin = view_of(a_node(name="node-0004", node_id=5, memory_available=4096, cpu_load_1=4)).frame
+    view._replace_samples(np.array([4]), twin.sample.matrix)
 
-    assert "node-0004" not in answers(snapshot)["ranked"]
-    assert answers(snapshot) == answers(decode(base, encode_changes(snapshot, version)))
+    assert "node-0004" not in answers(view)["ranked"]
+    assert answers(view) == answers(decode(base, encode_changes(view, version)))
 
 
 def test_new_nodes_need_new_base() -> None:
-    snapshot = a_fleet(3)
-    version = snapshot.version
-    snapshot.remove(1)
+    view = a_fleet(3)
+    version = view.version
+    view.remove(1)
 
     with pytest.raises(ValueError, match="need a new base"):
-        encode_changes(snapshot, version)
+        encode_changes(view, version)
 
 
 def test_changes_cost_about_ten_bytes_row() -> None:
-    snapshot = a_fleet(1000)
-    encode_base(snapshot)
-    version = snapshot.version
+    view = a_fleet(1000)
+    encode_base(view)
+    version = view.version
     for at in range(1, 201):
         if at % 50:
-            grow(snapshot, at)
+            grow(view, at)
 
-    assert len(encode_changes(snapshot, version)) < 200 * 10
+    assert len(encode_changes(view, version)) < 200 * 10
 
 
 def test_stored_decision_is_small_and_lists_dropped_nodes() -> None:
-    snapshot = a_fleet(1000)
-    decision = decide(request_of(), snapshot, 5)
+    view = a_fleet(1000)
+    decision = decide(request_of(), view, 5)
 
     data = encode_decision(decision, "1.2.3")
     stored = decode_decision(data)
@@ -169,7 +169,7 @@ def test_stored_decision_is_small_and_lists_dropped_nodes() -> None:
     assert (stored.version, stored.seed, stored.summary) == ("1.2.3", 5, decision.summary)
     assert stored.counts == decision.counts == {"scheduling_state": {"cordoned": 20}}
     assert stored.ranked_count == 980
-    form = stored.as_dict(snapshot.frame.nodes.names)
+    form = stored.as_dict(view.frame.nodes.names)
     assert form["ranked"] == list(decision.ranked[:200])
     assert form["dropped"]["scheduling_state"]["cordoned"][1] == "node-0050"
 
@@ -191,8 +191,8 @@ def test_wrong_format_is_refused(read: Any) -> None:
 
 
 def test_base_of_another_version_is_read_by_column_name() -> None:
-    snapshot = a_fleet(3)
-    data = encode_base(snapshot)
+    view = a_fleet(3)
+    data = encode_base(view)
 
     described = record.RecordReader(record.BASE, data)
     described.header["ledger"][0][0] = "limit_of_the_future"
@@ -200,4 +200,4 @@ def test_base_of_another_version_is_read_by_column_name() -> None:
     matrix = record._matrix(described, described.header["ledger"], LEDGER)
 
     assert set(matrix[0].tolist()) == {UNKNOWN}
-    assert matrix[1].tolist() == snapshot.frame.ledger[1].tolist()
+    assert matrix[1].tolist() == view.frame.ledger[1].tolist()

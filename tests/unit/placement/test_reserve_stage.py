@@ -7,7 +7,7 @@ import pytest
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
 from tests.documents import a_node
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 ON = {"SURVIVE": "node"}
 
@@ -18,13 +18,13 @@ def node(name, limit, used, **more):
 
 def test_request_fits_exactly_if_every_node_could_then_be_replaced():
     for sizes in itertools.product([(2, 0), (4, 3), (9, 1), (None, 2)], repeat=3):
-        snapshot = snapshot_of(*(node(f"n{at}", *size) for at, size in enumerate(sizes)), config=ON)
+        view = view_of(*(node(f"n{at}", *size) for at, size in enumerate(sizes)), config=ON)
         for cpus in (1, 2, 3):
             used = [used + cpus * (at == 0) for at, (_, used) in enumerate(sizes)]
             free = [(limit or 999) - amount for (limit, _), amount in zip(sizes, used, strict=True)]
             survives = free[0] >= 0 and all(used[at] <= sum(free) - free[at] for at in range(3))
 
-            assert decide(request_of(cpus=cpus, placement={"node": "n0"}), snapshot, 1).refused is not survives
+            assert decide(request_of(cpus=cpus, placement={"node": "n0"}), view, 1).refused is not survives
 
 
 @pytest.mark.parametrize(
@@ -46,10 +46,10 @@ def test_request_fits_exactly_if_every_node_could_then_be_replaced():
     ],
 )
 def test_refusal_says_what_would_make_it_fit(nodes, transient, starts):
-    request, snapshot = request_of(cpus=4), snapshot_of(*nodes, config=ON)
+    request, view = request_of(cpus=4), view_of(*nodes, config=ON)
 
-    found = [remedy.text for remedy in remedies(request, snapshot, 1)]
+    found = [remedy.text for remedy in remedies(request, view, 1)]
 
-    assert decide(request, snapshot, 1).transient is transient
+    assert decide(request, view, 1).transient is transient
     assert len(found) == len(starts), found
     assert all(map(str.startswith, found, starts)), found

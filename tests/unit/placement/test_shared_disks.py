@@ -1,4 +1,4 @@
-"""A snapshot document whose nodes name a shared storage."""
+"""A cluster view document whose nodes name a shared storage."""
 
 from __future__ import annotations
 

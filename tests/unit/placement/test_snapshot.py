@@ -1,4 +1,4 @@
-"""The snapshot is updated row by row and is immutable for readers."""
+"""The cluster view is updated row by row and is immutable for readers."""
 
 from decimal import Decimal
 from typing import Any
@@ -10,8 +10,8 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import NO_GPUS, GpuDevice, GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.resources import Amounts, Limits
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import UNKNOWN, UNLIMITED
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_node
 
 NOW = 1_796_000_000_000_000
@@ -51,155 +51,155 @@ def a_row(node_id: int, **changes: Any) -> tuple[Any, ...]:
     return (node_id, *{**columns, **changes}.values())
 
 
-def two_nodes() -> Snapshot:
-    return Snapshot.from_records([a_record("n1", 11), a_record("n2", 12)], ClusterConfig(), NOW)
+def two_nodes() -> ClusterView:
+    return ClusterView.from_records([a_record("n1", 11), a_record("n2", 12)], ClusterConfig(), NOW)
 
 
-def column(snapshot: Snapshot, name: str) -> list[int]:
-    return [int(value) for value in snapshot.frame.counter(name)]
+def column(view: ClusterView, name: str) -> list[int]:
+    return [int(value) for value in view.frame.counter(name)]
 
 
 def test_nodes_are_found_by_name_and_by_id() -> None:
-    snapshot = two_nodes()
+    view = two_nodes()
 
-    assert [snapshot.index_of("n2"), snapshot.index_of("n9")] == [1, -1]
-    assert [snapshot.index_of_id(12), snapshot.index_of_id(99)] == [1, -1]
-    assert [(snapshot.node_id(at), snapshot.name(at)) for at in range(2)] == [(11, "n1"), (12, "n2")]
+    assert [view.index_of("n2"), view.index_of("n9")] == [1, -1]
+    assert [view.index_of_id(12), view.index_of_id(99)] == [1, -1]
+    assert [(view.node_id(at), view.name(at)) for at in range(2)] == [(11, "n1"), (12, "n2")]
 
 
 def test_record_and_ledger_row_are_equivalent() -> None:
-    snapshot = two_nodes()
-    before = snapshot.version
+    view = two_nodes()
+    before = view.version
 
-    assert snapshot.update_counters([a_row(11), a_row(12)]) == []
-    assert before == snapshot.version
-    assert snapshot.rows_changed_since(before).tolist() == []
+    assert view.update_counters([a_row(11), a_row(12)]) == []
+    assert before == view.version
+    assert view.rows_changed_since(before).tolist() == []
 
 
 def test_only_differing_rows_count_as_changed() -> None:
-    snapshot = two_nodes()
-    before = snapshot.version
+    view = two_nodes()
+    before = view.version
 
-    snapshot.update_counters([a_row(11), a_row(12, used_cpus=5, cpu_load_1=0.25, scheduling="cordoned")])
+    view.update_counters([a_row(11), a_row(12, used_cpus=5, cpu_load_1=0.25, scheduling="cordoned")])
 
-    assert snapshot.version > before
-    assert snapshot.rows_changed_since(before).tolist() == [1]
-    assert column(snapshot, "used_cpus") == [2, 5]
-    assert column(snapshot, "cpu_load_1") == [500, 250]
+    assert view.version > before
+    assert view.rows_changed_since(before).tolist() == [1]
+    assert column(view, "used_cpus") == [2, 5]
+    assert column(view, "cpu_load_1") == [500, 250]
 
 
 def test_unknown_nodes_are_returned() -> None:
-    snapshot = two_nodes()
+    view = two_nodes()
 
-    assert snapshot.update_counters([a_row(99), a_row(11, used_cpus=9)]) == [99]
-    assert column(snapshot, "used_cpus") == [9, 2]
+    assert view.update_counters([a_row(99), a_row(11, used_cpus=9)]) == [99]
+    assert column(view, "used_cpus") == [9, 2]
 
 
 def test_unsampled_node_is_returned_when_its_row_appears() -> None:
-    snapshot = Snapshot.from_records([a_record("n1", 11, capacity=None, metrics={})], ClusterConfig(), NOW)
+    view = ClusterView.from_records([a_record("n1", 11, capacity=None, metrics={})], ClusterConfig(), NOW)
 
-    assert snapshot.update_counters([a_row(11)]) == [11]
+    assert view.update_counters([a_row(11)]) == [11]
 
-    snapshot.update_records([a_record("n1", 11)])
+    view.update_records([a_record("n1", 11)])
 
-    assert snapshot.update_counters([a_row(11)]) == []
+    assert view.update_counters([a_row(11)]) == []
 
 
 def test_null_is_unlimited_for_limit_and_unknown_for_figure() -> None:
-    snapshot = two_nodes()
+    view = two_nodes()
 
-    snapshot.update_counters([a_row(11, limit_cpus=None, cpu_load_1=None, cpu_schedulable=None, sample_at_us=None)])
+    view.update_counters([a_row(11, limit_cpus=None, cpu_load_1=None, cpu_schedulable=None, sample_at_us=None)])
 
-    found = [column(snapshot, name)[0] for name in ("limit_cpus", "cpu_load_1", "cpu_schedulable", "sample_at_us")]
+    found = [column(view, name)[0] for name in ("limit_cpus", "cpu_load_1", "cpu_schedulable", "sample_at_us")]
     assert found == [UNLIMITED, UNKNOWN, UNKNOWN, UNKNOWN]
 
 
 def test_node_can_be_excluded_from_totals() -> None:
-    snapshot = two_nodes()
+    view = two_nodes()
 
-    snapshot.update_counters([a_row(12, counted=False)])
+    view.update_counters([a_row(12, counted=False)])
 
-    assert column(snapshot, "counted") == [1, 0]
+    assert column(view, "counted") == [1, 0]
 
 
 def test_node_in_unknown_state_is_not_candidate() -> None:
-    snapshot = two_nodes()
+    view = two_nodes()
 
-    snapshot.update_counters([a_row(11, state="upgrading", scheduling="parked")])
+    view.update_counters([a_row(11, state="upgrading", scheduling="parked")])
 
-    assert [column(snapshot, name)[0] for name in ("state", "scheduling")] == [UNKNOWN, UNKNOWN]
+    assert [column(view, name)[0] for name in ("state", "scheduling")] == [UNKNOWN, UNKNOWN]
 
 
 def test_frames_never_change() -> None:
-    snapshot = two_nodes()
-    frame = snapshot.frame
+    view = two_nodes()
+    frame = view.frame
     before = frame.ledger.copy(), frame.sample.matrix.copy(), frame.nodes.names
 
-    snapshot.update_counters([a_row(11, used_cpus=9)])
-    snapshot.update_records([a_record("n2", 12, metrics={})])
-    snapshot.update_records([a_record("n3", 13)])
-    snapshot.remove(11)
-    snapshot.now_us = NOW + 1
+    view.update_counters([a_row(11, used_cpus=9)])
+    view.update_records([a_record("n2", 12, metrics={})])
+    view.update_records([a_record("n3", 13)])
+    view.remove(11)
+    view.now_us = NOW + 1
 
     assert np.array_equal(before[0], frame.ledger)
     assert np.array_equal(before[1], frame.sample.matrix)
     assert (before[2], NOW, {}) == (frame.nodes.names, frame.now_us, dict(frame.instances))
     with pytest.raises(ValueError, match="read-only"):
         frame.ledger[0, 0] = 1
-    assert list(snapshot.frame.nodes.names) == ["n2", "n3"]
+    assert list(view.frame.nodes.names) == ["n2", "n3"]
 
 
 def test_new_node_and_changed_declaration_change_layout() -> None:
-    snapshot = two_nodes()
-    before = snapshot.layout_version
+    view = two_nodes()
+    before = view.layout_version
 
-    snapshot.update_records([a_record("n3", 13)])
-    added = snapshot.layout_version
-    snapshot.update_records([a_record("n3", 13, labels={"rack": "b"})])
-    declared = snapshot.layout_version
-    snapshot.configure(ClusterConfig(ram_overcommit_ratio=Decimal(1)))
+    view.update_records([a_record("n3", 13)])
+    added = view.layout_version
+    view.update_records([a_record("n3", 13, labels={"rack": "b"})])
+    declared = view.layout_version
+    view.configure(ClusterConfig(ram_overcommit_ratio=Decimal(1)))
 
-    assert before < added < declared < snapshot.layout_version
-    assert snapshot.frame.nodes.attributes[2].labels == {"rack": "b"}
+    assert before < added < declared < view.layout_version
+    assert view.frame.nodes.attributes[2].labels == {"rack": "b"}
 
 
 def test_new_sample_changes_row_but_not_layout() -> None:
-    snapshot = two_nodes()
-    before, layout = snapshot.version, snapshot.layout_version
+    view = two_nodes()
+    before, layout = view.version, view.layout_version
 
-    snapshot.update_records([a_record("n2", 12, metrics={**a_node()["metrics"], "memory_available": 1})])
+    view.update_records([a_record("n2", 12, metrics={**a_node()["metrics"], "memory_available": 1})])
 
-    assert snapshot.samples_changed_since(before).tolist() == [1]
-    assert layout == snapshot.layout_version
+    assert view.samples_changed_since(before).tolist() == [1]
+    assert layout == view.layout_version
 
 
 def test_same_records_again_change_nothing() -> None:
-    snapshot = two_nodes()
-    before = snapshot.version
+    view = two_nodes()
+    before = view.version
 
-    snapshot.update_records([a_record("n1", 11), a_record("n2", 12)])
-    snapshot.update_records([])
-    snapshot.configure(ClusterConfig())
+    view.update_records([a_record("n1", 11), a_record("n2", 12)])
+    view.update_records([])
+    view.configure(ClusterConfig())
 
-    assert before == snapshot.version
+    assert before == view.version
 
 
 def test_removal_leaves_other_nodes_unchanged() -> None:
-    snapshot = two_nodes()
-    snapshot.update_counters([a_row(12, used_cpus=5)])
-    before = snapshot.version
+    view = two_nodes()
+    view.update_counters([a_row(12, used_cpus=5)])
+    before = view.version
 
-    snapshot.remove(11)
-    snapshot.remove(11)
+    view.remove(11)
+    view.remove(11)
 
-    assert column(snapshot, "used_cpus") == [5]
-    assert snapshot.index_of_id(12) == 0
-    assert snapshot.layout_version > before
+    assert column(view, "used_cpus") == [5]
+    assert view.index_of_id(12) == 0
+    assert view.layout_version > before
 
 
 def test_duplicate_record_names_raise() -> None:
     with pytest.raises(ValueError, match="2 node records hold only 1 different names"):
-        Snapshot.from_records([a_record("n1", 11), a_record("n1", 12)], ClusterConfig(), NOW)
+        ClusterView.from_records([a_record("n1", 11), a_record("n1", 12)], ClusterConfig(), NOW)
 
 
 def test_figures_of_older_daemons_are_read() -> None:
@@ -212,7 +212,7 @@ def test_figures_of_older_daemons_are_read() -> None:
         "disk_reservation_gb": -0.5,
     }
 
-    frame = Snapshot.from_records([a_record("n1", 11, metrics=metrics)], ClusterConfig(), NOW).frame
+    frame = ClusterView.from_records([a_record("n1", 11, metrics=metrics)], ClusterConfig(), NOW).frame
 
     names = (
         "disk_busy_ms_per_second",
@@ -226,8 +226,8 @@ def test_figures_of_older_daemons_are_read() -> None:
 
 def test_kinds_of_removed_cards_disappear() -> None:
     cards = {11: GpuInventory(devices=(GpuDevice("GPU-1", "NVIDIA A100"),)), 12: GpuInventory(count=1, kind="A10")}
-    snapshot = two_nodes()
-    snapshot.update_gpus(cards)
-    snapshot.update_gpus({11: NO_GPUS})
+    view = two_nodes()
+    view.update_gpus(cards)
+    view.update_gpus({11: NO_GPUS})
 
-    assert snapshot.frame.gpus.kinds() == {"A10"}
+    assert view.frame.gpus.kinds() == {"A10"}

@@ -1,4 +1,4 @@
-"""The snapshot document: fields, computed values and validation."""
+"""The cluster view document: fields, computed values and validation."""
 
 import json
 from typing import Any
@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from fleet.model.errors import InvalidRequest
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import UNKNOWN, UNLIMITED
-from fleet.placement.snapshot import Snapshot
 from tests.documents import a_document, a_node
-from tests.unit.placement.decisions import decision_on, reason_on, snapshot_of
+from tests.unit.placement.decisions import decision_on, reason_on, view_of
 
 BARE = ("capacity",)
 
 
-def counters(snapshot: Snapshot, *names: str) -> list[int]:
-    return [int(snapshot.frame.counter(name)[0]) for name in names]
+def counters(view: ClusterView, *names: str) -> list[int]:
+    return [int(view.frame.counter(name)[0]) for name in names]
 
 
 def test_documented_example_parses() -> None:
@@ -55,10 +55,10 @@ def test_documented_example_parses() -> None:
         "charge_age_seconds": 3600,
     }
 
-    snapshot = snapshot_of(node, config={"CPU_OVERCOMMIT_RATIO": 3.0}, instances=[instance])
+    view = view_of(node, config={"CPU_OVERCOMMIT_RATIO": 3.0}, instances=[instance])
 
-    assert snapshot.index_of("n1") == 0
-    assert snapshot.to_json()["nodes"][0]["gpus"][0]["uuid"] == "GPU-1"
+    assert view.index_of("n1") == 0
+    assert view.to_json()["nodes"][0]["gpus"][0]["uuid"] == "GPU-1"
 
 
 def test_document_round_trips() -> None:
@@ -69,8 +69,8 @@ def test_document_round_trips() -> None:
     ]
     instances = [{"uuid": "i1", "node": "n1", "incoming_node": "n2", "incoming_cpus": 3, "cpus": 2, "draft": True}]
 
-    first = snapshot_of(*nodes, instances=instances, config={"CPU_OVERCOMMIT_RATIO": "unlimited"}).to_json()
-    again = Snapshot.from_json(json.loads(json.dumps(first))).to_json()
+    first = view_of(*nodes, instances=instances, config={"CPU_OVERCOMMIT_RATIO": "unlimited"}).to_json()
+    again = ClusterView.from_json(json.loads(json.dumps(first))).to_json()
 
     assert first == again
     assert first["taken_at"] == "2026-11-29T12:00:00Z"
@@ -84,25 +84,25 @@ def test_absent_capacity_is_computed_from_sample_and_instances() -> None:
         {"uuid": "i3", "node": "n2", "cpus": 8, "memory_mb": 512, "disk_gb": 5},
     ]
 
-    snapshot = snapshot_of(node, instances=instances)
+    view = view_of(node, instances=instances)
 
     # floor(14 * 3) - 2, floor(65536 * 3) - 4096 - 1024, 1000 - 20 - 30
-    assert counters(snapshot, "limit_cpus", "limit_memory_mb", "limit_disk_gb", "limit_instances") == [
+    assert counters(view, "limit_cpus", "limit_memory_mb", "limit_disk_gb", "limit_instances") == [
         40,
         191488,
         950,
         9,
     ]
-    assert counters(snapshot, "used_cpus", "used_memory_mb", "used_disk_gb", "used_instances") == [3, 4608, 25, 2]
-    assert counters(snapshot, "pending_memory_mb", "pending_disk_gb") == [512, 5]
+    assert counters(view, "used_cpus", "used_memory_mb", "used_disk_gb", "used_instances") == [3, 4608, 25, 2]
+    assert counters(view, "pending_memory_mb", "pending_disk_gb") == [512, 5]
 
 
 def test_fresh_charges_add_expected_demand_to_computed_row() -> None:
     instances = [{"uuid": "i1", "node": "n1", "cpus": 4, "charge_age_seconds": 300}]
 
-    snapshot = snapshot_of(a_node(without=BARE), instances=instances)
+    view = view_of(a_node(without=BARE), instances=instances)
 
-    assert counters(snapshot, "expected_demand") == [1200]
+    assert counters(view, "expected_demand") == [1200]
 
 
 def test_null_capacity_means_no_ledger_row() -> None:
@@ -125,8 +125,8 @@ def test_unsized_node_is_charged_by_measurement_alone() -> None:
 def test_explicit_pending_overrides_computed() -> None:
     instances = [{"uuid": "i1", "node": "n1", "memory_mb": 700, "disk_gb": 7, "draft": True}]
 
-    stated = snapshot_of(a_node(pending_memory_mb=5), instances=instances)
-    computed = snapshot_of(a_node(without=["pending_memory_mb", "pending_disk_gb"]), instances=instances)
+    stated = view_of(a_node(pending_memory_mb=5), instances=instances)
+    computed = view_of(a_node(without=["pending_memory_mb", "pending_disk_gb"]), instances=instances)
 
     assert counters(stated, "pending_memory_mb", "pending_disk_gb") == [5, 0]
     assert counters(computed, "pending_memory_mb", "pending_disk_gb") == [700, 7]
@@ -152,15 +152,15 @@ def test_explicit_pending_overrides_computed() -> None:
 def test_pending_covers_charges_missing_from_sample(charge: dict[str, Any], pending: int) -> None:
     instance = {"uuid": "i1", "node": "n1", "memory_mb": 1000, **charge}
 
-    snapshot = snapshot_of(a_node(without=["pending_memory_mb"]), instances=[instance])
+    view = view_of(a_node(without=["pending_memory_mb"]), instances=[instance])
 
-    assert [pending] == counters(snapshot, "pending_memory_mb")
+    assert [pending] == counters(view, "pending_memory_mb")
 
 
 def test_absent_parts_of_row_are_unknown_and_null_limits_are_unlimited() -> None:
-    snapshot = snapshot_of(a_node(limit_cpus=None, without=["limit_memory_mb", "used_disk_gb", "expected_demand"]))
+    view = view_of(a_node(limit_cpus=None, without=["limit_memory_mb", "used_disk_gb", "expected_demand"]))
 
-    assert counters(snapshot, "limit_cpus", "limit_memory_mb", "used_disk_gb", "expected_demand") == [
+    assert counters(view, "limit_cpus", "limit_memory_mb", "used_disk_gb", "expected_demand") == [
         UNLIMITED,
         UNKNOWN,
         UNKNOWN,
@@ -172,30 +172,30 @@ def test_older_sample_uses_fallbacks_and_is_flagged() -> None:
     older = a_node(without=["cpu_schedulable", "memory_reserved_mb", "disk_reservation_gb", *BARE])
     config = {"NODE_CPU_RESERVATION_THREADS": 4, "NODE_RAM_RESERVATION_GB": 1.5, "NODE_DISK_RESERVATION_GB": 100}
 
-    snapshot = snapshot_of(older, config=config)
+    view = view_of(older, config=config)
     stages = {stage.name: stage.as_dict() for stage in decision_on(older, config=config).stages}
 
     # (16 - 4) * 3, 65536 * 3 - 1536, 1000 - 100
-    assert counters(snapshot, "limit_cpus", "limit_memory_mb", "limit_disk_gb") == [36, 195072, 900]
+    assert counters(view, "limit_cpus", "limit_memory_mb", "limit_disk_gb") == [36, 195072, 900]
     assert stages["sufficient_idle_cpu"]["flagged"] == {"cpu_schedulable_from_fallback": ["n1"]}
     assert stages["sufficient_idle_memory"]["flagged"] == {"memory_reserved_mb_from_fallback": ["n1"]}
     assert stages["sufficient_free_disk"]["flagged"] == {"disk_reservation_gb_from_fallback": ["n1"]}
 
 
 def test_fallback_leaves_small_machine_one_thread() -> None:
-    small = snapshot_of(a_node(cpu_threads=2, without=["cpu_schedulable", *BARE]))
+    small = view_of(a_node(cpu_threads=2, without=["cpu_schedulable", *BARE]))
 
     assert counters(small, "limit_cpus") == [3]
 
 
 def test_thread_count_takes_precedence_over_libvirt_maximum() -> None:
-    by_maximum = snapshot_of(a_node(cpu_max=8, without=["cpu_schedulable", "cpu_threads", *BARE]))
+    by_maximum = view_of(a_node(cpu_max=8, without=["cpu_schedulable", "cpu_threads", *BARE]))
 
     assert counters(by_maximum, "limit_cpus") == [18]
 
 
 def test_reservation_fallback_leaves_half_of_small_machine() -> None:
-    small = snapshot_of(a_node(memory_max=1024, without=["memory_reserved_mb", *BARE]))
+    small = view_of(a_node(memory_max=1024, without=["memory_reserved_mb", *BARE]))
 
     assert counters(small, "limit_memory_mb") == [2560]
 
@@ -212,9 +212,9 @@ def test_figures_of_large_machine_are_exact() -> None:
         without=BARE,
     )
 
-    snapshot = snapshot_of(large)
+    view = view_of(large)
 
-    assert [3 * terabytes - 4096] == counters(snapshot, "limit_memory_mb")
+    assert [3 * terabytes - 4096] == counters(view, "limit_memory_mb")
     assert decision_on(large, memory_mb=int(2.5 * 1024 * 1024)).ranked == ("n1",)
 
 
@@ -285,7 +285,7 @@ def with_instance(**changes: Any) -> dict[str, Any]:
 )
 def test_malformed_document_is_refused_with_its_path(document: Any, path: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        Snapshot.from_json(document)
+        ClusterView.from_json(document)
 
     assert [item["field"] for item in refused.value.extra["errors"]].count(path) == 1
 
@@ -294,7 +294,7 @@ def test_all_problems_of_document_are_reported_together() -> None:
     document = a_document(a_node(state="busy"), {**a_node(name="n2"), "capacity": {"used_cpus": "1"}})
 
     with pytest.raises(InvalidRequest) as refused:
-        Snapshot.from_json(document)
+        ClusterView.from_json(document)
 
     assert [item["field"] for item in refused.value.extra["errors"]] == [
         "nodes[0].state",
@@ -303,11 +303,11 @@ def test_all_problems_of_document_are_reported_together() -> None:
 
 
 def test_whole_numbers_may_be_written_as_floats() -> None:
-    assert counters(snapshot_of(a_node(used_cpus=12.0)), "used_cpus") == [12]
+    assert counters(view_of(a_node(used_cpus=12.0)), "used_cpus") == [12]
 
 
 def test_unused_figures_are_accepted() -> None:
     node = a_node()
     node["metrics"] |= {"cpu_load_5": 1.0, "cpu_cores": 8, "swap_used": 7}
 
-    assert len(snapshot_of(node)) == 1
+    assert len(view_of(node)) == 1

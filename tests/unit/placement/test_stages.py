@@ -11,7 +11,7 @@ from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import DropReason, Example, Filter, NamedStage, all_stages, own_strategies, read_stages
 from tests.documents import a_node
 from tests.support.stage_order import PROMISED
-from tests.unit.placement.decisions import request_of, snapshot_of
+from tests.unit.placement.decisions import request_of, view_of
 
 CASES = [
     pytest.param(item, example, id=f"{item.name}: {example.text}")
@@ -30,7 +30,7 @@ def test_stages_are_in_documented_order() -> None:
 @pytest.mark.parametrize(("item", "example"), CASES)
 def test_example(item: NamedStage, example: Example) -> None:
     others = [a_node(**other) for other in example.others]
-    frame = snapshot_of(a_node(**example.node), *others, config=example.config, instances=example.instances).frame
+    frame = view_of(a_node(**example.node), *others, config=example.config, instances=example.instances).frame
 
     steps = walk_stages([item], PlacementQuery.of(request_of(**example.request), frame), frame, explain=True).steps
 

@@ -24,7 +24,7 @@ from fleet.placement.stage import (
     strategy_named,
 )
 from tests.documents import a_node
-from tests.unit.placement.decisions import decision_on, request_of, snapshot_of
+from tests.unit.placement.decisions import decision_on, request_of, view_of
 
 # An empty node: 10,000 MiB and 1,000 GiB, all of them free, nothing reserved, no charge.
 EMPTY: dict[str, Any] = {
@@ -51,7 +51,7 @@ def a_host(name: str = "n1", **changes: Any) -> dict[str, Any]:
 
 def figures_of(strategy: str, node: dict[str, Any], config: Any = None, **request: Any) -> Figures:
     """The figures of one node, also of one that the stages would drop."""
-    frame = snapshot_of(node, config=config).frame
+    frame = view_of(node, config=config).frame
     body = {"memory_mb": 1000, "disk_gb": 0, **request}
     ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(**body), frame), frame, np.arange(1), 0)
     assert ordering.note(0)
@@ -172,7 +172,7 @@ UNKNOWN_SOMEWHERE: list[dict[str, Any]] = [
 @pytest.mark.parametrize("sleepy", [0, 1])
 def test_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: dict[str, Any], sleepy: int) -> None:
     nodes = [a_host("a", **changes), a_host("b", used_memory_mb=1000), a_host("c", used_memory_mb=29000)]
-    frame = snapshot_of(*nodes).frame
+    frame = view_of(*nodes).frame
     query = PlacementQuery.of(request_of(memory_mb=1000, disk_gb=0, sleep_after_idle_seconds=sleepy), frame)
 
     ordering = strategy_named(strategy).order(query, frame, np.arange(3), 0)
@@ -186,7 +186,7 @@ def test_node_whose_memory_cannot_be_projected_is_last(strategy: str, changes: d
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
 @pytest.mark.parametrize("changes", [{"capacity": None}, {"without": ["used_cpus"]}, {"without": ["limit_memory_mb"]}])
 def test_unscored_node_is_last_for_spread_and_binpack(strategy: str, changes: dict[str, Any]) -> None:
-    frame = snapshot_of(a_host("a", **changes), a_host("b"), a_host("c", used_cpus=25)).frame
+    frame = view_of(a_host("a", **changes), a_host("b"), a_host("c", used_cpus=25)).frame
 
     ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
 
@@ -225,7 +225,7 @@ def test_score_is_ledger_headroom_before_placement(changes: dict[str, Any], scor
 @pytest.mark.parametrize("strategy", ["spread", "binpack"])
 def test_huge_scores_are_distinguished_by_one_mib(strategy: str) -> None:
     big = {"limit_cpus": 2**31 - 1, "limit_memory_mb": 2**50}
-    frame = snapshot_of(a_host("a", **big, used_memory_mb=1), a_host("b", **big), a_host("c", **big)).frame
+    frame = view_of(a_host("a", **big, used_memory_mb=1), a_host("b", **big), a_host("c", **big)).frame
 
     ordering = strategy_named(strategy).order(PlacementQuery.of(request_of(), frame), frame, np.arange(3), 0)
 

@@ -309,9 +309,9 @@ def list_claims(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[
 
 @router.get("/snapshot", operation_id="cluster_export", response_model=Anything)
 @reads_only
-def snapshot(ctx: ContextDep, caller: AdminDep) -> Response:
+def cluster_view(ctx: ContextDep, caller: AdminDep) -> Response:
     """Export everything that a decision can see, in the format of `fleet decide`."""
-    return json_response(with_instances(ctx.database, ctx.snapshots.export()).to_json())
+    return json_response(with_instances(ctx.database, ctx.views.export()).to_json())
 
 
 @router.post("/ledger/verify", operation_id="ledger_verify", response_model=Anything)

@@ -74,5 +74,5 @@ def decision_events(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Page[Rend
 @router.get("/{uuid}/inputs", operation_id="decision_inputs", response_model=Anything, responses=errors(404))
 @reads_only
 def decision_inputs(ctx: ContextDep, caller: AdminDep, uuid: UUID) -> Response:
-    """Export a decision's snapshot, request and seed for `fleet decide`. Admin only."""
+    """Export a decision's cluster view, request and seed for `fleet decide`. Admin only."""
     return json_response(decisions.saved_inputs(ctx.database, decisions.get(ctx, str(uuid), None)))

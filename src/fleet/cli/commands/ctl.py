@@ -152,12 +152,12 @@ def snapshot(
 ) -> None:
     """Export the state that placement uses, as input for `fleet decide`."""
     from fleet.services.base.configuration import Configuration
-    from fleet.services.base.snapshots import SnapshotCache
+    from fleet.services.base.view_cache import ViewCache
     from fleet.services.explaining.decisions import with_instances
 
     with _database(config) as database:
         configuration = Configuration(database, time.monotonic, settings_of(config))
-        cache = SnapshotCache(database, configuration, time.monotonic, lambda: str(uuid4()))
+        cache = ViewCache(database, configuration, time.monotonic, lambda: str(uuid4()))
         document = with_instances(database, cache.export()).to_json()
     if out is None:
         cli.output.json(document)

@@ -1,4 +1,4 @@
-"""Reads every charge with its instance, for a saved snapshot."""
+"""Reads every charge with its instance, for a saved cluster view."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -30,7 +30,7 @@ SET_EXCLUSIVE = Sql("""
     UPDATE charges SET exclusive_cpus = :cpus, exclusive_memory_mb = :memory_mb
     WHERE instance_uuid = :instance_uuid AND role = 'primary'
 """)
-# Snapshots read the charges of an instance again only if it has a new `updated_at`.
+# Cluster views read the charges of an instance again only if it has a new `updated_at`.
 TOUCH_INSTANCE = Sql("UPDATE instances SET updated_at = {now} WHERE uuid = :uuid")
 SETTLE = Sql("""
     UPDATE charges SET settled_at = {now}

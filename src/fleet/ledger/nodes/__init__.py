@@ -1,1 +1,1 @@
-"""Registered nodes, their samples and GPUs, and the reads that build a snapshot."""
+"""Registered nodes, their samples and GPUs, and the reads that build a cluster view."""

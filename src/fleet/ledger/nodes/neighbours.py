@@ -1,6 +1,6 @@
 """Reads the nodes of a namespace's tagged instances, for the neighbour cache.
 
-Every create, redirect, move and delete sets the instance's `updated_at`. Reads overlap as in `snapshots.py`.
+Every create, redirect, move and delete sets the instance's `updated_at`. Reads overlap as in `view_rows.py`.
 """
 
 import json

@@ -27,7 +27,7 @@ NAME = Sql("SELECT name FROM nodes WHERE id = :node_id")
 
 
 def update_of(columns: Iterable[str], more: str = "") -> Sql:
-    """Build an UPDATE of the capacity row that snapshots will notice."""
+    """Build an UPDATE of the capacity row that cluster views will notice."""
     return Sql(f"""
         UPDATE scheduler_node_capacity
         SET {each("# = :#", columns)}, {more} generation = generation + 1, updated_at = {{now}} WHERE node_id = :node_id

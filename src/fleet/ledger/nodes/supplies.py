@@ -38,7 +38,7 @@ DECLARE = Sql(f"""
     {{or_update}} {each("# = :#", _DECLARED)}, updated_at = {{now}}
 """)
 DELETE_UNUSED = Sql("DELETE FROM node_resources WHERE node_id = :node_id AND declared_by = '' AND used = 0")
-# Snapshots read a node again when its own row has changed, and the census when its generation has.
+# Cluster views read a node again when its own row has changed, and the census when its generation has.
 TOUCH_NODE = Sql("UPDATE nodes SET updated_at = {now} WHERE id = :node_id")
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id = :node_id")
 
@@ -51,7 +51,7 @@ def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, tuple[Suppl
 class SupplyReader:
     """Reads a node's supplies again only if they have changed. It has a row for each core, and they rarely do.
 
-    The use of a shared counter is in no node's fingerprint, so it may be old. Snapshots read it separately.
+    The use of a shared counter is in no node's fingerprint, so it may be old. Cluster views read it separately.
     """
 
     def __init__(self) -> None:

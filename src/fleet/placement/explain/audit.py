@@ -205,7 +205,7 @@ def _total(key: str, count: int) -> dict[str, int]:
 
 
 def node_after(decision: Decision, node: str) -> dict[str, Any]:
-    """Return the node's use in the snapshot plus the request. Admission does not read the real figures back."""
+    """Return the node's use in the cluster view plus the request. Admission does not read the real figures back."""
     query = trace_of(decision).query
     frame = trace_of(decision).frame
     if (at := frame.nodes.index.get(node)) is None:

@@ -1,6 +1,6 @@
 """Remedies: the smallest changes with which a refused request would fit (docs/adr/0012).
 
-A second decision on the same snapshot and seed verifies each remedy. The search is deterministic, so remedies are not
+A second decision on the same view and seed verifies each remedy. The search is deterministic, so remedies are not
 stored. Pairs of changes are tried only if no single change helps, apart from other hardware, waiting and a new node.
 """
 
@@ -18,6 +18,7 @@ from fleet.model.decision import Decision
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.request import Placement, PlacementRequest, Reason
 from fleet.model.resources import CLUSTER_DIMENSIONS, amount_text
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain import what_if
 from fleet.placement.explain.disk_relaxations import other_pools, size_field
 from fleet.placement.explain.edits import (
@@ -51,7 +52,6 @@ from fleet.placement.explain.shortage import page_size_text
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages import failure_reserve
 from fleet.placement.stages.image import required_cpu_model
 
@@ -96,10 +96,10 @@ class Remedy:
 
 
 def remedies(
-    request: PlacementRequest, snapshot: Snapshot, seed: int, decision: Decision | None = None
+    request: PlacementRequest, view: ClusterView, seed: int, decision: Decision | None = None
 ) -> tuple[Remedy, ...]:
     """Return the remedies, smallest first; none if the request fits. Pass `decision` if it is already made."""
-    frame = snapshot.frame
+    frame = view.frame
     decision = decision or decide_on(request, frame, seed)
     # Only a simulated node would take an unknown image, and it would boot nothing. An unknown resource is a typo.
     if not decision.refused or decision.code == "unknown_image" or decision.stage in {"custom_resources", "data_disks"}:
@@ -321,28 +321,28 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
     return Edit(f"register {nodes} with room for at least {text}", [{"action": "register", "shape": shape}] * count)
 
 
-def of_refusal(request: PlacementRequest, snapshot: Snapshot, decision: Decision, note: Note) -> Sequence[Remedy]:
+def of_refusal(request: PlacementRequest, view: ClusterView, decision: Decision, note: Note) -> Sequence[Remedy]:
     """Return the remedies for any refusal. `note` is the guard's last refusal; it is empty after mere contention."""
     if decision.refused:
-        return remedies(request, snapshot, decision.seed, decision)
+        return remedies(request, view, decision.seed, decision)
     if note.get("failing_stage") in {"claim", "cluster"}:
         if any(figure["exceeded"] for figure in note["dimensions"]):
-            return _of_payer(request, snapshot, decision, note)
+            return _of_payer(request, view, decision, note)
     elif note and request.reason is Reason.FORK:
         # Forks skip the stages, so run them on its node now. Like the guard, ignore the fork's other constraints.
         fields = {"placement_rules": (), "affinity": None, "metadata": None, "region": "", "arch": "", "instance": None}
         pinned = updated(request, {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])})
-        decision = decide(pinned, snapshot, decision.seed)
+        decision = decide(pinned, view, decision.seed)
         if decision.refused:
             # A fork has no options: it can neither go elsewhere nor be smaller.
-            found = remedies(pinned, snapshot, decision.seed, decision)
+            found = remedies(pinned, view, decision.seed, decision)
             return [remedy for remedy in found if all("action" in change for change in remedy.change)]
     if note.get("failing_stage") == "reserve" and not note["dimensions"]:
         return ()  # it would strand an instance, which no retry changes and no decision can see
     return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], decision)]
 
 
-def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, note: Note) -> list[Remedy]:
+def _of_payer(request: PlacementRequest, view: ClusterView, ranking: Decision, note: Note) -> list[Remedy]:
     """Decisions do not see the claim or the cluster, so their capacity is checked against the guard's figures."""
     payer = note["failing_stage"]
     found = []
@@ -350,11 +350,11 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
     exceeded = {figure["dimension"]: figure for figure in note["dimensions"] if figure["exceeded"]}
     lacking = {name: int(figure["shortfall"]) for name, figure in exceeded.items()}
 
-    at = snapshot.frame.nodes.index.get(note.get("node", ""), int(ranking.ranked_indices[0]))
-    less = _within_payer(request, snapshot.frame, at, payer, exceeded)
+    at = view.frame.nodes.index.get(note.get("node", ""), int(ranking.ranked_indices[0]))
+    less = _within_payer(request, view.frame, at, payer, exceeded)
     wanted = {name: amount_of(request, name) for name in less}
-    if can_shrink(request) and all(less[name] >= least_usable(request, snapshot.frame, name) for name in less):
-        smaller = decide(updated(request, amount_fields(less)), snapshot, ranking.seed)
+    if can_shrink(request) and all(less[name] >= least_usable(request, view.frame, name) for name in less):
+        smaller = decide(updated(request, amount_fields(less)), view, ranking.seed)
         if not smaller.refused:
             text = " and ".join(smaller_text(request, name, less[name]) for name in less)
             changes = [amount_change(name, wanted[name], less[name]) for name in less]
@@ -384,7 +384,7 @@ def _of_payer(request: PlacementRequest, snapshot: Snapshot, ranking: Decision, 
         larger = updated(
             request, amount_fields({name: max(amount_of(request, name), lacking[name]) for name in lacking})
         )
-        if edit := register_node(larger, snapshot.frame, ranking.seed):
+        if edit := register_node(larger, view.frame, ranking.seed):
             found.append(Remedy.of([edit], None))
     return found
 

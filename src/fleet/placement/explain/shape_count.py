@@ -1,6 +1,6 @@
 """How many more instances of one shape fit on each node.
 
-The count is exact for its snapshot, if each placement is charged and stays pending until the next sample.
+The count is exact for its cluster view, if each placement is charged and stays pending until the next sample.
 """
 
 from collections import Counter

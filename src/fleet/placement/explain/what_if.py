@@ -16,11 +16,11 @@ from fleet.model.resources import DIMENSIONS, Amounts, Limits
 from fleet.model.rules import Operator, Resource, leaves, within_keys
 from fleet.model.supply import Holding, Need, Supply, only_shared
 from fleet.placement import locked_memory, stocks
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, LocalCharge
 from fleet.placement.explain.explanation import shortfall
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.query import PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
 
@@ -178,9 +178,9 @@ def with_copies(frame: FleetColumns, node: NodeRecord, count: int) -> FleetColum
     """Add copies of a `new_node`, without a limit on their number of instances."""
     assert node.capacity
     row = replace(node.capacity, limits=replace(node.capacity.limits, instances=None))
-    snapshot = Snapshot(frame)
-    snapshot.update_records([replace(node, name=f"new node {number}", capacity=row) for number in range(count)])
-    return snapshot.frame
+    view = ClusterView(frame)
+    view.update_records([replace(node, name=f"new node {number}", capacity=row) for number in range(count)])
+    return view.frame
 
 
 def only(node: NodeRecord, frame: FleetColumns, request: PlacementRequest) -> FleetColumns:
@@ -192,4 +192,4 @@ def only(node: NodeRecord, frame: FleetColumns, request: PlacementRequest) -> Fl
     others = [NodeRecord(name=names[at], state=NodeState.MISSING, labels=attributes[at].labels) for at in sorted(peers)]
     instances = frame.instances.values() if peers else filter(None, [frame.instances.get(request.instance or "")])
     config = replace(frame.config, survive="none")  # a single node never has a failure reserve
-    return Snapshot.from_records([node, *others], config, frame.now_us, instances).frame
+    return ClusterView.from_records([node, *others], config, frame.now_us, instances).frame

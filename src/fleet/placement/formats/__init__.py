@@ -1,1 +1,1 @@
-"""Formats of stored snapshots and decisions."""
+"""Formats of stored cluster views and decisions."""

@@ -1,4 +1,4 @@
-"""The snapshot as a JSON document, for `fleet decide`. A written document reads back to the same decisions.
+"""The cluster view as a JSON document, for `fleet decide`. A written document reads back to the same decisions.
 
 A missing figure is unknown. A missing `capacity` is computed from metrics, configuration and instances;
 `capacity: null` means that the ledger has no row. Missing `pending_*` figures are computed from the instances.
@@ -267,7 +267,7 @@ class _ShapeJson(_Json):
         return Shape(**self.model_dump(exclude={"weight"})), self.weight
 
 
-class _SnapshotJson(_Json):
+class _ViewJson(_Json):
     taken_at: Annotated[datetime, BeforeValidator(_time)] = EPOCH
     config: dict[str, Any] = Field(default_factory=dict)
     instances: list[_InstanceJson] = Field(default_factory=list)
@@ -287,7 +287,7 @@ class _SnapshotJson(_Json):
         return [(path, f"duplicates {first}") for scope in scopes for path, first in duplicate_uuids(scope).items()]
 
 
-def _validated(value: object) -> tuple[_SnapshotJson, ClusterConfig]:
+def _validated(value: object) -> tuple[_ViewJson, ClusterConfig]:
     if not isinstance(value, dict):
         raise _invalid([("document", "must be an object")])
     problems = []
@@ -297,7 +297,7 @@ def _validated(value: object) -> tuple[_SnapshotJson, ClusterConfig]:
     except ConfigError as error:
         problems += [(f"config.{one.key}", one.reason) for one in error.problems]
     try:
-        document = _SnapshotJson.model_validate(value)
+        document = _ViewJson.model_validate(value)
         problems += document.duplicates()
     except ValidationError as error:
         problems += [(one["field"], one["message"]) for one in problems_of(error)]

@@ -1,7 +1,7 @@
-"""The binary formats of stored snapshots, decisions, neighbours and mixes (docs/adr/0004).
+"""The binary formats of stored cluster views, decisions, neighbours and mixes (docs/adr/0004).
 
 A record is a magic line and a zlib stream of header length, JSON header and the blobs that the header describes.
-A *base* holds a whole snapshot. *Changes* hold the rows that differ since a version, as differences if that version
+A *base* holds a whole cluster view. *Changes* hold the rows that differ since a version, as differences if that version
 was marked. The supplies of a base follow it as a record of their own.
 Decoding raises ValueError for bytes of another kind.
 """
@@ -25,6 +25,7 @@ from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import Offer
 from fleet.model.stock import Stock
 from fleet.model.supply import Supply
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import LEDGER, LEDGER_AT, SAMPLE, UNKNOWN, UNLIMITED, Indexes, Ints, LocalCharge, Mask
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.formats import document
@@ -32,7 +33,6 @@ from fleet.placement.formats.document import inventory_of, read_instance
 from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.mix import Mix, Shape
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.supplies import SupplyTable
 
 BASE: Final = b"fleet-base-1\n"
@@ -122,11 +122,11 @@ class RecordReader:
         return unpack(described[0], self.blob(described[1]))
 
 
-def encode_base(snapshot: Snapshot) -> bytes:
-    """Encode the whole snapshot, and mark this version so that later changes are small."""
-    frame = snapshot.frame
+def encode_base(view: ClusterView) -> bytes:
+    """Encode the whole cluster view, and mark this version so that later changes are small."""
+    frame = view.frame
     writer = RecordWriter()
-    snapshot.mark()
+    view.mark()
     ledger = frame.ledger.copy()
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
     node_index = frame.nodes
@@ -168,20 +168,20 @@ def _encode_supplies(table: SupplyTable) -> bytes:
     return RecordWriter().finish(SUPPLIES, form) if form else b""
 
 
-def encode_changes(snapshot: Snapshot, since_version: int) -> bytes:
-    if snapshot.layout_version > since_version:
+def encode_changes(view: ClusterView, since_version: int) -> bytes:
+    if view.layout_version > since_version:
         raise ValueError(f"nodes or configuration changed after version {since_version} and need a new base")
-    frame = snapshot.frame
-    before = snapshot.marked(since_version)
+    frame = view.frame
+    before = view.marked(since_version)
     writer = RecordWriter()
     header: dict[str, Any] = {"now_us": frame.now_us, "relative": before is not None}
-    if len(rows := snapshot.rows_changed_since(since_version)):
+    if len(rows := view.rows_changed_since(since_version)):
         header["ledger"] = _differences(writer, rows, frame.ledger, before.ledger if before else None)
-    if len(rows := snapshot.samples_changed_since(since_version)):
+    if len(rows := view.samples_changed_since(since_version)):
         header["sample"] = _differences(writer, rows, frame.sample.matrix, before.sample.matrix if before else None)
-    if len(rows := snapshot.gpus_changed_since(since_version)):
+    if len(rows := view.gpus_changed_since(since_version)):
         header["gpus"] = [[at, document.inventory_form(frame.gpus.inventory(at))] for at in rows.tolist()]
-    rows = snapshot.supplies_changed_since(since_version)
+    rows = view.supplies_changed_since(since_version)
     header |= _supplies_form(frame.supplies, rows.tolist(), before.supplies if before else None)
     return writer.finish(CHANGES, header)
 
@@ -214,7 +214,7 @@ def _with_stored_supplies(table: SupplyTable, header: Mapping[str, Any]) -> Supp
 
 
 def time_of_changes(changes: bytes) -> int:
-    """Return the database time of the snapshot, without decoding its base."""
+    """Return the database time of the cluster view, without decoding its base."""
     return int(RecordReader(CHANGES, changes).header["now_us"])
 
 
@@ -257,7 +257,7 @@ class DecodedBase:
     def nodes(self) -> NodeIndex:
         return self.frame.nodes
 
-    def with_changes(self, *changes: bytes) -> Snapshot:
+    def with_changes(self, *changes: bytes) -> ClusterView:
         base = self.frame
         ledger = base.ledger.copy()
         sample = base.sample.matrix.copy()
@@ -280,7 +280,7 @@ class DecodedBase:
             gpus = gpus.replace({at: inventory_of(form) for at, form in header.get("gpus", [])})
             supplies = _with_stored_supplies(supplies, header)
         measured = SampleColumns(sample, base.config)
-        return Snapshot(replace(base, ledger=ledger, sample=measured, now_us=now_us, gpus=gpus, supplies=supplies))
+        return ClusterView(replace(base, ledger=ledger, sample=measured, now_us=now_us, gpus=gpus, supplies=supplies))
 
 
 def decode_base(base: bytes) -> DecodedBase:
@@ -322,7 +322,7 @@ def decode_base(base: bytes) -> DecodedBase:
     return DecodedBase(frame.with_supplies(_with_stored_supplies(SupplyTable(len(frame)), supplies)))
 
 
-def decode(base: bytes, *changes: bytes) -> Snapshot:
+def decode(base: bytes, *changes: bytes) -> ClusterView:
     return decode_base(base).with_changes(*changes)
 
 
@@ -358,7 +358,7 @@ class StoredDecision:
     dropped: Mapping[str, Mapping[str, Mask]] = field(repr=False)
 
     def as_dict(self, names: Sequence[str] | None = None) -> dict[str, Any]:
-        """Return the JSON form. Without the snapshot's names, nodes appear as indexes."""
+        """Return the JSON form. Without the cluster view's names, nodes appear as indexes."""
 
         def named(nodes: Indexes) -> list[str | int]:
             return [at if names is None else names[at] for at in nodes[:STORED_NODES_MAX].tolist()]
@@ -452,7 +452,7 @@ def neighbour_bytes(node_index: NodeIndex, instances: Iterable[InstanceRecord]) 
 
 
 def read_neighbours(data: bytes, node_index: NodeIndex) -> InstanceIndex:
-    """Decode `neighbour_bytes`. `node_index` must be that of the same snapshot."""
+    """Decode `neighbour_bytes`. `node_index` must be that of the same cluster view."""
     source = RecordReader(NEIGHBOURS, data)
     header = source.header
     tag_sets = header["tags"]

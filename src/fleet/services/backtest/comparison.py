@@ -45,7 +45,7 @@ def compare(db: Database, request: BacktestRequest, on_progress: Callable[[float
     window = windows.read(db, request, {node.name for node in nodes}, now_us(db))
     history = window.history
     today = FleetColumns.of(nodes, config, history.ends_at_us, ())
-    measurements = fit(itertools.chain(windows.snapshots_of(db, window), [today]))
+    measurements = fit(itertools.chain(windows.views_of(db, window), [today]))
     answers = itertools.count(1)
     repeats = max(1, min(REPEATS_MAX, REPEATED_REQUESTS_MAX // len(history.requests)))
     total = (len(variants) + repeats) * len(history.requests)

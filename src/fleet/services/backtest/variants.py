@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import snapshots
+from fleet.ledger.nodes import view_rows
 from fleet.model.backtest import AddedNodes, BacktestRequest
 from fleet.model.capacity import memory_reserved_mb
 from fleet.model.cluster_config import ClusterConfig, cluster_key
@@ -48,7 +48,7 @@ class Variant:
 
 def measured_nodes(db: Database) -> list[NodeRecord]:
     """Return the hypervisors that have ever published a sample, whatever their state is now."""
-    nodes = (node for page in snapshots.everything(db) for node in page.records)
+    nodes = (node for page in view_rows.everything(db) for node in page.records)
     return [node for node in nodes if node.metrics and node.metrics.get("is_hypervisor") is not False]
 
 

@@ -16,12 +16,12 @@ from fleet.model.request import PlacementRequest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.record import time_of_changes
 from fleet.placement.seeded_random import SEED_MAX, name_hash
-from fleet.services.explaining.decisions import SnapshotReader, readable_request
+from fleet.services.explaining.decisions import ViewReader, readable_request
 from fleet.simulation.backtest import history
 from fleet.simulation.backtest.history import History, PastRequest, Resident
 from fleet.simulation.scenario import SECOND_US
 
-SNAPSHOTS: Final = 24  # from which the model learns what nodes measure
+VIEWS: Final = 24  # from which the model learns what nodes measure
 # The other fields of a request make no difference to the model, and would only fill the cache.
 UNUSED_FIELDS: Final = ("name", "tags", "ssh_keys", "user_data", "instance")
 
@@ -119,7 +119,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
 
 
 def _answered_at_us(row: request_history.PastDecision) -> int:
-    """An admission counts from its commit, but a refusal from its snapshot: a delete can commit before it is stored."""
+    """An admission counts from its commit, but a refusal from its view: a delete can commit before it is stored."""
     return min(row.created_at_us, time_of_changes(row.changes)) if row.changes else row.created_at_us
 
 
@@ -137,11 +137,11 @@ def _residents(db: Database, reader: RequestReader, since_us: int, requested: Co
         )
 
 
-def snapshots_of(db: Database, window: Window) -> Iterator[FleetColumns]:
+def views_of(db: Database, window: Window) -> Iterator[FleetColumns]:
     """Yield what some decisions saw, evenly spread over the requests."""
-    reader = SnapshotReader(db)
+    reader = ViewReader(db)
     last = len(window.decision_ids) - 1
-    for position in sorted({last * step // (SNAPSHOTS - 1) for step in range(SNAPSHOTS)}):
+    for position in sorted({last * step // (VIEWS - 1) for step in range(VIEWS)}):
         if row := decisions.get(db, window.decision_ids[position]):
             with suppress(NotFound):  # retention has deleted its base
                 yield reader.load(row).frame

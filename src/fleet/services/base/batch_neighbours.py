@@ -17,7 +17,7 @@ from fleet.model.rules import within_keys
 from fleet.placement.instances import InstanceIndex
 from fleet.services.base.context import Context
 from fleet.services.base.neighbours import Searches, records_of, searches_of
-from fleet.services.base.snapshots import View
+from fleet.services.base.view_cache import DecisionView
 
 BUDGET = 2000  # for all creates of a namespace: their searches, committed neighbours, watchers and nodes of groups
 STORED_BYTES_MAX = 64 * 1024  # the neighbours of one decision, so that a batch stays below `max_allowed_packet`
@@ -32,9 +32,9 @@ class BatchNeighbours:
         began = ctx.elapsed()
         self._namespaces = {name: _Namespace(ctx, name, own, began) for name, own in tag_sets.items()}
 
-    def around(self, view: View, request: PlacementRequest) -> View | None:
+    def around(self, view: DecisionView, request: PlacementRequest) -> DecisionView | None:
         """Add the neighbours of a create to a view. None: its rules cost too much for a batch."""
-        frame = view.snapshot.frame
+        frame = view.cluster.frame
         group_sizes = [frame.nodes.labelled(label).largest_group for label in within_keys(request.placement_rules)]
         if max(group_sizes, default=0) > BATCH_GROUP_NODES_MAX:
             return None

@@ -24,7 +24,7 @@ from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.moves.census import Census, Guest, Needs
 from fleet.placement.moves.margins import Margins
 from fleet.placement.stage import all_strategies
-from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.view_cache import ViewCache
 
 REUSE_SECONDS: Final = 0.5  # a proof by the bound may rest on guests that were read this long ago
 RECOUNT_SECONDS: Final = 10.0  # for what raises no generation: a worker's abilities, a sample that grows stale
@@ -144,9 +144,9 @@ class CensusReader:
 class CensusCache:
     """The census of all nodes. It is read at the first growth under `SURVIVE=node`. Hold `lock` for every use."""
 
-    def __init__(self, db: Database, snapshots: SnapshotCache, elapsed: Callable[[], float]) -> None:
+    def __init__(self, db: Database, views: ViewCache, elapsed: Callable[[], float]) -> None:
         self._db = db
-        self._snapshots = snapshots
+        self._views = views
         self._elapsed = elapsed
         self.lock = threading.Lock()
         self.reader: CensusReader
@@ -197,4 +197,4 @@ class CensusCache:
         self.read_at = now
 
     def _read_frame(self) -> FleetColumns:
-        return self._snapshots.peek().frame
+        return self._views.peek().frame

@@ -15,7 +15,7 @@ from fleet.services.base.cpu_budget import CpuBudget
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
 from fleet.services.base.neighbours import NeighbourCache
-from fleet.services.base.snapshots import SnapshotCache
+from fleet.services.base.view_cache import ViewCache
 
 
 def _no_queue(*_arguments: object) -> NoReturn:
@@ -27,7 +27,7 @@ class Context:
     settings: Settings
     database: Database
     configuration: Configuration
-    snapshots: SnapshotCache
+    views: ViewCache
     neighbours: NeighbourCache
     census: CensusCache
     failing: FailingNodes

@@ -20,7 +20,7 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.rules import tag_searches
 from fleet.placement.stages.affinity import shortened
-from fleet.services.base.snapshots import RELOAD_SECONDS, Cursor, View
+from fleet.services.base.view_cache import RELOAD_SECONDS, Cursor, DecisionView
 
 NAMESPACES_MAX = 64  # above either limit, the least recently used namespace is evicted
 INSTANCES_MAX = 200_000
@@ -39,9 +39,11 @@ class NeighbourCache:
         self._lock = threading.Lock()
         self._known: dict[str, TaggedInstances] = {}
 
-    def around(self, view: View, request: PlacementRequest, *, fresh_since: float | None = None) -> View:
-        """Add the request's neighbours to a view. `fresh_since` is that of `SnapshotCache.view`."""
-        found = self.seen(view.snapshot.frame, request, fresh_since=fresh_since)
+    def around(
+        self, view: DecisionView, request: PlacementRequest, *, fresh_since: float | None = None
+    ) -> DecisionView:
+        """Add the request's neighbours to a view. `fresh_since` is that of `ViewCache.view`."""
+        found = self.seen(view.cluster.frame, request, fresh_since=fresh_since)
         return view if found is None else view.among(found)
 
     def seen(

@@ -14,11 +14,11 @@ from fleet.ledger.records.decisions import DecisionRow, DecisionSummary
 from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.formats import record as codec
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.scheduling.walk_events import final_note
 
@@ -38,8 +38,8 @@ def instance_names(db: Database, rows: Sequence[DecisionSummary]) -> dict[str, s
     return {**names, **decisions.requested_names(db, [row.id for row in rows if row.id not in names])}
 
 
-class SnapshotReader:
-    """Loads the snapshots of decisions. It caches the last base, which consecutive decisions share."""
+class ViewReader:
+    """Loads the cluster views of decisions. It caches the last base, which consecutive decisions share."""
 
     def __init__(self, db: Database) -> None:
         self._db = db
@@ -48,7 +48,7 @@ class SnapshotReader:
         self.base_id: str | None = None
         self.bases_read = 0
 
-    def load(self, row: DecisionRow) -> Snapshot:
+    def load(self, row: DecisionRow) -> ClusterView:
         """Raises NotFound if retention has deleted the base."""
         if row.base_id != self.base_id:
             bodies = decisions.base(self._db, row.base_id) if row.base_id else ()
@@ -58,18 +58,18 @@ class SnapshotReader:
             self.base_id = row.base_id
             self._bodies = bodies
         if self._base is None:
-            raise NotFound(f"the snapshot of decision {row.id} is not kept any more")
-        snapshot = self._base.with_changes(*self._bodies[1:], row.changes)
+            raise NotFound(f"the cluster view of decision {row.id} is not kept any more")
+        view = self._base.with_changes(*self._bodies[1:], row.changes)
         if row.mix:
-            snapshot = Snapshot(snapshot.frame.with_mix(codec.decode_mix(row.mix)))
+            view = ClusterView(view.frame.with_mix(codec.decode_mix(row.mix)))
         if not row.neighbours:
-            return snapshot
-        return Snapshot(snapshot.frame.with_instances(codec.read_neighbours(row.neighbours, snapshot.frame.nodes)))
+            return view
+        return ClusterView(view.frame.with_instances(codec.read_neighbours(row.neighbours, view.frame.nodes)))
 
 
 def saved_inputs(db: Database, row: DecisionRow) -> dict[str, Any]:
     """Return what `fleet decide` needs to repeat the decision."""
-    return {"snapshot": SnapshotReader(db).load(row).to_json(), "request": row.request, "seed": row.seed}
+    return {"snapshot": ViewReader(db).load(row).to_json(), "request": row.request, "seed": row.seed}
 
 
 def readable_request(body: Any) -> PlacementRequest | None:
@@ -79,14 +79,14 @@ def readable_request(body: Any) -> PlacementRequest | None:
     return None
 
 
-def replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision:
-    return decide(parse_stored_request(row.request), snapshot or SnapshotReader(db).load(row), row.seed)
+def replay(db: Database, row: DecisionRow, view: ClusterView | None = None) -> Decision:
+    return decide(parse_stored_request(row.request), view or ViewReader(db).load(row), row.seed)
 
 
-def try_replay(db: Database, row: DecisionRow, snapshot: Snapshot | None = None) -> Decision | str:
+def try_replay(db: Database, row: DecisionRow, view: ClusterView | None = None) -> Decision | str:
     """Return the replayed decision if it matches the record, else the reason why only the record can be shown."""
     try:
-        decision = replay(db, row, snapshot)
+        decision = replay(db, row, view)
     except (FleetError, ValueError, KeyError) as problem:
         return str(problem)
     if difference(codec.decode_decision(row.record), decision):
@@ -112,30 +112,30 @@ def difference(stored: codec.StoredDecision, replayed: Decision) -> str:
 
 
 def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
-    """Return the record; for a refusal with figures and remedies. Without the snapshot, nodes appear as indexes."""
+    """Return the record; for a refusal with figures and remedies. Without the cluster view, nodes appear as indexes."""
     stored = codec.decode_decision(row.record)
     if row.outcome == "placed":  # the record describes the first candidate, the row the chosen node
         stored = replace(stored, summary=row.summary)
     try:
-        snapshot = SnapshotReader(ctx.database).load(row)
+        view = ViewReader(ctx.database).load(row)
     except NotFound:
         return stored.as_dict(None)
-    form = stored.as_dict(snapshot.frame.nodes.names)
-    if row.outcome != "refused" or isinstance(decision := try_replay(ctx.database, row, snapshot), str):
+    form = stored.as_dict(view.frame.nodes.names)
+    if row.outcome != "refused" or isinstance(decision := try_replay(ctx.database, row, view), str):
         return form
     if decision.refused:
         form["figures"] = {}
         for stage in decision.stages:
             for at in stage.dropped_indices[: codec.STORED_NODES_MAX - len(form["figures"])]:
                 form["figures"][stage.names[at]] = {"stage": stage.name, **stage.reason_of(int(at))}
-    found = of_refusal(parse_stored_request(row.request), snapshot, decision, final_note(row.code, row.walk))
+    found = of_refusal(parse_stored_request(row.request), view, decision, final_note(row.code, row.walk))
     return {**form, "remedies": [remedy.as_dict() for remedy in found]}
 
 
 @dataclass(slots=True)
 class ReplayCheck:
     same: int = 0
-    not_kept: int = 0  # retention has deleted the snapshot
+    not_kept: int = 0  # retention has deleted the cluster view
     differing: dict[str, str] = field(default_factory=dict)
 
 
@@ -149,7 +149,7 @@ def replay_last(
         ids += [line.id for line in page]
         cursor = page[-1].created_at, page[-1].id
     result = ReplayCheck()
-    reader = SnapshotReader(db)
+    reader = ViewReader(db)
     advance = progress(len(ids))
     for row in filter(None, (decisions.get(db, decision_id) for decision_id in ids)):
         try:
@@ -165,7 +165,7 @@ def replay_last(
     return result
 
 
-def with_instances(db: Database, snapshot: Snapshot) -> Snapshot:
+def with_instances(db: Database, view: ClusterView) -> ClusterView:
     """Add every instance, so that `fleet decide` can answer any request as the service would."""
     by_instance: dict[str, list[charge_export.PlacedCharge]] = {}
     for row in charge_export.everything(db):
@@ -175,10 +175,10 @@ def with_instances(db: Database, snapshot: Snapshot) -> Snapshot:
             (row.charge for row in rows),
             tags=rows[0].tags,
             terminating=rows[0].terminating,
-            name_of=snapshot.frame.nodes.name_of,
-            now_us=snapshot.frame.now_us,
+            name_of=view.frame.nodes.name_of,
+            now_us=view.frame.now_us,
             rules=rows[0].rules,
         )
         for rows in by_instance.values()
     ]
-    return Snapshot(snapshot.frame.with_instances(InstanceIndex(records)))
+    return ClusterView(view.frame.with_instances(InstanceIndex(records)))

@@ -22,13 +22,13 @@ from fleet.model.resources import Amounts
 from fleet.placement import stocks
 from fleet.placement.cause import undeclared_resource, unknown_pool
 from fleet.placement.choice import as_tried, best_node
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.receivers import Way, receivers, surviving_pools, way_after_loss
 from fleet.placement.pipeline import decide
 from fleet.placement.query import MOVES, PlacementQuery
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.explaining import payer_check
@@ -143,21 +143,21 @@ def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> Plac
 def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
     """`added` is negative where a resize lowers the charge."""
     now = ctx.elapsed()
-    snapshot = Snapshot(ctx.snapshots.with_mix(ctx.snapshots.peek().frame, [request.strategy]))
-    if (neighbours := ctx.neighbours.seen(snapshot.frame, request, fresh_since=now)) is not None:
-        snapshot = Snapshot(snapshot.frame.with_instances(neighbours))
-    decision = decide(request, snapshot, ctx.seed() if seed is None else seed, explain=True)
-    query = PlacementQuery.of(request, snapshot.frame)
+    view = ClusterView(ctx.views.with_mix(ctx.views.peek().frame, [request.strategy]))
+    if (neighbours := ctx.neighbours.seen(view.frame, request, fresh_since=now)) is not None:
+        view = ClusterView(view.frame.with_instances(neighbours))
+    decision = decide(request, view, ctx.seed() if seed is None else seed, explain=True)
+    query = PlacementQuery.of(request, view.frame)
     survives = None
-    if snapshot.config.survive == "node" and not decision.refused and survival_proof.is_needed(query, snapshot.frame):
-        decision, survives = _without_stranding(ctx, request, snapshot, decision)
+    if view.config.survive == "node" and not decision.refused and survival_proof.is_needed(query, view.frame):
+        decision, survives = _without_stranding(ctx, request, view, decision)
     decision = as_tried(decision, ctx.failing.last())
 
     grows = request.reason is not Reason.CREATE
     payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())
     lost_mb = 0
     if not decision.refused and request.reason not in MOVES:
-        lost = stocks.lost_memory(snapshot.frame, request.resource_needs, query.holdings)
+        lost = stocks.lost_memory(view.frame, request.resource_needs, query.holdings)
         lost_mb = int(lost[decision.ranked_indices[0]])
     stage, figures = payer_check.compare(payer, query, added, lost_mb)
     denial = no_capacity(stage, figures)
@@ -169,13 +169,13 @@ def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, a
     note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
     charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
     if is_unpaid or decision.refused:
-        return Explanation(decision, charged_to, of_refusal(request, snapshot, decision, note))
+        return Explanation(decision, charged_to, of_refusal(request, view, decision, note))
     if isinstance(survives, Unproven):
         return Explanation(decision, charged_to, ())
     first = int(decision.ranked_indices[0])
-    warnings = _broken_constraints(ctx, request, snapshot.frame, first)
-    warnings += nothing_to_boot.warnings(request, snapshot.frame.nodes.attributes[first])
-    warnings += misspellings.image_warnings(ctx, request, snapshot.frame.nodes)
+    warnings = _broken_constraints(ctx, request, view.frame, first)
+    warnings += nothing_to_boot.warnings(request, view.frame.nodes.attributes[first])
+    warnings += misspellings.image_warnings(ctx, request, view.frame.nodes)
     if survives and survives.unprotected:
         warnings += (survival_proof.WARNING,)
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)
@@ -195,11 +195,11 @@ def _broken_constraints(ctx: Context, request: PlacementRequest, frame: FleetCol
 
 
 def _without_stranding(
-    ctx: Context, request: PlacementRequest, snapshot: Snapshot, first: Decision
+    ctx: Context, request: PlacementRequest, view: ClusterView, first: Decision
 ) -> tuple[Decision, Proven | Unproven]:
     """Rule out the best nodes until one strands no instance. If none is left, return the first decision and why."""
     began = ctx.elapsed()
-    frame = snapshot.frame
+    frame = view.frame
     body = request.model_dump(mode="json", exclude_defaults=True)
     amounts = request.amounts(frame.config.instance_overhead_mb)
     stranding: dict[str, Unproven] = {}
@@ -212,7 +212,7 @@ def _without_stranding(
         if proven is Unproven.LATE:
             return first, proven
         stranding[growing.node] = proven
-        decision = decide(avoiding(request, frame, stranding), snapshot, first.seed, explain=True)
+        decision = decide(avoiding(request, frame, stranding), view, first.seed, explain=True)
     return first, next(iter(stranding.values()))
 
 
@@ -262,7 +262,7 @@ class Capacity:
 
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
     query = PlacementQuery.of(request, frame)
     if problem := undeclared_resource(query, frame):

@@ -20,7 +20,7 @@ from fleet.placement.explain import audit
 from fleet.placement.explain.audit import AuditEvent, events_at, recorded_at
 from fleet.placement.formats.record import decode_decision
 from fleet.services.base.context import Context
-from fleet.services.explaining.decisions import SnapshotReader, readable_request, try_replay
+from fleet.services.explaining.decisions import ViewReader, readable_request, try_replay
 from fleet.services.scheduling import placed_event
 from fleet.services.scheduling.walk_events import FAILED, WAIVED, denials, ending_message, is_waived, render
 
@@ -213,7 +213,7 @@ def of_node(
 ) -> TimelinePage[NodeEvent]:
     """Return what each decision did with a node (docs/adr/0017). A page that reaches a limit may be short or empty."""
     db = ctx.database
-    reader = SnapshotReader(ctx.database)
+    reader = ViewReader(ctx.database)
     window = wanted.within(cluster.now_us(db)) if wanted.has_window else Window()
     found: list[NodeEvent] = []
     direction = -1 if newest_first else 1
@@ -259,14 +259,14 @@ def _decisions(
         cursor = (rows[-1].created_at, rows[-1].id)
 
 
-def _node_events(db: Database, reader: SnapshotReader, row: DecisionRow, node: str) -> Iterator[AuditEvent]:
+def _node_events(db: Database, reader: ViewReader, row: DecisionRow, node: str) -> Iterator[AuditEvent]:
     try:
-        snapshot = reader.load(row)
+        view = reader.load(row)
     except NotFound:
         yield AuditEvent(NOT_KEPT)
     else:
-        if (at := snapshot.frame.nodes.index.get(node)) is not None:
-            replayed = try_replay(db, row, snapshot)
+        if (at := view.frame.nodes.index.get(node)) is not None:
+            replayed = try_replay(db, row, view)
             if isinstance(replayed, str):
                 yield from recorded_at(decode_decision(row.record), at, node, replayed)
             else:

@@ -1,4 +1,4 @@
-"""Batched admission: decide several creates on one snapshot and write them in one transaction (docs/adr/0019).
+"""Batched admission: decide several creates on one cluster view and write them in one transaction (docs/adr/0019).
 
 The batch makes each create's first try. A create that it does not admit continues alone, on the ordinary path, which
 decides again and walks the nodes.
@@ -16,7 +16,7 @@ from fleet.model.request import InstanceRequest, with_default_disk
 from fleet.services.base.batch_neighbours import BatchNeighbours
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.base.snapshots import View
+from fleet.services.base.view_cache import DecisionView
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.new_instance import Created, Creation, finish, image_of, placement_request, prepare
 from fleet.services.scheduling.admit import admit, log_write_failure
@@ -44,7 +44,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     try:
         creations = _creations(ctx, creates)
         neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
-        view = ctx.snapshots.view(needs=[need for create in creates for need in create.request.needs])
+        view = ctx.views.view(needs=[need for create in creates for need in create.request.needs])
         candidates = {}
         for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
             with _SkipOnError():
@@ -69,7 +69,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
 
 
 def _decide_in_turn(
-    ctx: Context, creations: Mapping[int, Creation], view: View, neighbours: BatchNeighbours
+    ctx: Context, creations: Mapping[int, Creation], view: DecisionView, neighbours: BatchNeighbours
 ) -> dict[int, Decided]:
     """Return the decisions that offer a node, by position."""
     decisions = {}
@@ -120,7 +120,7 @@ def _only_create(ctx: Context, create: WaitingCreate) -> Result:
         return alone()
     try:
         neighbours = BatchNeighbours(ctx, [(namespace, request.tags)])
-        is_cheap = neighbours.around(ctx.snapshots.view(), placement_request(namespace, request, None)) is not None
+        is_cheap = neighbours.around(ctx.views.view(), placement_request(namespace, request, None)) is not None
     except DatabaseUnavailable as error:
         log_read_failure(ctx.new_uuid(), error)
         raise

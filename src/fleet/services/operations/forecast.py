@@ -9,13 +9,13 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.neighbour_rules import WARNINGS_MAX, Break, warnings_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.services.base.context import Context
 from fleet.services.operations import hardware_moves
 from fleet.services.operations.migration_destinations import allowed_destinations
@@ -27,7 +27,7 @@ class Forecast:
     def __init__(self, ctx: Context) -> None:
         self._ctx = ctx
         self._began = ctx.elapsed()
-        self._frame = ctx.snapshots.peek().frame
+        self._frame = ctx.views.peek().frame
         self._moved: dict[str, str] = {}
         self._breaks: dict[str, list[Break]] = {}
         self._data_lost: dict[str, str] = {}
@@ -50,14 +50,14 @@ class Forecast:
 
     def move(self, current: ChargedInstance, request: PlacementRequest) -> str | Refusal:
         ctx = self._ctx
-        frame = ctx.snapshots.with_mix(self._frame, [request.strategy])
-        snapshot = Snapshot(frame.with_instances(self._neighbours(request)))
-        decision = decide(request, snapshot, ctx.seed())
+        frame = ctx.views.with_mix(self._frame, [request.strategy])
+        view = ClusterView(frame.with_instances(self._neighbours(request)))
+        decision = decide(request, view, ctx.seed())
         if decision.refused:
-            return replace(Refusal.of(decision), remedies=partial(of_refusal, request, snapshot, decision, {}))
+            return replace(Refusal.of(decision), remedies=partial(of_refusal, request, view, decision, {}))
         destination = self._frame.nodes.names[best_node(decision, ctx.failing.last())]
-        arrived = replace(snapshot.frame.instances[current.instance.uuid], node=destination)
-        self._breaks[arrived.uuid] = Neighbourhood.enforced_in(snapshot.frame).newly_broken(arrived)
+        arrived = replace(view.frame.instances[current.instance.uuid], node=destination)
+        self._breaks[arrived.uuid] = Neighbourhood.enforced_in(view.frame).newly_broken(arrived)
         self._arrive(current, request, destination)
         return destination
 
@@ -67,7 +67,7 @@ class Forecast:
         """Move instances that require each other, all or none. `fixed` are the other members of their group."""
         members = [Member(current.instance.uuid, request, self._neighbours(request)) for current, request in leaving]
         others = [Member(request.instance or "", request, self._neighbours(request)) for request in fixed]
-        frame = self._ctx.snapshots.with_mix(self._frame, [member.request.strategy for member in members])
+        frame = self._ctx.views.with_mix(self._frame, [member.request.strategy for member in members])
         result = plan_group(frame, members, others, self._ctx.seed(), self._ctx.failing.last())
         if not isinstance(result, Stuck):
             self._note_breaks(members, result)

@@ -25,7 +25,7 @@ from fleet.services.operations.held_operation import Id, facts_of, record_of
 from fleet.services.operations.submit import submit
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
-ABILITIES_CHARACTERS_MAX: Final = 32_768  # every snapshot of the fleet contains them
+ABILITIES_CHARACTERS_MAX: Final = 32_768  # every cluster view contains them
 STOPPED: Final = {
     StopCause.GUEST: "guest powered itself off",
     StopCause.FORCED: "guest was stopped on its node",

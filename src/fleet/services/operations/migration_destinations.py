@@ -109,7 +109,7 @@ def _require_cpu(ctx: Context, instance: InstanceView, named: str | None, others
     needed = cpu_features.of_guest(instance.guest)
     if not needed:
         return
-    nodes = ctx.snapshots.peek().frame.nodes
+    nodes = ctx.views.peek().frame.nodes
     offers = {
         nodes.attributes[nodes.index[name]].offer for name in others if name in nodes.index and named in {None, name}
     }

@@ -1,6 +1,6 @@
 """The instances that wait for capacity. A refused create joins the queue, and the leading reconciler runs it.
 
-A pass checks all pending instances against one snapshot, oldest first, and skips those that do not fit. Capacity that
+A pass checks all pending instances against one view, oldest first, and skips those that do not fit. Capacity that
 appears during a pass therefore goes to the oldest instance in the next one. A failed retry stores no decision.
 """
 
@@ -177,9 +177,9 @@ class WaitQueue:
 
     def _begin_pass(self) -> None:
         ctx = self._ctx
-        ctx.snapshots.refresh()
+        ctx.views.refresh()
         self._began = ctx.elapsed()
-        self._frames = [ctx.snapshots.peek().frame]
+        self._frames = [ctx.views.peek().frame]
         self._payers: dict[str | None, PayerHeadroom] = {}  # by namespace, once a guard has refused it
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
         self._remaining = deque(waiting.queue(ctx.database))
@@ -216,7 +216,7 @@ class WaitQueue:
         refusal = _place_pending(ctx, pending)
         if refusal:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
-            self._frames[1:] = [ctx.snapshots.peek().frame]
+            self._frames[1:] = [ctx.views.peek().frame]
             if refusal.stage == "capacity_guard":
                 self._payers[request.namespace] = headroom_of(
                     ctx.database, request.namespace or "", ctx.configuration()

@@ -8,7 +8,7 @@ from fleet.ledger.records import events
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.base.context import Context
-from fleet.services.base.snapshots import View
+from fleet.services.base.view_cache import DecisionView
 from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.attempt import Attempt
 from fleet.services.scheduling.decided import Candidate
@@ -16,7 +16,7 @@ from fleet.services.scheduling.decided import Candidate
 Planner = Callable[[Candidate], Plan]
 
 
-def admit(ctx: Context, view: View, tries: Sequence[tuple[Candidate, Planner]], began: float) -> list[Attempt]:
+def admit(ctx: Context, view: DecisionView, tries: Sequence[tuple[Candidate, Planner]], began: float) -> list[Attempt]:
     """Write the plan for each candidate in one transaction, and return an attempt for each.
 
     A single plan learns why it was refused. Of several, which must be creates that `can_share`, each is `Admitted`
@@ -25,7 +25,7 @@ def admit(ctx: Context, view: View, tries: Sequence[tuple[Candidate, Planner]], 
     candidates = [candidate for candidate, _ in tries]
     try:
         plans = [make_plan(candidate) for candidate, make_plan in tries]
-        if view.snapshot.config.survive == "node":
+        if view.cluster.config.survive == "node":
             attempts = survival_proof.apply_with_proof(ctx, candidates, plans, began)
         else:
             attempts = [Attempt(outcome) for outcome in apply(ctx.database, plans)]
@@ -36,7 +36,7 @@ def admit(ctx: Context, view: View, tries: Sequence[tuple[Candidate, Planner]], 
     # The next decisions of this process see the new charges without a read.
     added = [plan.charge for plan in plans if isinstance(plan.charge, AddCharge)]
     if added and all(isinstance(outcome, Admitted) and not outcome.unguarded for outcome, _, _ in attempts):
-        ctx.snapshots.admitted(view, view.after(*added))
+        ctx.views.admitted(view, view.after(*added))
     return attempts
 
 

@@ -136,14 +136,14 @@ class Spawner:
     def _helps(self, spawn: Spawn, node_id: int, node: str) -> bool:
         """Return whether more nodes like this one would let the instance fit."""
         request = parse_stored_request(spawn.request)
-        frame = self._ctx.snapshots.peek().frame
+        frame = self._ctx.views.peek().frame
         if is_too_small(node, request, frame):
             return False
         return lacks_only_reserve(node, request, frame) or spawns.used_since(self._db, node_id, spawn.requested_at_us)
 
     def _is_full(self, spawn: Spawn) -> bool:
-        self._ctx.snapshots.refresh()
-        return full_pool(parse_stored_request(spawn.request), self._ctx.snapshots.peek().frame) is not None
+        self._ctx.views.refresh()
+        return full_pool(parse_stored_request(spawn.request), self._ctx.views.peek().frame) is not None
 
     def _fail(self, spawn: Spawn, error: str, pause_seconds: int = PENDING_SECONDS) -> None:
         spawns.change(self._db, spawn, SpawnState.FAILED, pause_seconds, error=error)

@@ -22,7 +22,7 @@ from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace
 from fleet.placement.walk import Try
 from fleet.services.base.context import Context
-from fleet.services.base.snapshots import View
+from fleet.services.base.view_cache import DecisionView
 from fleet.services.scheduling import walk_events
 
 WALK_STORED_MAX = 50
@@ -61,7 +61,7 @@ class Decided:
 
     applicant: Applicant
     request: PlacementRequest  # the applicant's, without the nodes that it avoids
-    view: View
+    view: DecisionView
     decision: Decision
     choice: Choice
     version: str  # of this release
@@ -197,12 +197,12 @@ class Decided:
 
 
 def decide(
-    ctx: Context, applicant: Applicant, view: View, *, avoided: Collection[str] = (), began: float | None = None
+    ctx: Context, applicant: Applicant, view: DecisionView, *, avoided: Collection[str] = (), began: float | None = None
 ) -> Decided:
     """Decide without the `avoided` nodes. If the caller has read the view for this, `began` is when it began to."""
     if began is None:
         began = ctx.elapsed()
-    frame = ctx.snapshots.with_mix(view.snapshot.frame, [applicant.request.strategy])
+    frame = ctx.views.with_mix(view.cluster.frame, [applicant.request.strategy])
     request = avoiding(applicant.request, frame, avoided) if avoided else applicant.request
     decision = decide_on(request, frame, ctx.seed())
     ctx.decided(ctx.elapsed() - began, decision.outcome)

@@ -14,10 +14,10 @@ from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.explanation import reasons_of_one_node
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.placement.pipeline import decide
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stages.scheduling_state import NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.scheduling import reschedule
@@ -109,11 +109,11 @@ def _with_nodes_with_room(
     receivers = [name for name, node in nodes.items() if home and can_receive(home, node, Way.MIGRATE)]
     unpinned = request.placement.model_copy(update={"node": None})
     elsewhere = request.model_copy(update={"destinations": receivers, "placement": unpinned})
-    frame = ctx.snapshots.with_mix(ctx.snapshots.peek().frame, [request.strategy])
+    frame = ctx.views.with_mix(ctx.views.peek().frame, [request.strategy])
     neighbours = ctx.neighbours.seen(frame, elsewhere, fresh_since=ctx.elapsed())
     if neighbours is not None:
         frame = frame.with_instances(neighbours)
-    decision = decide(elsewhere, Snapshot(frame), ctx.seed())
+    decision = decide(elsewhere, ClusterView(frame), ctx.seed())
     names = [frame.nodes.names[at] for at in decision.ranked_indices[:NODES_NAMED_MAX]]
     advice = "no other node can take the instance with these disks"
     if names:

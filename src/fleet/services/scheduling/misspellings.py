@@ -48,7 +48,7 @@ def tag_warnings(ctx: Context, namespace: str, request: InstanceRequest, *, refr
             warnings += similar_tag_warnings(named, in_use, "no instance has the tag")
     labels = labels_named(request.placement_rules)
     if labels and (namespace == SYSTEM or ctx.configuration().show_nodes_to_tenants):
-        frame = ctx.snapshots.peek().frame if refresh else ctx.snapshots.last_frame()
+        frame = ctx.views.peek().frame if refresh else ctx.views.last_frame()
         are_all_used = all(frame.nodes.labelled(label.key).equal(label.value or "").any() for label in labels)
         if not are_all_used:  # only then is it worth reading the labels of all nodes
             of_nodes = (label for node in frame.nodes.attributes for label in node.labels.items())

@@ -117,7 +117,7 @@ def _read_and_decide(
 ) -> Decided:
     began = ctx.elapsed()
     try:
-        view = ctx.snapshots.view(fresh_since=fresh_since, needs=applicant.request.needs)
+        view = ctx.views.view(fresh_since=fresh_since, needs=applicant.request.needs)
         view = ctx.neighbours.around(view, applicant.request, fresh_since=fresh_since)
         return decide(ctx, applicant, view, avoided=avoided, began=began)
     except DatabaseUnavailable as error:
@@ -193,7 +193,7 @@ def _refuse_by_decision(ctx: Context, decided: Decided, history: _History) -> Re
         veto = next(iter(history.vetoes.values()))
         if decided.decision.stage != veto.stage:  # those nodes had room, and no other has
             return _refuse_by_veto(ctx, history.last_vetoed, history.notes, veto)
-    remedies = partial(of_refusal, decided.applicant.request, decided.view.snapshot, decided.decision, {})
+    remedies = partial(of_refusal, decided.applicant.request, decided.view.cluster, decided.decision, {})
     return _stored(ctx, decided, history.notes, replace(Refusal.of(decided.decision), remedies=remedies))
 
 
@@ -210,7 +210,7 @@ def _refuse_by_guard(ctx: Context, decided: Decided, notes: Notes, walk: Walk) -
         stage="capacity_guard",
         transient=True,
         extra=denial.extra,
-        remedies=partial(of_refusal, decided.applicant.request, decided.view.snapshot, decided.decision, note),
+        remedies=partial(of_refusal, decided.applicant.request, decided.view.cluster, decided.decision, note),
     )
     return _stored(ctx, decided, notes, refusal)
 
@@ -220,5 +220,5 @@ def _stored(ctx: Context, decided: Decided, notes: Notes, refusal: Refusal) -> R
     applicant = decided.applicant
     if applicant.keeps_refusal:
         decisions.keep(ctx.database, decided.row(refusal.detail, notes, code=refusal.code))
-    frame = decided.view.snapshot.frame
+    frame = decided.view.cluster.frame
     return replace(refusal, decision_id=applicant.decision_id, counts=decided.decision.counts, frame=frame)

@@ -157,7 +157,7 @@ def scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
     needed = cpu_features.of_guest(instance.guest)
     if not needed:
         return []
-    offers = ctx.snapshots.peek().frame.nodes.offers
+    offers = ctx.views.peek().frame.nodes.offers
     return sorted({name for offer in offers for name in cpu_features.missing_features(needed, offer.cpu_features)})
 
 

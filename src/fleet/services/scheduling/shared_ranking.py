@@ -21,7 +21,7 @@ from fleet.model.request import PlacementRequest
 from fleet.placement.choice import choose, takeable
 from fleet.placement.pipeline import decide_on
 from fleet.services.base.context import Context
-from fleet.services.base.snapshots import View
+from fleet.services.base.view_cache import DecisionView
 from fleet.services.scheduling.decided import Applicant, Decided, decide
 
 # The fields that a create may set. A new field is left out until someone has checked that it cannot make a charge on
@@ -51,7 +51,7 @@ class _Ranked(NamedTuple):
 
 
 class SharedRanking:
-    def __init__(self, ctx: Context, view: View) -> None:
+    def __init__(self, ctx: Context, view: DecisionView) -> None:
         self._ctx = ctx
         self._view = view
         self._unseen: list[AddCharge] = []  # planned, but not in the view: only a decision of its own needs them
@@ -59,7 +59,7 @@ class SharedRanking:
         self._taken: set[int] = set()  # the indexes of the nodes that were chosen since the ranking began
         self._needed: Counter[str] = Counter()  # by the creates that chose them
 
-    def decide(self, applicant: Applicant, around: View) -> Decided:
+    def decide(self, applicant: Applicant, around: DecisionView) -> Decided:
         """Decide the next create, which will take its first node. `around` is the batch's view with its neighbours."""
         is_plain = not around.neighbours and _other_fields(applicant.request) == _UNSET
         decided = self._follow(applicant) if is_plain else None
@@ -86,7 +86,7 @@ class SharedRanking:
         needs = (need for need in decided.request.resource_needs if need.name in free)
         return all(self._needed[need.name] + need.amount <= free[need.name] for need in needs)
 
-    def _view_with_charges(self) -> View:
+    def _view_with_charges(self) -> DecisionView:
         for charge in self._unseen:
             self._view = self._view.after(charge)
             if charge.needs:

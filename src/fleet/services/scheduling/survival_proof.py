@@ -197,7 +197,7 @@ def _apply_one(ctx: Context, candidate: Candidate, plan: Plan, began: float) -> 
         if ctx.elapsed() >= began + PLANNING_SECONDS:
             return Attempt(Unproven.LATE.veto, planning_seconds)
     # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
-    if failure_reserve.shortfalls(trace.query, ctx.snapshots.view(fresh_since=began).snapshot.frame):
+    if failure_reserve.shortfalls(trace.query, ctx.views.view(fresh_since=began).cluster.frame):
         (outcome,) = apply(ctx.database, [NOT_PROVEN.added_to(plan)])
         if outcome != OUTDATED:
             return Attempt(outcome, planning_seconds)
@@ -261,7 +261,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
     if not cache.lock.acquire(timeout=PLANNING_SECONDS):
         return [UPDATE_WARNINGS[Unproven.LATE]]
     try:
-        cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=began)
+        cache.update(ctx.views.peek().frame, growths=0, exact_since=began)
         census = cache.reader.census
         guests = census.guests.get(before.node, ())
         present = next((guest for guest in guests if guest.uuid == before.uuid), None)
@@ -292,7 +292,7 @@ def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool
     if ctx.elapsed() >= began + PLANNING_SECONDS or not cache.lock.acquire(timeout=PLANNING_SECONDS):
         return True
     try:
-        cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=began)
+        cache.update(ctx.views.peek().frame, growths=0, exact_since=began)
         census = cache.reader.census
         arrivals = [
             Arrival(replace(guest, home=move.destination), guest)

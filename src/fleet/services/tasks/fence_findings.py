@@ -44,7 +44,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
 
 def plan_evacuation(ctx: Context, node: NodeView) -> Task:
     """The callers ask the worker themselves, and each question to a frozen one takes seconds."""
-    ctx.snapshots.refresh()
+    ctx.views.refresh()
     return evacuate.preview(ctx, node.name, ask_worker=False, replaces_devices=False)
 
 

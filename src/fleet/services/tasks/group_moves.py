@@ -22,11 +22,11 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.request import PlacementRequest, parse_placement_request
 from fleet.model.task import UNSTARTED, Move, MoveState, Task
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import neighbour_bytes
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.moves.group_plan import Places, Stuck
 from fleet.placement.moves.groups import find_groups, requirements
-from fleet.placement.snapshot import Snapshot
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.forecast import Forecast
@@ -182,7 +182,7 @@ def _waiting(group: Group, leaver: Leaver, leavers: Sequence[Leaver], stuck: Stu
 def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Sequence[Move]) -> bool:
     """Each member gets a stored decision for its one destination, which sees the others on their way to theirs."""
     places = {move.instance_uuid: move.destination or "" for move in moves}
-    view = ctx.snapshots.view(needs=[need for leaver in leavers.values() for need in leaver.requests[0].needs])
+    view = ctx.views.view(needs=[need for leaver in leavers.values() for need in leaver.requests[0].needs])
     plans = []
     started = []
     wake_ups = []
@@ -190,13 +190,15 @@ def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Seq
         uuid = move.instance_uuid
         leaver = leavers[uuid]
         request = leaver.requests[0].model_copy(update={"destinations": [places[uuid]]})
-        seen = ctx.neighbours.seen(view.snapshot.frame, request) or InstanceIndex()
+        seen = ctx.neighbours.seen(view.cluster.frame, request) or InstanceIndex()
         neighbours = InstanceIndex(
             replace(other, incoming_node=places[other.uuid]) if other.uuid in places and other.uuid != uuid else other
             for other in seen.values()
         )
-        frame = view.snapshot.frame.with_instances(neighbours)
-        own_view = replace(view, snapshot=Snapshot(frame), neighbours=neighbour_bytes(frame.nodes, neighbours.values()))
+        frame = view.cluster.frame.with_instances(neighbours)
+        own_view = replace(
+            view, cluster=ClusterView(frame), neighbours=neighbour_bytes(frame.nodes, neighbours.values())
+        )
         amounts = leaver.current.charge.amounts
         applicant = Applicant(request=request, instance_uuid=uuid, decision_id=ctx.new_uuid(), charged=amounts)
         decided = decide(ctx, applicant, own_view)

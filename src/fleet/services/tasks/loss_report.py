@@ -17,7 +17,7 @@ PAGE_SECONDS: Final = 10  # a page ends early, so that the client does not time 
 
 def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | None = None) -> dict[str, Any]:
     """Return one page of losses, by name. `kind` is `node` or `rack`."""
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     node_index = frame.nodes
     if node is not None and node not in node_index.index:
         raise NotFound(f"no such node: {node}", missing="node", nearest=nearest(node, node_index.names))
@@ -80,7 +80,7 @@ def read_destinations(ctx: Context, frame: FleetColumns) -> Destinations:
     reader = CensusReader(ctx.database, frame)
     reader.read(frame.nodes.node_ids)
     strategies = {guest.needs.without_rules.strategy for guests in reader.census.guests.values() for guest in guests}
-    return Destinations(ctx.snapshots.with_mix(frame, strategies), reader.census)
+    return Destinations(ctx.views.with_mix(frame, strategies), reader.census)
 
 
 def _public(restart: Restart) -> dict[str, Any]:

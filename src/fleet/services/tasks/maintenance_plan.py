@@ -36,8 +36,8 @@ class Planner:
     def __init__(self, ctx: Context, *, ignore_pins: bool = False) -> None:
         self._ctx = ctx
         self._ignore_pins = ignore_pins
-        ctx.snapshots.refresh()
-        survey = Survey(ctx, ctx.snapshots.peek().frame)
+        ctx.views.refresh()
+        survey = Survey(ctx, ctx.views.peek().frame)
         layout = survey.layout
         self._nodes = layout.nodes
         # A drain moves some that a rebalance leaves alone, such as the busy ones.

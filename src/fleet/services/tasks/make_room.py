@@ -25,7 +25,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     """Plan the fewest moves that let the request fit. If there are none, the `reason` says why."""
     request = drop_zero_amounts(ctx.database, request)
     since = now_us(ctx.database)
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX

@@ -63,7 +63,7 @@ class Survey:
             for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids)
             if instance.state is not InstanceState.DELETING and instance.node in frame.nodes.index
         ]
-        frame = ctx.snapshots.with_mix(frame, {resident.request.strategy for resident in residents})
+        frame = ctx.views.with_mix(frame, {resident.request.strategy for resident in residents})
         self.layout = Layout(frame, residents, self.groups)
 
     @property
@@ -203,7 +203,7 @@ def advance(ctx: Context, task: Task, change: Callable[[], str]) -> bool:
         if not moving:
             steps.finish(ctx, task, TaskState.FAILED, problem)
         return False
-    ctx.snapshots.refresh()
+    ctx.views.refresh()
     for move in unstarted:
         if move.retry_at > task.read_at or not can_join(move, nodes):
             break

@@ -41,8 +41,8 @@ def preview(
     min_gain = float(config.rebalance_min_gain) if min_gain is None else min_gain
     fingerprint = rebalancing.fingerprint(ctx.database)  # first, so that a change during planning counts
     resting = rebalancing.resting(ctx.database, config.rebalance_rest_seconds).union(moved)
-    ctx.snapshots.refresh()
-    frame = ctx.snapshots.peek().frame
+    ctx.views.refresh()
+    frame = ctx.views.peek().frame
     survey = planned_moves.Survey(ctx, frame, resting)
     readings = planned_moves.readings(ctx, frame)
     plan = plan_rebalance(survey.layout, min_gain_percent=min_gain, max_moves=max_moves, readings=readings)
@@ -115,7 +115,7 @@ def _start_moves(ctx: Context, task: Task) -> None:
         if move.retry_at > task.read_at or not planned_moves.can_join(move, busy_nodes):
             return
         if position == 0:
-            ctx.snapshots.refresh()
+            ctx.views.refresh()
         objection = rebalance_check.objection(ctx, task, move, under_way)
         if objection is None:
             if not planned_moves.start(ctx, task, move, given_up=MoveState.SKIPPED):
@@ -151,9 +151,9 @@ def _plan_again(ctx: Context, task: Task) -> bool:
 
 
 def _finish(ctx: Context, task: Task, reason: str) -> None:
-    ctx.snapshots.refresh()
+    ctx.views.refresh()
     under_way = [move.instance_uuid for move in task.having(MoveState.MOVING)]
-    layout = planned_moves.Survey(ctx, ctx.snapshots.peek().frame, only=under_way).layout
+    layout = planned_moves.Survey(ctx, ctx.views.peek().frame, only=under_way).layout
     steps.save(ctx, task, details={**task.details, "reached": asdict(Loads(layout).balance())})
     failed = [move for move in task.having(MoveState.FAILED) if _is_fault(ctx, move)]
     if failed:

@@ -36,7 +36,7 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
         return Objection("a maintenance has begun")
     owner_uuid = move.details.get("repairs")
     uuids = {move.instance_uuid, owner_uuid or move.instance_uuid, *(other.instance_uuid for other in under_way)}
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     ends = [move.source, move.destination or ""]
     measured = readings(ctx, frame, ends)
     if any(reading.guests for reading in measured.values()):

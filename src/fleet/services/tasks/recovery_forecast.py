@@ -37,7 +37,7 @@ class Forecaster:
         self._ctx = ctx
         self._devices = devices
         # Its own cache, because a relief or a waiting create must not wait for the lock of the shared one.
-        self._cache = CensusCache(ctx.database, ctx.snapshots, ctx.elapsed)
+        self._cache = CensusCache(ctx.database, ctx.views, ctx.elapsed)
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
         """Use a separate thread, so that no fencing waits for a forecast."""
@@ -66,8 +66,8 @@ class Forecaster:
                 candidates.append(node)
         if not candidates:
             return found
-        self._cache.update(ctx.snapshots.peek().frame, growths=0, exact_since=ctx.elapsed())
-        margins = Margins(self._cache.reader.census, lambda: ctx.snapshots.peek().frame)
+        self._cache.update(ctx.views.peek().frame, growths=0, exact_since=ctx.elapsed())
+        margins = Margins(self._cache.reader.census, lambda: ctx.views.peek().frame)
         stopped = recovery_obstacles.stopped_instances(ctx.database)
         external = recovery_obstacles.external_instances(ctx.database)
         for node in candidates:

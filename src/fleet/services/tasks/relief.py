@@ -42,8 +42,8 @@ def planner(ctx: Context, layout: Layout, readings: Mapping[str, Reading]) -> Re
 def preview(ctx: Context, *, max_moves: int, rounds: int | None = None, by: str = "") -> Task:
     """`rounds` limits the moves of each node."""
     fingerprint = rebalancing.fingerprint(ctx.database)
-    ctx.snapshots.refresh()
-    frame = ctx.snapshots.peek().frame
+    ctx.views.refresh()
+    frame = ctx.views.peek().frame
     survey = planned_moves.Survey(ctx, frame, _resting(ctx))
     plan = planner(ctx, survey.layout, planned_moves.readings(ctx, frame)).plan(
         max_moves=max_moves, rounds=rounds or max_moves

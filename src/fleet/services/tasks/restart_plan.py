@@ -32,7 +32,7 @@ def plan(
 
     `restored` has, by uuid, the data disks that an instance will have once its snapshot is restored.
     """
-    frame = ctx.snapshots.peek().frame
+    frame = ctx.views.peek().frame
     reader = CensusReader(ctx.database, frame)
     reader.read([node.node_id])
     census = reader.census

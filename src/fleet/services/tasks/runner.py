@@ -14,7 +14,7 @@ from fleet.ledger.records.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
-from fleet.services.base.snapshots import THOROUGH_SECONDS
+from fleet.services.base.view_cache import THOROUGH_SECONDS
 from fleet.services.tasks import drain, evacuate, maintenance, maintenance_wave, make_room, rebalance, relief, steps
 from fleet.telemetry import get_logger, logged_errors
 
@@ -68,7 +68,7 @@ def _run(
             own = [activity for activity in running if activity.kind in kinds]
             due = [activity for activity in own if activity not in stepped_at]
             if due and ctx.elapsed() - refreshed_at >= THOROUGH_SECONDS:
-                ctx.snapshots.refresh()  # this process has no background thread that reads new samples
+                ctx.views.refresh()  # this process has no background thread that reads new samples
                 refreshed_at = ctx.elapsed()
             for activity in due:
                 assert lease

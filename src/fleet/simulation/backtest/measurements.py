@@ -47,8 +47,8 @@ def sample_period_us(node: NodeRecord) -> int:
 
 
 def fit(frames: Iterable[FleetColumns]) -> Measurements:
-    """`frames` are snapshots from the window, oldest first."""
-    # By resource, node and time. A snapshot learns a sample's time before its figures, so the last sighting counts.
+    """`frames` are cluster views from the window, oldest first."""
+    # By resource, node and time. A cluster view learns a sample's time before its figures, so the last sighting counts.
     points: dict[str, dict[str, dict[int, tuple[float, float]]]] = defaultdict(lambda: defaultdict(dict))
     sampled_at_us: dict[str, int] = {}
     for frame in frames:

@@ -1,4 +1,4 @@
-"""The reads that build and refresh a snapshot. They take no locks.
+"""The reads that build and refresh a cluster view. They take no locks.
 
 `updated_at` is set before the commit, so a row can appear with a time that a reader has passed already. A quick read
 therefore overlaps the previous one a little, and a thorough read by more than any transaction lasts. Each read returns
@@ -26,7 +26,7 @@ QUICK_OVERLAP_US = 50_000
 THOROUGH_OVERLAP_US = 10_000_000
 PAGE_NODES = 500
 
-# In the order that `Snapshot.update_counters` expects.
+# In the order that `ClusterView.update_counters` expects.
 COUNTERS = """
     c.node_id, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
     c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.expected_demand,

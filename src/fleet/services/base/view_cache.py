@@ -8,7 +8,7 @@ from functools import reduce
 from typing import Generic, NamedTuple, TypeVar
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.ledger.plan import Growth
 from fleet.ledger.records import decisions
@@ -20,11 +20,11 @@ from fleet.model.node import NodeRecord
 from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Need, Supply
 from fleet.placement import stocks
+from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import CounterRow, LocalCharge
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
 from fleet.placement.instances import InstanceIndex
-from fleet.placement.snapshot import Snapshot
 from fleet.placement.stage import uses_mix
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.mix_cache import MixCache
@@ -58,19 +58,19 @@ class Cursor:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class DecisionView:
     """What one decision sees, and the encoded parts from which a replay rebuilds it."""
 
-    snapshot: Snapshot
+    cluster: ClusterView
     base_id: str
     changes: bytes
     neighbours: bytes = b""
 
-    def after(self, *growths: Growth) -> "View":
+    def after(self, *growths: Growth) -> "DecisionView":
         """Return the view with charges that it has not read from the ledger."""
         taken = [
             LocalCharge(
-                at=self.snapshot.index_of_id(growth.node_id),
+                at=self.cluster.index_of_id(growth.node_id),
                 **growth.added.as_dict(),
                 demand_milli=to_milli(growth.demand),
                 sleepy_memory_mb=growth.added.memory_mb if growth.sleepy else 0,
@@ -78,29 +78,31 @@ class View:
             for growth in growths
         ]
         changes = reduce(append_taken, taken, self.changes)
-        return View(Snapshot(self.snapshot.frame.after(*taken)), self.base_id, changes)
+        return DecisionView(ClusterView(self.cluster.frame.after(*taken)), self.base_id, changes)
 
-    def after_needs(self, growth: Growth) -> "View":
+    def after_needs(self, growth: Growth) -> "DecisionView":
         """Return the view without the GPUs and supplies that a planned charge will take."""
-        at = self.snapshot.index_of_id(growth.node_id)
-        frame, _ = stocks.taking(self.snapshot.frame, at, growth.needs, growth.instance_uuid)
+        at = self.cluster.index_of_id(growth.node_id)
+        frame, _ = stocks.taking(self.cluster.frame, at, growth.needs, growth.instance_uuid)
         changes = with_stock(self.changes, at, stocks.of_node(frame, at), int(frame.counter("limit_memory_mb")[at]))
-        return View(Snapshot(frame), self.base_id, changes)
+        return DecisionView(ClusterView(frame), self.base_id, changes)
 
-    def among(self, neighbours: InstanceIndex) -> "View":
-        frame = self.snapshot.frame.with_instances(neighbours)
-        return View(Snapshot(frame), self.base_id, self.changes, neighbour_bytes(frame.nodes, neighbours.values()))
+    def among(self, neighbours: InstanceIndex) -> "DecisionView":
+        frame = self.cluster.frame.with_instances(neighbours)
+        return DecisionView(
+            ClusterView(frame), self.base_id, self.changes, neighbour_bytes(frame.nodes, neighbours.values())
+        )
 
-    def with_neighbours_of(self, other: "View") -> "View":
+    def with_neighbours_of(self, other: "DecisionView") -> "DecisionView":
         if not other.neighbours:
             return self
-        frame = self.snapshot.frame.with_instances(other.snapshot.frame.instances)
-        return View(Snapshot(frame), self.base_id, self.changes, other.neighbours)
+        frame = self.cluster.frame.with_instances(other.cluster.frame.instances)
+        return DecisionView(ClusterView(frame), self.base_id, self.changes, other.neighbours)
 
 
 class _StoredBase(NamedTuple):
     id: str
-    version: int  # of the snapshot
+    version: int  # of the cluster view
 
 
 class _LatestReads(Generic[T]):
@@ -130,7 +132,7 @@ class _OnDemand(Generic[T]):
         self.read_at = float("-inf")
 
 
-class SnapshotCache:
+class ViewCache:
     """Threads read the ledger without a lock, so a slow read can end after one that began later.
 
     Each read therefore takes a number before it begins, and never replaces what a read with a higher number found.
@@ -146,9 +148,9 @@ class SnapshotCache:
         self._lock = threading.Lock()  # guards the state below; taken after the next two
         self._reloading = threading.Lock()
         self._storing = threading.Lock()
-        self._snapshot = Snapshot.from_records([], ClusterConfig(), 0)
+        self._cluster = ClusterView.from_records([], ClusterConfig(), 0)
         self._full_base = self._base = _StoredBase("", 0)  # `_base` may be a checkpoint on `_full_base`
-        self._view: View | None = None
+        self._view: DecisionView | None = None
         self._view_key = ("", 0, 0)
         self._cursor = Cursor()
         self._samples_us = 0
@@ -157,19 +159,19 @@ class SnapshotCache:
         self._read_numbers = itertools.count(1)
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
-        self._gpus = _OnDemand[GpuInventory](self._snapshot.update_gpus)
-        self._supplies = _OnDemand[tuple[Supply, ...]](self._snapshot.update_supplies)
+        self._gpus = _OnDemand[GpuInventory](self._cluster.update_gpus)
+        self._supplies = _OnDemand[tuple[Supply, ...]](self._cluster.update_supplies)
         self._supply_reader = SupplyReader()
         self._mix = MixCache(db, elapsed)
         self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._keep_fresh, name="snapshot-refresh", daemon=True)
+        self._thread = threading.Thread(target=self._keep_fresh, name="view-refresh", daemon=True)
 
-    def view(self, *, fresh_since: float | None = None, needs: Collection[Need] = ()) -> View:
+    def view(self, *, fresh_since: float | None = None, needs: Collection[Need] = ()) -> DecisionView:
         """Return the view for one decision. `fresh_since` demands a thorough read begun after that monotonic time."""
         if fresh_since is None and needs and self._is_recent(self._supplies.read_at):
             # A pool holds many disks, so its counter may be as old as that of `default`.
             needs = [need for need in needs if pool_of(need.name) is None]
-        of_gpus = [is_gpu(need.name) for need in stocks.relevant(self._snapshot.frame, list(needs))]
+        of_gpus = [is_gpu(need.name) for need in stocks.relevant(self._cluster.frame, list(needs))]
         self._update(fresh_since, gpus=any(of_gpus), supplies=not all(of_gpus))
         # While one thread stores a base, the others keep using the old one if they can.
         if view := self._current_view(is_storing=False):
@@ -177,29 +179,29 @@ class SnapshotCache:
         with self._storing:
             return self._current_view(is_storing=True) or self._store_base()
 
-    def admitted(self, seen: View, after: View) -> None:
+    def admitted(self, seen: DecisionView, after: DecisionView) -> None:
         """Show this process's own charges until the next read. A view newer than `seen` may hold them already."""
         with self._lock:
             if self._view is seen:
                 self._view = after
 
-    def peek(self) -> Snapshot:
-        """Return a fresh snapshot without storing a base. It has the mix if the cluster's strategy uses it."""
+    def peek(self) -> ClusterView:
+        """Return a fresh view without storing a base. It has the mix if the cluster's strategy uses it."""
         self._update(self._elapsed(), gpus=True, supplies=True)
         with self._lock:
-            self._snapshot.configure(self._configuration())
-            frame = self._snapshot.frame
-        return Snapshot(self.with_mix(frame, [""]))
+            self._cluster.configure(self._configuration())
+            frame = self._cluster.frame
+        return ClusterView(self.with_mix(frame, [""]))
 
     def last_frame(self) -> FleetColumns:
         """Return the nodes as they were last read."""
         with self._lock:
-            return self._snapshot.frame
+            return self._cluster.frame
 
-    def export(self) -> Snapshot:
-        """Return a fresh snapshot on which every strategy can decide."""
+    def export(self) -> ClusterView:
+        """Return a fresh cluster view on which every strategy can decide."""
         frame = self.peek().frame
-        return Snapshot(frame.with_mix(self._mix.current(frame)))
+        return ClusterView(frame.with_mix(self._mix.current(frame)))
 
     def with_mix(self, frame: FleetColumns, strategies: Iterable[str]) -> FleetColumns:
         """Add the mix of recent requests if one of the strategies uses it. An empty name is the cluster's strategy."""
@@ -234,9 +236,9 @@ class SnapshotCache:
             try:
                 self.refresh()
             except FleetError as error:
-                log.warning("snapshot.refresh_failed", error=error.detail)
+                log.warning("view.refresh_failed", error=error.detail)
             except Exception:
-                log.exception("snapshot.refresh_failed")
+                log.exception("view.refresh_failed")
 
     def _update(self, fresh_since: float | None, *, gpus: bool, supplies: bool) -> None:
         # A request reloads only at first use, or if the background thread has fallen far behind.
@@ -250,7 +252,7 @@ class SnapshotCache:
             self._read_part(self._supplies, rows.supplies_changed, thorough=fresh_since is not None)
 
     def _is_recent(self, read_at: float) -> bool:
-        interval = LARGE_FLEET_QUICK_SECONDS if len(self._snapshot) >= LARGE_FLEET_NODES else QUICK_SECONDS
+        interval = LARGE_FLEET_QUICK_SECONDS if len(self._cluster) >= LARGE_FLEET_NODES else QUICK_SECONDS
         return self._elapsed() - read_at < interval
 
     def _reload_if_older(self, seconds: float) -> bool:
@@ -268,11 +270,11 @@ class SnapshotCache:
                 self._take_records(read, page.records)
                 self._samples_us = page.now_us
             with self._lock:
-                for node_id in set(self._snapshot.frame.nodes.node_ids) - present:
+                for node_id in set(self._cluster.frame.nodes.node_ids) - present:
                     if not self._has_later_record(read, node_id):
-                        self._snapshot.remove(node_id)
+                        self._cluster.remove(node_id)
                         self._record_reads[node_id] = read
-                self._snapshot.now_us = max(self._snapshot.now_us, self._samples_us)
+                self._cluster.now_us = max(self._cluster.now_us, self._samples_us)
                 self._cursor.advance(self._samples_us, thorough=True)
                 self._gpus.cursor.advance(self._samples_us, thorough=True)
                 self._supplies.cursor.advance(self._samples_us, thorough=True)
@@ -290,12 +292,12 @@ class SnapshotCache:
                 for row in changed.rows
                 if not self._has_later_record(read, row[0]) and not self._counter_reads.has_later(read, row[0])
             }
-            unknown = self._snapshot.update_counters(counters.values())
+            unknown = self._cluster.update_counters(counters.values())
             for node_id in unknown:
                 del counters[node_id]
             self._counter_reads.note(read, counters)
             self._cursor.advance(changed.now_us, thorough=False)
-            self._snapshot.now_us = max(self._snapshot.now_us, changed.now_us)
+            self._cluster.now_us = max(self._cluster.now_us, changed.now_us)
             self._quick_at = max(self._quick_at, now)
         if unknown:
             read = next(self._read_numbers)
@@ -331,48 +333,48 @@ class SnapshotCache:
             latest = {record.node_id: record for record in records if not self._has_later_record(read, record.node_id)}
             if not latest:
                 return
-            self._snapshot.update_records(list(latest.values()))
+            self._cluster.update_records(list(latest.values()))
             self._record_reads.update(dict.fromkeys(latest, read))
             # A record includes counters, GPUs and supplies, which later reads may have found changed.
-            self._snapshot.update_counters(self._counter_reads.later(read, latest).values())
+            self._cluster.update_counters(self._counter_reads.later(read, latest).values())
             self._gpus.update(self._gpus.reads.later(read, latest))
             self._supplies.update(self._supplies.reads.later(read, latest))
 
     def _has_later_record(self, read: int, node_id: int) -> bool:
         return self._record_reads.get(node_id, 0) > read
 
-    def _current_view(self, *, is_storing: bool) -> View | None:
+    def _current_view(self, *, is_storing: bool) -> DecisionView | None:
         """Return the view on the stored base, or None if a new base is needed."""
         with self._lock:
-            snapshot = self._snapshot
+            cluster = self._cluster
             base = self._base
-            snapshot.configure(self._configuration())
-            if snapshot.layout_version > base.version:
+            cluster.configure(self._configuration())
+            if cluster.layout_version > base.version:
                 return None
-            changed = len(snapshot.rows_changed_since(base.version))
-            changed += len(snapshot.gpus_changed_since(base.version))
-            changed += len(snapshot.supplies_changed_since(base.version))
+            changed = len(cluster.rows_changed_since(base.version))
+            changed += len(cluster.gpus_changed_since(base.version))
+            changed += len(cluster.supplies_changed_since(base.version))
             if changed > CHECKPOINT_ROWS and (is_storing or not self._storing.locked()):
                 return None
-            key = (base.id, snapshot.version, snapshot.now_us)
+            key = (base.id, cluster.version, cluster.now_us)
             if key != self._view_key:  # decisions between two reads share one view
-                self._view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+                self._view = DecisionView(ClusterView(cluster.frame), base.id, encode_changes(cluster, base.version))
                 self._view_key = key
             return self._view
 
-    def _store_base(self) -> View:
+    def _store_base(self) -> DecisionView:
         """Store a checkpoint if possible, else a full base. The write is outside `_lock`, so other decisions go on."""
         with self._lock:
-            snapshot = self._snapshot
+            cluster = self._cluster
             full = self._full_base
-            is_checkpoint = snapshot.layout_version <= full.version and snapshot.marked(full.version) is not None
-            body = encode_changes(snapshot, full.version) if is_checkpoint else encode_base(snapshot)
-            base = _StoredBase(self._new_uuid(), snapshot.mark())
-            view = View(Snapshot(snapshot.frame), base.id, encode_changes(snapshot, base.version))
+            is_checkpoint = cluster.layout_version <= full.version and cluster.marked(full.version) is not None
+            body = encode_changes(cluster, full.version) if is_checkpoint else encode_base(cluster)
+            base = _StoredBase(self._new_uuid(), cluster.mark())
+            view = DecisionView(ClusterView(cluster.frame), base.id, encode_changes(cluster, base.version))
         decisions.insert_base(self._db, base.id, full.id if is_checkpoint else None, body)
         with self._lock:
             self._base = base
             self._full_base = full if is_checkpoint else base
             self._view = view
-            self._view_key = (base.id, base.version, view.snapshot.now_us)
+            self._view_key = (base.id, base.version, view.cluster.now_us)
         return view

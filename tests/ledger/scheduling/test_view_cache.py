@@ -1,4 +1,4 @@
-"""The snapshot cache stores a base once, before any decision references it, without blocking other threads."""
+"""The cluster view cache stores a base once, before any decision references it, without blocking other threads."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ import numpy as np
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import snapshots as rows
+from fleet.ledger.nodes import view_cache as rows
 from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.supply import Need
 from fleet.placement.formats.record import decode
-from fleet.services.base import snapshots
+from fleet.services.base import view_cache
 from fleet.services.base.configuration import Configuration
-from fleet.services.base.snapshots import Cursor, SnapshotCache, View
+from fleet.services.base.view_cache import Cursor, DecisionView, ViewCache
 from tests.support import fleet_setup, gpu_setup, time_travel
 from tests.support.fleet_setup import ask
 
@@ -68,10 +68,10 @@ def node_id(db: Database) -> int:
 
 
 @pytest.fixture
-def cache(db: Database, node_id: int) -> SnapshotCache:
+def cache(db: Database, node_id: int) -> ViewCache:
     assert node_id
     ids = itertools.count()
-    return SnapshotCache(db, Configuration(db, time.monotonic), time.monotonic, lambda: f"base-{next(ids)}")
+    return ViewCache(db, Configuration(db, time.monotonic), time.monotonic, lambda: f"base-{next(ids)}")
 
 
 @pytest.fixture
@@ -80,15 +80,13 @@ def pool() -> Iterator[ThreadPoolExecutor]:
         yield made
 
 
-def used_cpus(view: View) -> int:
-    return int(view.snapshot.frame.used[0][0])
+def used_cpus(view: DecisionView) -> int:
+    return int(view.cluster.frame.used[0][0])
 
 
-def test_threads_that_need_first_base_store_one(
-    cache: SnapshotCache, storing: Storing, pool: ThreadPoolExecutor
-) -> None:
+def test_threads_that_need_first_base_store_one(cache: ViewCache, storing: Storing, pool: ThreadPoolExecutor) -> None:
     storing.may_end.clear()
-    asked: list[Future[View]] = [pool.submit(cache.view) for _ in range(THREADS)]
+    asked: list[Future[DecisionView]] = [pool.submit(cache.view) for _ in range(THREADS)]
     assert storing.began.wait(SECONDS)
     # Read-only callers do not wait.
     assert len(cache.peek()) == 1
@@ -102,13 +100,13 @@ def test_threads_that_need_first_base_store_one(
 def test_decisions_use_previous_base_while_next_is_stored(
     db: Database,
     node_id: int,
-    cache: SnapshotCache,
+    cache: ViewCache,
     storing: Storing,
     pool: ThreadPoolExecutor,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert cache.view().base_id == "base-0"
-    monkeypatch.setattr(snapshots, "CHECKPOINT_ROWS", 0)
+    monkeypatch.setattr(view_cache, "CHECKPOINT_ROWS", 0)
     storing.may_end.clear()
     storing.began.clear()
     fleet_setup.admitted(db, ask(node_id, cpus=3))
@@ -124,10 +122,10 @@ def test_decisions_use_previous_base_while_next_is_stored(
     assert storing.stored == ["base-0", "base-1"]
     for view in (*others, first.result()):
         replayed = decode(*decisions.base(db, view.base_id), view.changes)
-        assert np.array_equal(replayed.frame.ledger, view.snapshot.frame.ledger)
+        assert np.array_equal(replayed.frame.ledger, view.cluster.frame.ledger)
 
 
-def test_base_that_could_not_be_stored_is_never_referred_to(cache: SnapshotCache, storing: Storing) -> None:
+def test_base_that_could_not_be_stored_is_never_referred_to(cache: ViewCache, storing: Storing) -> None:
     storing.error = DatabaseUnavailable("away")
     with pytest.raises(DatabaseUnavailable):
         cache.view()
@@ -137,7 +135,7 @@ def test_base_that_could_not_be_stored_is_never_referred_to(cache: SnapshotCache
 
 
 def test_refresh_reads_only_changed_nodes(
-    db: Database, node_id: int, cache: SnapshotCache, monkeypatch: pytest.MonkeyPatch
+    db: Database, node_id: int, cache: ViewCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache.peek()
 
@@ -158,13 +156,13 @@ def test_burst_of_changes_is_not_read_again_before_every_decision(db: Database) 
     assert not rows.changed(db, read.now_us).rows
 
 
-def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, cache: SnapshotCache) -> None:
+def test_gpu_burst_is_read_once_and_fresh_read_finds_late_commit(db: Database, cache: ViewCache) -> None:
     with time_travel.ago(db, 60):
         # No other row of the node is recent enough to be read again.
         node_id = gpu_setup.node(db, gpus=[gpu_setup.card("GPU-1"), gpu_setup.card("GPU-2")])
 
     def free(**asked: float) -> int:
-        found = cache.view(needs=[Need("gpus", 1)], **asked).snapshot.frame
+        found = cache.view(needs=[Need("gpus", 1)], **asked).cluster.frame
         return int(found.gpus.free(GpuRequest(1))[found.nodes.by_id[node_id]])
 
     with time_travel.still(db) as now:

@@ -21,7 +21,7 @@ MARKS_MAX: Final = 4
 _LEDGER, _SAMPLE, _GPUS, _SUPPLIES = range(4)
 
 
-class Snapshot:
+class ClusterView:
     """Each change replaces `frame`, so one thread can update while others decide.
 
     `version` grows with each change. `layout_version` is the version at which the set of nodes, their attributes or
@@ -119,7 +119,7 @@ class Snapshot:
         unknown = []
         for row in rows:
             at = index.get(row[0])
-            # The first sample creates the ledger row, so this snapshot also lacks the sample of an unsized node.
+            # The first sample creates the ledger row, so this cluster view also lacks the sample of an unsized node.
             if at is None or unsized[at]:
                 unknown.append(row[0])
             else:
