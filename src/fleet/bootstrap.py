@@ -19,11 +19,11 @@ from fleet.queue.connection import connect
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp, WakeUps
 from fleet.queue.questions import Questions
-from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
+from fleet.services.base.guest_cache import GuestCache
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 from fleet.services.base.wake import Wake
@@ -61,7 +61,7 @@ def with_parts(
         configuration=configuration,
         views=views,
         neighbours=NeighbourCache(database, time.monotonic),
-        census=CensusCache(database, views, time.monotonic),
+        guest_cache=GuestCache(database, views, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
         error_limit=ErrorLimit(database, time.monotonic),
         wake=wake,

@@ -16,7 +16,7 @@ import numpy as np
 from fleet.measure.simulated_load import share_cpus
 from fleet.model import pressure
 from fleet.placement.moves import relief
-from fleet.placement.moves.appetites import Reading
+from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout
 from fleet.services.tasks.steps import COPIED_MB_PER_SECOND, SET_UP_SECONDS
 from tests.benchmarks.figures import Figure

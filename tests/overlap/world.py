@@ -17,11 +17,11 @@ from fleet.config import load_settings
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import WorkerSilent
 from fleet.queue.jobs import NOTICE, WakeUp
-from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.context import Context
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
+from fleet.services.base.guest_cache import GuestCache
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 from fleet.services.operations.wait_queue import WaitQueue
@@ -77,7 +77,7 @@ class World:
             configuration=configuration,
             views=views,
             neighbours=NeighbourCache(self.db, self.clock),
-            census=CensusCache(self.db, views, self.clock),
+            guest_cache=GuestCache(self.db, views, self.clock),
             failing=FailingNodes(self.db, self.clock),
             error_limit=ErrorLimit(self.db, self.clock),
             wake=lambda wake_up: self.put_missing([wake_up]),

@@ -83,13 +83,13 @@ def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
     for _ in range(8):
         world = random_world(draw, with_pools)
         destinations = destinations_of(world)
-        census = destinations.census
-        margins = Margins(census, lambda frame=destinations.frame: frame)
+        guests_by_node = destinations.guests_by_node
+        margins = Margins(guests_by_node, lambda frame=destinations.frame: frame)
         before = stranded(world)
-        for node in census.guests:
-            units = census.units(node)
+        for node in guests_by_node.guests:
+            units = guests_by_node.units(node)
             if units and is_room_certain(destinations, units):
-                assert before.isdisjoint(guest.uuid for guest in census.guests[node])
+                assert before.isdisjoint(guest.uuid for guest in guests_by_node.guests[node])
             assert not [unit for unit in units if margins.has_margin(unit, 0) and unit.guests[0].uuid in before]
         request = random_request(draw, with_pools)
         for node in world.fitting(request)[:3]:
@@ -98,7 +98,7 @@ def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
             arrival = Arrival(guest_of(world, uuid, node, request))
             is_ample = margins.are_ample([arrival])
 
-            found = stranding_of(census, margins, arrival)
+            found = stranding_of(guests_by_node, margins, arrival)
 
             newly = stranded(after) - before
             assert not (is_ample and newly)
@@ -117,7 +117,7 @@ def test_pipeline_admits_each_planned_restart_and_the_report_loses_none(seed, wi
             plan = plan_restarts(destinations, [node.name])
             reported = {restart.guest.uuid for restart in foresee(destinations, [node.name]) if restart.destination}
             assert reported == set(plan)
-            if any(len(unit.guests) > 1 for unit in destinations.census.units(node.name)):
+            if any(len(unit.guests) > 1 for unit in destinations.guests_by_node.units(node.name)):
                 continue  # the members of a group satisfy their rules only together
             moving = world
             for uuid, at in plan.items():

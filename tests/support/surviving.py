@@ -11,8 +11,8 @@ from fleet.model.node import NodeAbilities
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.storage_pools import pool_of
 from fleet.placement.choice import choose
-from fleet.placement.moves.census import Census, Guest, Needs
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Needs
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
@@ -52,15 +52,15 @@ def destinations_of(world: World) -> Destinations:
         )
         for number, (node, _) in enumerate(world.nodes, 1)
     ]
-    census = Census(abilities, frame.nodes, world.config)
+    guests_by_node = GuestsByNode(abilities, frame.nodes, world.config)
     guests = [guest_of(world, uuid, one.record.node, one.request) for uuid, one in world.residents.items()]
     for name in frame.nodes.names:
-        census.put(name, [guest for guest in guests if guest.home == name])
-    return Destinations(frame, census)
+        guests_by_node.put(name, [guest for guest in guests if guest.home == name])
+    return Destinations(frame, guests_by_node)
 
 
-def stranding_of(census: Census, margins: Margins, arrival: Arrival) -> Stranding:
-    trial = Trial(census, margins.destinations, [arrival])
+def stranding_of(guests_by_node: GuestsByNode, margins: Margins, arrival: Arrival) -> Stranding:
+    trial = Trial(guests_by_node, margins.destinations, [arrival])
     return trial.stranding(is_tight=lambda unit: not margins.has_margin(unit, 1), is_late=lambda: False)
 
 
@@ -146,9 +146,9 @@ def filled(kind: Kind, seed: int, admits: Admits) -> World:
 
 def planner_admits(world: World, node: str, request: PlacementRequest) -> bool:
     destinations = destinations_of(world)
-    margins = Margins(destinations.census, lambda: destinations.frame)
+    margins = Margins(destinations.guests_by_node, lambda: destinations.frame)
     arrival = Arrival(guest_of(world, f"i{len(world.residents)}", node, request))
-    return not stranding_of(destinations.census, margins, arrival).newly
+    return not stranding_of(destinations.guests_by_node, margins, arrival).newly
 
 
 def search_admits(world: World, node: str, request: PlacementRequest) -> bool:

@@ -244,7 +244,7 @@ class TestLargeFleet:
         ctx = nodes(db, [f"n{number}" for number in range(46)])
         for name in ("x", "y"):
             placement_setup.node(db, ctx, name, {"disk": "nvme"}, cpus=10)
-        monkeypatch.setattr("fleet.services.base.census.REUSE_SECONDS", 600)
+        monkeypatch.setattr("fleet.services.base.guest_cache.REUSE_SECONDS", 600)
         return ctx
 
     def test_roomy_fleet_is_not_planned(self, ctx, monkeypatch):

@@ -12,7 +12,7 @@ from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sample import HUGE_PAGES_MB, SampleIn
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.query import PlacementQuery
-from fleet.services.base.census import CensusReader
+from fleet.services.base.guest_cache import GuestReader
 from fleet.services.explaining.decisions import ViewReader, replay_last
 from fleet.services.explaining.explain import capacity, explain, explain_again
 from fleet.services.operations.create import Created
@@ -155,17 +155,17 @@ def test_survival_keeps_cores_for_a_restart(db):
     assert placement_setup.refused(placement_setup.create(ctx, DEDICATED)).stage == "failure_reserve"
 
 
-def test_census_has_the_true_size_and_another_page_size_needs_a_proof(db):
+def test_cached_guest_has_the_true_size_and_another_page_size_needs_a_proof(db):
     ctx = placement_setup.context(db, instance_overhead_mb="64")
     node(ctx, "n1", cell(0, 2, pages_mb={2: 2048}, groups=[2]))
     body = {"cpus": 3, "memory_mb": 2048, "dedicated": True, "huge_pages_mb": 2, "custom_resources": {DEVICE: 1}}
     placement_setup.created(ctx, body)
     frame = ctx.views.peek().frame
-    reader = CensusReader(db, frame)
+    reader = GuestReader(db, frame)
 
     reader.read(frame.nodes.node_ids)
 
-    (guest,) = reader.census.guests["n1"]
+    (guest,) = reader.guests_by_node.guests["n1"]
     assert guest.needs.request.model_dump(include={*body, "device_names"}) == {**body, "device_names": [DEVICE]}
     record = InstanceRecord(guest.uuid, node="n1", amounts=guest.amounts, holdings=guest.holdings)
     frame = frame.with_instances(InstanceIndex([record]))

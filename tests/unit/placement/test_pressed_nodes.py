@@ -11,7 +11,7 @@ from fleet.placement.choice import as_tried
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.affinity_answer import affinity_facts, affinity_sentences
 from fleet.placement.formats import document
-from fleet.placement.moves.appetites import Reading
+from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide

@@ -26,8 +26,8 @@ def fleet_of(nodes: int, guests: int, survive: str = "none") -> World:
 
 
 def planner(world: World) -> Waves:
-    census = destinations_of(world).census if world.config.survive == "node" else None
-    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {}, census=census)
+    guests_by_node = destinations_of(world).guests_by_node if world.config.survive == "node" else None
+    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {}, guests_by_node=guests_by_node)
 
 
 def stranded(world: World, closed: Collection[str] = ()) -> set[str]:

@@ -38,7 +38,7 @@ DECLARE = Sql(f"""
     {{or_update}} {each("# = :#", _DECLARED)}, updated_at = {{now}}
 """)
 DELETE_UNUSED = Sql("DELETE FROM node_resources WHERE node_id = :node_id AND declared_by = '' AND used = 0")
-# Cluster views read a node again when its own row has changed, and the census when its generation has.
+# Cluster views read a node again when its own row has changed, and the guest cache when its generation has.
 TOUCH_NODE = Sql("UPDATE nodes SET updated_at = {now} WHERE id = :node_id")
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id = :node_id")
 

@@ -1,4 +1,4 @@
-"""The nodes on which a unit could restart, on one view of the fleet. `census.py` explains the terms.
+"""The nodes on which a unit could restart, on one view of the fleet. `guests_by_node.py` explains the terms.
 
 The stages decide whether a node can take one guest. Those that shed load are left out, because they only delay a
 restart. What several guests take from one node is added up in the rows of `free`.
@@ -19,7 +19,7 @@ from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.moves.census import Census, Guest, Needs, Origin, Unit, with_links
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Needs, Origin, Unit, with_links
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
@@ -44,9 +44,9 @@ FREE_MAX: Final = 2**48  # stands for "unlimited", and leaves room for sums
 class Destinations:
     """The masks may include the unit's own node. They are shared, so do not change them."""
 
-    def __init__(self, frame: FleetColumns, census: Census) -> None:
+    def __init__(self, frame: FleetColumns, guests_by_node: GuestsByNode) -> None:
         self.frame = frame
-        self.census = census
+        self.guests_by_node = guests_by_node
         self._fitting: dict[Hashable, Mask] = {}
         self._amounts: dict[Hashable, tuple[Ints, Ints]] = {}
 
@@ -64,7 +64,7 @@ class Destinations:
         with_rules = self.frame.config.enforces_rules
         rules: dict[Needs, NeighbourRules | None] = {}
         records: dict[str, InstanceRecord] = {}
-        for guest in (guest for guests in self.census.guests.values() for guest in guests):
+        for guest in (guest for guests in self.guests_by_node.guests.values() for guest in guests):
             if guest.needs not in rules:
                 own = NeighbourRules.of(guest.needs.request)
                 rules[guest.needs] = own and own.enforced(with_rules=with_rules)
@@ -123,7 +123,7 @@ class Destinations:
                 tags=tags,
             )
             for link in unit.links
-            for place, tags in self.census.matching(link.tags, unit.namespace).items()
+            for place, tags in self.guests_by_node.matching(link.tags, unit.namespace).items()
             if place.uuid not in members
         ]
         return self.fitting(unit) & self._satisfying(unit.rules, unit.namespace, neighbours)
@@ -166,7 +166,7 @@ class Destinations:
         """Whether another node could take the guest if all nodes were up, open and empty, and its links held."""
         frame = self.frame
         request = guest.needs.request
-        unit = Unit([guest], self.census.origins[guest.home])
+        unit = Unit([guest], self.guests_by_node.origins[guest.home])
         stages = _filters(lambda stage: not stage.capacity)
         stages = [named for named in stages if named.name not in {"node_state", "scheduling_state"}]
         nodes = self._passing(stages, guest, unit.origin)
@@ -188,7 +188,9 @@ class Destinations:
         query = PlacementQuery.of(request, frame.with_instances(InstanceIndex([record])))
         # The result must hold for every guest of this shape and origin, whichever node it is on.
         query = replace(query, growth={}, source=-1, disk_growth=query.disk_growth if origin.source.storage else {})
-        return walk_stages(stages, query, frame, explain=False).left & self.census.receivers(origin, frame.nodes)
+        return walk_stages(stages, query, frame, explain=False).left & self.guests_by_node.receivers(
+            origin, frame.nodes
+        )
 
     def _satisfying(self, rules: Sequence[Node], namespace: str, neighbours: Sequence[InstanceRecord]) -> Mask:
         nodes = np.ones(len(self.frame), dtype=np.bool_)

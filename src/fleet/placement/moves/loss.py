@@ -19,8 +19,8 @@ from fleet.placement.columns import LEDGER_AT, STATES
 from fleet.placement.explain import what_if
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
-from fleet.placement.moves.census import Guest, Unit
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.guests_by_node import Guest, Unit
 from fleet.placement.moves.restarts import Packing, is_room_certain, plan_restarts
 from fleet.placement.pipeline import decide_on
 from fleet.placement.rules import tag_searches
@@ -59,7 +59,7 @@ class Loss:
         earlier: Sequence[Sequence[str]] = (),
     ) -> None:
         """`without` are the uuids that will not restart. `earlier` is what was `remaining` in a previous step."""
-        census = destinations.census
+        guests_by_node = destinations.guests_by_node
         self._destinations = destinations
         self._nodes = destinations.frame.nodes
         hints = {uuid: self._nodes.index[node] for uuid, node in earlier if node in self._nodes.index}
@@ -70,16 +70,16 @@ class Loss:
             if calmer.keys() >= self._plan.keys():  # pressure must cost no guest its restart
                 self._plan = dict(calmer)
         self._units = {
-            unit.guests[0].uuid: unit for node in lost for unit in census.units(node, without, grouped=False)
+            unit.guests[0].uuid: unit for node in lost for unit in guests_by_node.units(node, without, grouped=False)
         }
         self._linked = [unit for unit in self._units.values() if unit.links]
-        groups = (unit.guests for node in lost for unit in census.units(node, without) if len(unit.guests) > 1)
+        groups = (unit.guests for node in lost for unit in guests_by_node.units(node, without) if len(unit.guests) > 1)
         self.grouped = {guest.uuid for group in groups for guest in group}
         self._packing = Packing(destinations, lost)
         for uuid, at in self._plan.items():
             self._packing.put(self._units[uuid], at)
         homeless = {uuid for uuid, unit in self._units.items() if not destinations.fitting(unit).any()}
-        units = [unit for node in lost for unit in census.units(node, {*without, *homeless})]
+        units = [unit for node in lost for unit in guests_by_node.units(node, {*without, *homeless})]
         # If so, the instances fit in any order, wherever each of them goes.
         self.is_roomy = not units or (len(lost) == 1 and is_room_certain(destinations, units, in_any_order=True))
 
@@ -136,21 +136,21 @@ class Loss:
 
 def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection[int] = ()) -> list[Restart]:
     """Return a destination or a reason for each instance of the lost nodes, the largest first."""
-    census = destinations.census
+    guests_by_node = destinations.guests_by_node
     index = destinations.frame.nodes.index
     ledger = destinations.frame.ledger.copy()
     ledger[LEDGER_AT["state"], [index[node] for node in lost]] = STATES.index("missing")
     frame = replace(destinations.frame, ledger=ledger)
     # One that moves between two lost nodes is listed once, and one that moves away has its destination already.
-    guests = [guest for node in lost for guest in census.guests.get(node, ()) if guest.moving_to not in lost]
+    guests = [guest for node in lost for guest in guests_by_node.guests.get(node, ()) if guest.moving_to not in lost]
     guests.sort(key=lambda guest: (-guest.size.memory_mb, -guest.size.cpus, guest.name, guest.uuid))
     by_uuid = {guest.uuid: guest for guest in guests}
     moved = {guest.uuid: guest.moving_to for guest in guests if guest.moving_to}
     loss = Loss(destinations, lost, without=set(moved))
 
     def decide(guest: Guest, avoided: Collection[str] = ()) -> Decision:
-        origin = census.origins[guest.home].of_guests([guest])
-        able = census.receivers(origin, frame.nodes) & ~frame.mask([index[name] for name in avoided])
+        origin = guests_by_node.origins[guest.home].of_guests([guest])
+        able = guests_by_node.receivers(origin, frame.nodes) & ~frame.mask([index[name] for name in avoided])
         request = guest.needs.request.model_copy(
             update={
                 "instance": guest.uuid,
@@ -170,7 +170,7 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
                 uuid=place.uuid, namespace=guest.namespace, node=moved.get(place.uuid, place.node), tags=tags
             )
             for search in tag_searches(request)
-            for place, tags in census.matching(dict(search), guest.namespace).items()
+            for place, tags in guests_by_node.matching(dict(search), guest.namespace).items()
         ]
         return decide_on(request, frame.with_instances(InstanceIndex([*neighbours, own])), seed=len(moved))
 
@@ -201,7 +201,7 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
             originals.append(original)
             neighbourhood.put(replace(original, node=moved[uuid]))
         loss.settle(uuid, moved[uuid])
-        taken = census.origins[guest.home].taken_by(guest)
+        taken = guests_by_node.origins[guest.home].taken_by(guest)
         frame = what_if.with_arrival(
             frame, index[guest.home], index[moved[uuid]], guest.amounts, taken, sleepy=guest.needs.request.is_sleepy
         )
@@ -210,8 +210,8 @@ def foresee(destinations: Destinations, lost: Sequence[str], failing: Collection
 
     restarts = []
     for guest in guests:
-        origin = census.origins[guest.home].of_guests([guest])
-        why = census.why_left(guest)
+        origin = guests_by_node.origins[guest.home].of_guests([guest])
+        why = guests_by_node.why_left(guest)
         if why is None and guest.uuid not in moved:
             decision = decide(guest)
             why = decision.summary if decision.refused else "the instances that it must run with have no room"

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.moves.census import Census, Unit
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.guests_by_node import GuestsByNode, Unit
 from fleet.placement.moves.restarts import group_size
 from fleet.placement.moves.stranding import Arrival
 
@@ -32,27 +32,27 @@ class _Pool(NamedTuple):
 class Margins:
     """`read_frame` is called only if the nodes must be counted again, and at most once between two `renew`s."""
 
-    def __init__(self, census: Census, read_frame: Callable[[], FleetColumns]) -> None:
-        self.census = census
+    def __init__(self, guests_by_node: GuestsByNode, read_frame: Callable[[], FleetColumns]) -> None:
+        self.guests_by_node = guests_by_node
         self._read_frame = read_frame
         self._changes = 0
         self._pools: dict[Hashable, _Pool] = {}
         self.renew(0)
 
     def renew(self, changed_nodes: int) -> None:
-        """Take over the census after some nodes have changed in any way."""
+        """Take over the guests after some nodes have changed in any way."""
         self._changes += changed_nodes
-        self._most_guests = max(map(len, self.census.guests.values()), default=0)
+        self._most_guests = max(map(len, self.guests_by_node.guests.values()), default=0)
         self._destinations: Destinations | None = None
         self._contested: set[str] | None = None
 
     @property
     def window(self) -> int:
-        return min(WINDOW_MAX, len(self.census.origins) // NODES_PER_GROWTH)
+        return min(WINDOW_MAX, len(self.guests_by_node.origins) // NODES_PER_GROWTH)
 
     def destinations(self) -> Destinations:
         if self._destinations is None:
-            self._destinations = Destinations(self._read_frame(), self.census)
+            self._destinations = Destinations(self._read_frame(), self.guests_by_node)
         return self._destinations
 
     def are_ample(self, arrivals: Sequence[Arrival]) -> bool:
@@ -65,18 +65,18 @@ class Margins:
 
     def concern_only_their_nodes(self, arrivals: Sequence[Arrival]) -> bool:
         """Whether the arrivals are ample, and take nothing from others but room on their nodes."""
-        census = self.census
+        guests_by_node = self.guests_by_node
         for arrival in arrivals:
             guest = arrival.guest
-            unit = Unit([guest], census.origins[guest.home])
+            unit = Unit([guest], guests_by_node.origins[guest.home])
             if arrival.before and arrival.before.home != guest.home:
                 return False
-            if census.why_left(guest) or guest.needs.requires_others or any(link.within for link in unit.links):
+            if guests_by_node.why_left(guest) or guest.needs.requires_others or any(link.within for link in unit.links):
                 return False
             may_join_a_unit = guest.tags and any(
-                mate.needs.requires_others for mate in census.guests.get(guest.home, ())
+                mate.needs.requires_others for mate in guests_by_node.guests.get(guest.home, ())
             )
-            if may_join_a_unit or census.is_sought_widely(guest) or not self.has_margin(unit, 2 * self.window):
+            if may_join_a_unit or guests_by_node.is_sought_widely(guest) or not self.has_margin(unit, 2 * self.window):
                 return False
         return True
 
@@ -84,12 +84,12 @@ class Margins:
         """Whether the unit is sure of a place after this many further growths."""
         wanted = self._most_guests + growths
         for link in unit.links:
-            places = self.census.matching(link.tags, unit.namespace)
+            places = self.guests_by_node.matching(link.tags, unit.namespace)
             own = sum(
                 (guest.uuid, unit.home) in places and guest.matches(link, unit.namespace) for guest in unit.guests
             )
-            wanted += (len(places) - own) * group_size(self.census.node_index, link.within)
-        if wanted >= len(self.census.origins):
+            wanted += (len(places) - own) * group_size(self.guests_by_node.node_index, link.within)
+        if wanted >= len(self.guests_by_node.origins):
             return False
         pool = self._pools.get(unit.pool)
         if pool is not None and pool.size - (self._changes - pool.changes) > wanted:
@@ -100,7 +100,7 @@ class Margins:
         return pool.size > wanted
 
     def _reach_of_scarce_units(self) -> set[str]:
-        examples = (next(iter(units)) for units in self.census.kinds.values())
+        examples = (next(iter(units)) for units in self.guests_by_node.kinds.values())
         scarce = [unit for unit in examples if not self.has_margin(unit, 2 * self.window)]
         if not scarce:
             return set()

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from fleet.placement.columns import Indexes, Ints
-from fleet.placement.moves.appetites import Appetites, Reading
+from fleet.placement.moves.cpu_demand import CpuDemand, Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.loads import Balance, Loads
 from fleet.placement.moves.repairs import DESTINATIONS_TRIED_MAX, Repair, Repairer
@@ -113,7 +113,7 @@ class _Planner:
         self._min_gain = min_gain_percent
         self._max_moves = max_moves
         self._loads = Loads(layout)
-        self._appetites = Appetites(layout, readings, is_cautious=False)
+        self._cpu_demand = CpuDemand(layout, readings, is_cautious=False)
         self.moves: list[tuple[int, int]] = []  # instance and destination
         self.repairs: dict[int, Repair] = {}  # by the instance that moves
         self.broken = layout.with_broken_constraints()
@@ -168,7 +168,7 @@ class _Planner:
         self.moves = kept
 
     def _repair(self) -> None:
-        repairer = Repairer(self._layout, self._loads, self._appetites.pressed)
+        repairer = Repairer(self._layout, self._loads, self._cpu_demand.pressed)
         for instance in self.broken:
             if len(self.moves) >= self._max_moves:
                 return
@@ -184,7 +184,7 @@ class _Planner:
     def _begin_round(self) -> None:
         layout = self._layout
         self._frame = layout.frame
-        self._appetites.recount()
+        self._cpu_demand.recount()
         self._busy = ~self._loads.counted  # the nodes that take part in no further move of this round
         self._spare_gb = self._frame.headroom("disk_gb")
         self._rankings: dict[Hashable, _Ranking] = {}
@@ -264,7 +264,7 @@ class _Planner:
         count = ranking.costs.searchsorted(relief - benefit_min, side="right")
         nodes = ranking.nodes[:count]
         nodes = nodes[
-            (ranking.loads[:count] <= ceiling) & ~self._busy[nodes] & self._appetites.clear_with(instance)[nodes]
+            (ranking.loads[:count] <= ceiling) & ~self._busy[nodes] & self._cpu_demand.clear_with(instance)[nodes]
         ]
         size = self._sizes[instance]
         source = int(layout.home[instance])

@@ -8,7 +8,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.placement.moves.appetites import Appetites, Reading
+from fleet.placement.moves.cpu_demand import CpuDemand, Reading
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.loads import Loads
 from fleet.placement.moves.relief import Obstacle
@@ -34,7 +34,7 @@ def why_needless(layout: Layout, instance: int, to: int, min_gain_percent: float
 
 def why_pressing(layout: Layout, instance: int, to: int, readings: Mapping[str, Reading]) -> str | None:
     """The layout needs the instances of the destination."""
-    return None if Appetites(layout, readings, is_cautious=False).clear_with(instance)[to] else _NOT_CLEAR
+    return None if CpuDemand(layout, readings, is_cautious=False).clear_with(instance)[to] else _NOT_CLEAR
 
 
 def why_no_relief(obstacle: Obstacle) -> str:

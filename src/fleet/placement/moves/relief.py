@@ -1,9 +1,9 @@
-"""Plans the moves that end the pressure on nodes. `appetites.py` says how CPU is counted.
+"""Plans the moves that end the pressure on nodes. `cpu_demand.py` says how CPU is counted.
 
 | pressure | the node's *excess*                                    | what a guest frees  |
 |----------|--------------------------------------------------------|---------------------|
 | memory   | what it lacks of its spare memory; at least one guest  | its resident memory |
-| cpu      | its appetite above the use at which pressure can begin | its appetite        |
+| cpu      | its demand above the use at which pressure can begin   | its demand          |
 
 A move's *relief* is the part of the excess that it removes. Each round takes one guest from each node: the one with
 the most relief for each GiB that is copied. So a guest that is largely swapped out, and slow to move, comes last.
@@ -18,7 +18,7 @@ import numpy as np
 
 from fleet.model.pressure import ENDING_LEVEL, short_of_memory
 from fleet.placement.columns import Indexes
-from fleet.placement.moves.appetites import IDLE_THREADS, Appetites, Reading
+from fleet.placement.moves.cpu_demand import IDLE_THREADS, CpuDemand, Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.loads import Loads
 from fleet.placement.moves.repairs import DESTINATIONS_TRIED_MAX
@@ -76,22 +76,22 @@ class ReliefPlanner:
     ) -> None:
         self._layout = layout
         self._strands = strands
-        self._appetites = Appetites(layout, readings, is_cautious=True)
+        self._cpu_demand = CpuDemand(layout, readings, is_cautious=True)
         self._schedulable = Loads(layout).counted
         self._moves: list[PlannedMove] = []
         self._relieved: set[int] = set()  # the nodes that have given up a guest
         frame = layout.start
         self._spare_mb = frame.measured_memory - SPARE_MEMORY * frame.offered_memory
         self._has_ample_memory = self._spare_mb > (AMPLE_MEMORY - SPARE_MEMORY) * frame.offered_memory
-        self._resident_mb = np.array([load.memory_mb or 0 for load in self._appetites.guest_loads])
-        loads = [reading.load for reading in self._appetites.readings]
+        self._resident_mb = np.array([load.memory_mb or 0 for load in self._cpu_demand.guest_loads])
+        loads = [reading.load for reading in self._cpu_demand.readings]
         self._lacks_memory = np.array(
             [bool(short_of_memory(load, frame.config, ENDING_LEVEL)) for load in loads], dtype=np.bool_
         )
 
     def plan(self, *, max_moves: int, rounds: int) -> ReliefPlan:
         """Apply moves to the layout. The most overloaded node chooses first."""
-        sources = sorted(np.flatnonzero(self._appetites.pressed).tolist(), key=self._percent, reverse=True)
+        sources = sorted(np.flatnonzero(self._cpu_demand.pressed).tolist(), key=self._percent, reverse=True)
         everywhere = np.arange(len(self._layout.start))
         obstacles: dict[str, Obstacle] = {}
         for _ in range(rounds):
@@ -110,8 +110,8 @@ class ReliefPlanner:
     def relieve(self, source: int, movable: Indexes, destinations: Indexes) -> Obstacle | None:
         """Move the best guest of the node, or return what stopped the one that came furthest."""
         layout = self._layout
-        appetites = self._appetites
-        reading = appetites.readings[source]
+        cpu_demand = self._cpu_demand
+        reading = cpu_demand.readings[source]
         if not self._schedulable[source]:
             return Obstacle.NOT_SCHEDULABLE
         if reading.is_settling or source in layout.home[layout.migrating]:
@@ -123,15 +123,15 @@ class ReliefPlanner:
             # No figure says how much a node lacks that swaps although it has memory available.
             excess = -self._spare_mb[source] if self._spare_mb[source] < 0 else freed.max(initial=0)
         else:
-            excess = appetites.of_nodes[source] - appetites.busy_from[source]
+            excess = cpu_demand.of_nodes[source] - cpu_demand.busy_from[source]
             if "cpu" not in reading.pressure or excess <= 0:
                 is_unexplained = self._stalls(source) and self._has_ample_memory[source]
                 return Obstacle.AMPLE_MEMORY if is_unexplained else Obstacle.EASING
-            guests = guests[appetites.of_guests[guests] >= IDLE_THREADS]
+            guests = guests[cpu_demand.of_guests[guests] >= IDLE_THREADS]
             if len(guests) < 2:
                 return Obstacle.NO_RIVALS
-            guests = guests[[appetites.guest_loads[guest].cpu_use is not None for guest in guests]]
-            freed = appetites.of_guests[guests]
+            guests = guests[[cpu_demand.guest_loads[guest].cpu_use is not None for guest in guests]]
+            freed = cpu_demand.of_guests[guests]
         if not len(guests):
             return Obstacle.NO_FIGURES
 
@@ -149,7 +149,7 @@ class ReliefPlanner:
         return max(obstacles, key=list(Obstacle).index)
 
     def _stalls(self, at: int) -> bool:
-        return "memory" in self._appetites.readings[at].pressure and bool(self._lacks_memory[at])
+        return "memory" in self._cpu_demand.readings[at].pressure and bool(self._lacks_memory[at])
 
     def _needs_memory(self, at: int) -> bool:
         if not self._stalls(at) or self._has_ample_memory[at]:
@@ -158,17 +158,17 @@ class ReliefPlanner:
 
     def _move_to_one_of(self, instance: int, nodes: Indexes) -> Obstacle | None:
         layout = self._layout
-        appetites = self._appetites
+        cpu_demand = self._cpu_demand
         nodes = nodes[(layout.fitting(instance, layout.frame) & self._schedulable)[nodes]]
         if not len(nodes):
             return Obstacle.NO_ROOM
         memory_mb = layout.residents[instance].record.amounts.memory_mb  # all of it: swapped pages arrive as memory
-        is_clear = appetites.clear_with(instance) & ~self._lacks_memory & (self._spare_mb >= memory_mb)
+        is_clear = cpu_demand.clear_with(instance) & ~self._lacks_memory & (self._spare_mb >= memory_mb)
         nodes = nodes[is_clear[nodes]]
         if not len(nodes):
             return Obstacle.NOT_CLEAR
         nodes = layout.within_rules(instance, nodes)
-        shares = (appetites.of_nodes[nodes] + appetites.of_guests[instance]) / appetites.capacity[nodes]
+        shares = (cpu_demand.of_nodes[nodes] + cpu_demand.of_guests[instance]) / cpu_demand.capacity[nodes]
         source = layout.origin[instance]
         fullness = -self._spare_mb[nodes] if self._needs_memory(source) else shares
         order = np.lexsort((fullness, layout.copied_gb(instance, nodes)))
@@ -182,7 +182,7 @@ class ReliefPlanner:
                 layout.undo(instance)
                 obstacle = Obstacle.RESERVE
                 continue
-            appetites.recount()
+            cpu_demand.recount()
             self._spare_mb[source] += self._resident_mb[instance]
             self._spare_mb[to] -= memory_mb
             self._relieved.add(source)
@@ -201,7 +201,7 @@ class ReliefPlanner:
         return not self._strands([*self._moves, move])
 
     def _percent(self, at: int, added: float = 0.0) -> float:
-        return float(100 * (self._appetites.of_nodes[at] + added) / (self._appetites.capacity[at] or 1))
+        return float(100 * (self._cpu_demand.of_nodes[at] + added) / (self._cpu_demand.capacity[at] or 1))
 
     def _figures(self, instance: int, to: int) -> str:
         """Describe a move that is not made yet."""
@@ -213,8 +213,8 @@ class ReliefPlanner:
         if self._needs_memory(source):
             frees = f"frees {self._resident_mb[instance]} MiB on {names[source]}, which is short of memory"
             return f"{frees}; {names[to]} has {self._spare_mb[to]:.0f} MiB to spare; {copied}"
-        appetite = self._appetites.of_guests[instance]
-        gets = f"gets {self._appetites.guest_loads[instance].cpu_use:.1f} of the {appetite:.1f} threads that it wants"
-        falls = f"{names[source]} falls from {self._percent(source):.0f} % to {self._percent(source, -appetite):.0f} %"
-        rises = f"{names[to]} rises from {self._percent(to):.0f} % to {self._percent(to, appetite):.0f} %"
+        demand = self._cpu_demand.of_guests[instance]
+        gets = f"gets {self._cpu_demand.guest_loads[instance].cpu_use:.1f} of the {demand:.1f} threads that it wants"
+        falls = f"{names[source]} falls from {self._percent(source):.0f} % to {self._percent(source, -demand):.0f} %"
+        rises = f"{names[to]} rises from {self._percent(to):.0f} % to {self._percent(to, demand):.0f} %"
         return f"{gets}; {falls} of its CPU, {rises}; {copied}"

@@ -1,7 +1,7 @@
 """The restart planner: where the guests of lost nodes go. Admission, the report and the evacuation all ask it.
 
 It makes a few greedy passes, and a short search if none restarts every guest. A plan proves that its guests fit, but
-the planner can miss a very tight packing. Equal inputs give equal plans. `census.py` explains the terms.
+the planner can miss a very tight packing. Equal inputs give equal plans. `guests_by_node.py` explains the terms.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from fleet.model.supply import with_shared_use
 from fleet.placement import stocks
 from fleet.placement.columns import Floats, Ints, Mask
 from fleet.placement.fleet_columns import NodeIndex
-from fleet.placement.moves.census import Unit
 from fleet.placement.moves.destinations import DISK_ROWS, FREE_MAX, ROWS, Destinations
+from fleet.placement.moves.guests_by_node import Unit
 
 Restarts = Mapping[str, int]
 """Node indexes by uuid, in an order in which the guests can start."""
@@ -46,9 +46,9 @@ def plan_restarts(
     The first passes follow an `earlier` plan where it still fits. A guest goes to a node of `last_resort` only if no
     other has room left in that pass.
     """
-    census = destinations.census
-    grouped = [unit for node in lost for unit in census.units(node, without)]
-    single = [unit for node in lost for unit in census.units(node, without, grouped=False)]
+    guests_by_node = destinations.guests_by_node
+    grouped = [unit for node in lost for unit in guests_by_node.units(node, without)]
+    single = [unit for node in lost for unit in guests_by_node.units(node, without, grouped=False)]
     alive = ~destinations.frame.mask([destinations.frame.nodes.index[node] for node in lost])
     at_most = sum(bool((destinations.fitting(unit) & alive).any()) for unit in single)
     best = NO_RESTARTS
@@ -74,7 +74,7 @@ def is_room_certain(destinations: Destinations, units: Sequence[Unit], *, in_any
     may be left out if each has more nodes than the node has guests: they come later. `in_any_order`
     needs all units that will restart.
     """
-    guests = destinations.census.guests[units[0].home]
+    guests = destinations.guests_by_node.guests[units[0].home]
     home = destinations.frame.nodes.index[units[0].home]
     largest = np.max([destinations.amounts(unit)[1] for unit in units], axis=0)
     for position, unit in enumerate(_scarce_first(destinations, units)):

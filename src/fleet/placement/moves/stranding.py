@@ -9,8 +9,8 @@ from functools import cached_property
 
 from fleet.placement.explain import what_if
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.moves.census import Census, Guest, Unit
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Unit
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 
 
@@ -31,16 +31,18 @@ class Stranding:
 
 
 class Trial:
-    """Some arrivals, tried out on the fleet. The census changes meanwhile, so no other thread may use it."""
+    """Some arrivals, tried out on the fleet. `guests_by_node` changes meanwhile, so no other thread may use it."""
 
-    def __init__(self, census: Census, present: Callable[[], Destinations], arrivals: Sequence[Arrival]) -> None:
-        self._census = census
+    def __init__(
+        self, guests_by_node: GuestsByNode, present: Callable[[], Destinations], arrivals: Sequence[Arrival]
+    ) -> None:
+        self._guests_by_node = guests_by_node
         self._present = present
         self._arrivals = arrivals
         self._changed: dict[str, list[Guest]] = {}
         for arrival in arrivals:
             for guest in filter(None, (arrival.before, arrival.guest)):
-                self._changed.setdefault(guest.home, list(census.guests.get(guest.home, ())))
+                self._changed.setdefault(guest.home, list(guests_by_node.guests.get(guest.home, ())))
             if arrival.before:
                 self._changed[arrival.before.home].remove(arrival.before)
             self._changed[arrival.guest.home].append(arrival.guest)
@@ -50,13 +52,13 @@ class Trial:
 
         `is_tight` may be false only for a unit that has more nodes than any node has guests.
         """
-        with self._census.assuming(self._changed):
+        with self._guests_by_node.assuming(self._changed):
             tight = self._tight_units(is_tight)
-        anyway = {arrival.guest.uuid for arrival in self._arrivals if self._census.why_left(arrival.guest)}
+        anyway = {arrival.guest.uuid for arrival in self._arrivals if self._guests_by_node.why_left(arrival.guest)}
         for node, units in tight.items():
             if is_late():
                 return None
-            with self._census.assuming(self._changed if self._sees_change(node) else {}):
+            with self._guests_by_node.assuming(self._changed if self._sees_change(node) else {}):
                 if is_room_certain(self._after, units):
                     continue
                 stranded = _stranded(self._after, node)
@@ -66,20 +68,20 @@ class Trial:
             anyway |= stranded & excused & {arrival.guest.uuid for arrival in self._arrivals}
             if stranded <= excused:
                 continue
-            with self._census.assuming(self._changed):
+            with self._guests_by_node.assuming(self._changed):
                 newly = _stranded(self._after, node, without=excused)
             if newly:
                 return Stranding(newly=frozenset(newly))
         return Stranding(anyway=frozenset(anyway))
 
     def _sees_change(self, node: str) -> bool:
-        return node in self._changed or any(guest.needs.rules for guest in self._census.guests[node])
+        return node in self._changed or any(guest.needs.rules for guest in self._guests_by_node.guests[node])
 
     def _tight_units(self, is_tight: Callable[[Unit], bool]) -> dict[str, list[Unit]]:
         """Return the tight units of each affected loss, those of the changed nodes first."""
         tight: dict[str, list[Unit]] = {node: [] for node in self._changed}
         affected = set(self._changed)
-        for units in self._census.kinds.values():
+        for units in self._guests_by_node.kinds.values():
             example = next(iter(units))
             if not is_tight(example):
                 continue
@@ -111,16 +113,16 @@ class Trial:
 
     @cached_property
     def _after(self) -> Destinations:
-        return Destinations(_with_arrivals(self._present().frame, self._arrivals), self._census)
+        return Destinations(_with_arrivals(self._present().frame, self._arrivals), self._guests_by_node)
 
 
 def stranded_guests(
     destinations: Destinations, is_tight: Callable[[Unit], bool], excused: Collection[str] = ()
 ) -> Iterator[Guest]:
     """Examine every loss, for a change that closes nodes. The `excused` guests neither count nor take room."""
-    census = destinations.census
+    guests_by_node = destinations.guests_by_node
     tight: dict[str, list[Unit]] = {}
-    for units in census.kinds.values():
+    for units in guests_by_node.kinds.values():
         if is_tight(next(iter(units))):
             for unit in units:
                 tight.setdefault(unit.home, []).append(unit)
@@ -128,13 +130,13 @@ def stranded_guests(
         if is_room_certain(destinations, tight[node]):
             continue
         stranded = _stranded(destinations, node).difference(excused)
-        if stranded and any(guest.uuid in excused for guest in census.guests[node]):
+        if stranded and any(guest.uuid in excused for guest in guests_by_node.guests[node]):
             stranded = _stranded(destinations, node, without=excused)
-        yield from (guest for guest in census.guests[node] if guest.uuid in stranded)
+        yield from (guest for guest in guests_by_node.guests[node] if guest.uuid in stranded)
 
 
 def _stranded(destinations: Destinations, node: str, without: Collection[str] = ()) -> set[str]:
-    units = destinations.census.units(node, without, grouped=False)
+    units = destinations.guests_by_node.units(node, without, grouped=False)
     return {unit.guests[0].uuid for unit in units}.difference(plan_restarts(destinations, [node], without=without))
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from fleet.placement.columns import CORDONED, LEDGER_AT, Mask
 from fleet.placement.explain.explanation import amounts_text
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.moves.census import Census, Guest
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.stranding import stranded_guests
 from fleet.placement.stages import failure_reserve
@@ -19,10 +19,10 @@ _WITHOUT_IT: Final = "without it, the failure reserve (SURVIVE=node) would lack"
 
 
 class WaveReserve:
-    """Follows one wave from the fleet `before` it. The census takes over the moves of each node that joins."""
+    """Follows one wave from the fleet `before` it. `guests_by_node` takes over the moves of each node that joins."""
 
-    def __init__(self, census: Census, before: FleetColumns) -> None:
-        self._census = census
+    def __init__(self, guests_by_node: GuestsByNode, before: FleetColumns) -> None:
+        self._guests_by_node = guests_by_node
         self._headroom = failure_reserve.headroom(before)
         self._excused = {guest.uuid for guest in self._stranded(before)}
 
@@ -36,25 +36,25 @@ class WaveReserve:
         if lacking:
             return f"{_WITHOUT_IT} {amounts_text(lacking)}"
         changed = self._guests_after(node, destinations)
-        with self._census.assuming(changed):
+        with self._guests_by_node.assuming(changed):
             stranded = next(self._stranded(during, self._excused), None)
         if stranded:
             return f"{_WITHOUT_IT} a node to restart {stranded.name} after the loss of {stranded.home}"
         for home, guests in changed.items():
-            self._census.put(home, guests)
+            self._guests_by_node.put(home, guests)
         return None
 
     def _guests_after(self, source: str, destinations: Mapping[str, str]) -> dict[str, list[Guest]]:
-        census = self._census
+        guests_by_node = self._guests_by_node
         changed: dict[str, list[Guest]] = {}
-        for guest in census.guests.get(source, ()):
+        for guest in guests_by_node.guests.get(source, ()):
             home = destinations.get(guest.uuid)
-            if home is None or home not in census.origins:  # it stays, or that node has just been removed
+            if home is None or home not in guests_by_node.origins:  # it stays, or that node has just been removed
                 continue
-            changed.setdefault(source, list(census.guests[source])).remove(guest)
-            changed.setdefault(home, list(census.guests.get(home, ()))).append(replace(guest, home=home))
+            changed.setdefault(source, list(guests_by_node.guests[source])).remove(guest)
+            changed.setdefault(home, list(guests_by_node.guests.get(home, ()))).append(replace(guest, home=home))
         return changed
 
     def _stranded(self, frame: FleetColumns, excused: Collection[str] = ()) -> Iterator[Guest]:
-        margins = Margins(self._census, lambda: frame)
+        margins = Margins(self._guests_by_node, lambda: frame)
         return stranded_guests(margins.destinations(), lambda unit: not margins.has_margin(unit, 0), excused)

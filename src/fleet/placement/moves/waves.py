@@ -13,9 +13,9 @@ import numpy as np
 from fleet.model.node import Scheduling
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.columns import SCHEDULINGS, Mask
-from fleet.placement.moves.census import Census
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
 from fleet.placement.moves.groups import find_groups
+from fleet.placement.moves.guests_by_node import GuestsByNode
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.wave_reserve import WaveReserve
 from fleet.placement.pipeline import walk_stages
@@ -44,7 +44,7 @@ class Wave:
 class Waves:
     """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid.
 
-    With a `census` of the same fleet, each wave keeps the failure reserve.
+    With the `guests_by_node` of the same fleet, each wave keeps the failure reserve.
     """
 
     def __init__(
@@ -53,11 +53,11 @@ class Waves:
         names: Mapping[str, str],
         staying: Mapping[str, str],
         *,
-        census: Census | None = None,
+        guests_by_node: GuestsByNode | None = None,
         ignore_pins: bool = False,
     ) -> None:
         self._layout = layout
-        self._census = census
+        self._guests_by_node = guests_by_node
         self._nodes = layout.nodes
         self._names = names
         self._staying = dict(staying)
@@ -92,7 +92,7 @@ class Waves:
         later = ~frame.mask(order[:size])
         closed = frame.mask([])
         receiving = frame.mask([])
-        reserve = None if self._census is None else WaveReserve(self._census, frame)
+        reserve = None if self._guests_by_node is None else WaveReserve(self._guests_by_node, frame)
         wave = Wave(preferred=self._named(finished))
         for at in order:
             if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):

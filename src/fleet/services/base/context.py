@@ -9,11 +9,11 @@ from fleet.ledger.db.database import Database
 from fleet.model.errors import WorkerUnavailable
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import WakeUp
-from fleet.services.base.census import CensusCache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.cpu_budget import CpuBudget
 from fleet.services.base.error_limit import ErrorLimit
 from fleet.services.base.failing import FailingNodes
+from fleet.services.base.guest_cache import GuestCache
 from fleet.services.base.neighbours import NeighbourCache
 from fleet.services.base.view_cache import ViewCache
 
@@ -29,7 +29,7 @@ class Context:
     configuration: Configuration
     views: ViewCache
     neighbours: NeighbourCache
-    census: CensusCache
+    guest_cache: GuestCache
     failing: FailingNodes
     error_limit: ErrorLimit
     wake: Callable[[WakeUp], None]  # never blocks and never raises

@@ -27,14 +27,14 @@ from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.moves.census import Guest
+from fleet.placement.moves.guests_by_node import Guest
 from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stages import failure_reserve
 from fleet.placement.trace import DecisionTrace
-from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestCache
 from fleet.services.scheduling.attempt import Attempt, Veto
 from fleet.services.scheduling.decided import Candidate
 
@@ -146,7 +146,7 @@ def is_needed(query: PlacementQuery, frame: FleetColumns) -> bool:
 @contextmanager
 def proving(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began: float) -> Iterator[Proven | Unproven]:
     """Write the growth inside this context. `known` is the caller's view, and `began` the start of its request."""
-    cache = ctx.census
+    cache = ctx.guest_cache
     deadline = began + PLANNING_SECONDS
     if not cache.lock.acquire(timeout=max(0, deadline - ctx.elapsed())):
         yield Unproven.LATE
@@ -221,11 +221,11 @@ def _apply_batch(
 
 
 def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began: float) -> Proven | Unproven:
-    cache = ctx.census
+    cache = ctx.guest_cache
     count = len(growing)
     cache.update(known, growths=count)
     arrivals = _arrivals(cache, growing)
-    is_new = all(instance.from_node is None for instance in growing)  # else the census must know its present form
+    is_new = all(instance.from_node is None for instance in growing)  # else the cache must know its present form
     if arrivals and is_new and cache.margins.are_ample(arrivals):
         return Proven(SurvivalProof(cache.seen, unseen_max=cache.margins.window - count, is_tight=False))
     cache.update(known, growths=count, exact_since=began)
@@ -256,14 +256,14 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
     """Say whom an update strands. It may be written already, or be a dry run."""
     if ctx.configuration().survive != "node" or before.node is None:
         return []
-    cache = ctx.census
+    cache = ctx.guest_cache
     began = ctx.elapsed()
     if not cache.lock.acquire(timeout=PLANNING_SECONDS):
         return [UPDATE_WARNINGS[Unproven.LATE]]
     try:
         cache.update(ctx.views.peek().frame, growths=0, exact_since=began)
-        census = cache.reader.census
-        guests = census.guests.get(before.node, ())
+        guests_by_node = cache.reader.guests_by_node
+        guests = guests_by_node.guests.get(before.node, ())
         present = next((guest for guest in guests if guest.uuid == before.uuid), None)
         if present is None or present.unrecoverable:
             return []
@@ -274,7 +274,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
             return replace(present, tags=instance.tags, protected=instance.protected, needs=needs)
 
         old = as_guest(before)
-        with census.assuming({old.home: [old if guest is present else guest for guest in guests]}):
+        with guests_by_node.assuming({old.home: [old if guest is present else guest for guest in guests]}):
             was = _try_out(ctx, [Arrival(old, old)], began)
             now = _try_out(ctx, [Arrival(as_guest(after), old)], began)
     finally:
@@ -288,17 +288,17 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
 
 def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool:
     """Whether these moves together strand an instance, or no proof of the opposite is found in time."""
-    cache = ctx.census
+    cache = ctx.guest_cache
     if ctx.elapsed() >= began + PLANNING_SECONDS or not cache.lock.acquire(timeout=PLANNING_SECONDS):
         return True
     try:
         cache.update(ctx.views.peek().frame, growths=0, exact_since=began)
-        census = cache.reader.census
+        guests_by_node = cache.reader.guests_by_node
         arrivals = [
             Arrival(replace(guest, home=move.destination), guest)
             for move in moves
-            for guest in census.guests.get(move.source, ())
-            if guest.uuid == move.instance and move.destination in census.origins
+            for guest in guests_by_node.guests.get(move.source, ())
+            if guest.uuid == move.instance and move.destination in guests_by_node.origins
         ]
         stranding = _try_out(ctx, arrivals, began)
     finally:
@@ -307,20 +307,20 @@ def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool
 
 
 def _try_out(ctx: Context, arrivals: Sequence[Arrival], began: float) -> Stranding | None:
-    margins = ctx.census.margins
-    return Trial(margins.census, margins.destinations, arrivals).stranding(
+    margins = ctx.guest_cache.margins
+    return Trial(margins.guests_by_node, margins.destinations, arrivals).stranding(
         is_tight=lambda unit: not margins.has_margin(unit, len(arrivals)),
         is_late=lambda: ctx.elapsed() >= began + PLANNING_SECONDS,
     )
 
 
-def _arrivals(cache: CensusCache, growing: Sequence[Growing]) -> list[Arrival]:
-    census = cache.reader.census
-    if any(instance.node not in census.origins for instance in growing):
+def _arrivals(cache: GuestCache, growing: Sequence[Growing]) -> list[Arrival]:
+    guests_by_node = cache.reader.guests_by_node
+    if any(instance.node not in guests_by_node.origins for instance in growing):
         return []
     arrivals = []
     for instance in growing:
-        present = census.guests.get(instance.from_node or "", ())
+        present = guests_by_node.guests.get(instance.from_node or "", ())
         before = next((guest for guest in present if guest.uuid == instance.uuid), None)
         guest = Guest(
             uuid=instance.uuid,

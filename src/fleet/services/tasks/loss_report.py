@@ -9,8 +9,8 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.loss import RACK_LABEL, Restart, failure_domains, foresee
 from fleet.placement.stages import failure_reserve
-from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestReader
 
 PAGE_SECONDS: Final = 10  # a page ends early, so that the client does not time out
 
@@ -77,10 +77,12 @@ def recovery_report(ctx: Context, limit: int, after: str = "") -> dict[str, Any]
 
 
 def read_destinations(ctx: Context, frame: FleetColumns) -> Destinations:
-    reader = CensusReader(ctx.database, frame)
+    reader = GuestReader(ctx.database, frame)
     reader.read(frame.nodes.node_ids)
-    strategies = {guest.needs.without_rules.strategy for guests in reader.census.guests.values() for guest in guests}
-    return Destinations(ctx.views.with_mix(frame, strategies), reader.census)
+    strategies = {
+        guest.needs.without_rules.strategy for guests in reader.guests_by_node.guests.values() for guest in guests
+    }
+    return Destinations(ctx.views.with_mix(frame, strategies), reader.guests_by_node)
 
 
 def _public(restart: Restart) -> dict[str, Any]:

@@ -12,8 +12,8 @@ from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import PARALLEL, Task, TaskKind
 from fleet.placement.moves.waves import Wave, Waves
-from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.scheduling.reschedule import PLACEABLE
 from fleet.services.tasks import steps
@@ -48,12 +48,12 @@ class Planner:
         reasons = {instance.uuid: self._why_unmovable(instance) for instance in self._read(doubtful)}
         staying = {uuid: why for uuid, why in reasons.items() if why}
         names = {uuid: fields["name"] for uuid, fields in survey.names.items()}
-        census = None
+        guests_by_node = None
         if layout.start.config.survive == "node":
-            reader = CensusReader(ctx.database, layout.start)
+            reader = GuestReader(ctx.database, layout.start)
             reader.read(self._nodes.node_ids)
-            census = reader.census
-        self._waves = Waves(layout, names, staying, census=census, ignore_pins=ignore_pins)
+            guests_by_node = reader.guests_by_node
+        self._waves = Waves(layout, names, staying, guests_by_node=guests_by_node, ignore_pins=ignore_pins)
 
     def unmovable(self, nodes: Iterable[str]) -> list[Unmovable]:
         reasons = {uuid: why for node in self._known(nodes) for uuid, why in self._waves.unmovable(node).items()}

@@ -21,7 +21,7 @@ from fleet.model.request import PlacementRequest, Reason, parse_placement_reques
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskState
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceRecord
-from fleet.placement.moves.appetites import Reading
+from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.placement.moves.receivers import migration_group
 from fleet.placement.moves.relief import SETTLE_SECONDS

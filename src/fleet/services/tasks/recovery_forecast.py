@@ -13,11 +13,11 @@ from fleet.model import fence_conditions
 from fleet.model.fence_conditions import FenceRefusal
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.hardware import is_device
-from fleet.placement.moves.census import Census, Guest
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode
 from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
-from fleet.services.base.census import CensusCache
 from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestCache
 from fleet.services.tasks import fence_findings, steps
 from fleet.telemetry import get_logger, logged_errors
 
@@ -37,7 +37,7 @@ class Forecaster:
         self._ctx = ctx
         self._devices = devices
         # Its own cache, because a relief or a waiting create must not wait for the lock of the shared one.
-        self._cache = CensusCache(ctx.database, ctx.views, ctx.elapsed)
+        self._cache = GuestCache(ctx.database, ctx.views, ctx.elapsed)
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
         """Use a separate thread, so that no fencing waits for a forecast."""
@@ -67,7 +67,7 @@ class Forecaster:
         if not candidates:
             return found
         self._cache.update(ctx.views.peek().frame, growths=0, exact_since=ctx.elapsed())
-        margins = Margins(self._cache.reader.census, lambda: ctx.views.peek().frame)
+        margins = Margins(self._cache.reader.guests_by_node, lambda: ctx.views.peek().frame)
         stopped = recovery_obstacles.stopped_instances(ctx.database)
         external = recovery_obstacles.external_instances(ctx.database)
         for node in candidates:
@@ -81,17 +81,17 @@ class Forecaster:
 
 def _stuck_guests(margins: Margins, node: str, stopped: Collection[str]) -> list[str]:
     """Name the running guests that could not restart. Room is examined only if nothing else is in the way."""
-    guests = margins.census.guests.get(node, ())
+    guests = margins.guests_by_node.guests.get(node, ())
     running = [guest for guest in guests if guest.uuid not in stopped]
     bound = []
     for guest in running:
-        why = _why_bound(margins.census, guest)
+        why = _why_bound(margins.guests_by_node, guest)
         if why:
             bound.append(f"{guest.name} ({why})")
     if bound or not running:
         return sorted(bound)
     moving = {guest.uuid for guest in guests if guest.moving_to}  # these have their destination
-    units = margins.census.units(node, moving)
+    units = margins.guests_by_node.units(node, moving)
     # Each test costs far more than the one before it, and most nodes pass the first.
     if all(margins.has_margin(unit, 1) for unit in units) or is_room_certain(margins.destinations(), units):
         return []
@@ -100,10 +100,10 @@ def _stuck_guests(margins: Margins, node: str, stopped: Collection[str]) -> list
     return sorted(f"{guest.name} (no other node can take it)" for guest in stranded)
 
 
-def _why_bound(census: Census, guest: Guest) -> str | None:
+def _why_bound(guests_by_node: GuestsByNode, guest: Guest) -> str | None:
     """Return why the guest could not restart even in an empty fleet."""
-    if census.origins[guest.home].lost_disks(guest):
+    if guests_by_node.origins[guest.home].lost_disks(guest):
         return "it has a local disk"
     if any(is_device(holding) for holding in guest.holdings):
         return "the data on its devices would stay behind"
-    return census.why_left(guest)
+    return guests_by_node.why_left(guest)

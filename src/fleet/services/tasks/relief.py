@@ -10,7 +10,7 @@ from typing import Final
 from fleet.ledger.nodes import loads
 from fleet.ledger.records import events, rebalancing
 from fleet.model.task import Task, TaskKind
-from fleet.placement.moves.appetites import Reading
+from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.relief import (
     AUTOMATIC_MOVES_MAX,

@@ -12,11 +12,11 @@ from fleet.model.disks import Disk
 from fleet.model.resources import noun_of
 from fleet.model.task import Move, Task
 from fleet.placement.explain.explanation import not_enough
-from fleet.placement.moves.census import Guest, Needs, Place
 from fleet.placement.moves.destinations import Destinations
+from fleet.placement.moves.guests_by_node import Guest, Needs, Place
 from fleet.placement.moves.loss import Loss
-from fleet.services.base.census import CensusReader
 from fleet.services.base.context import Context
+from fleet.services.base.guest_cache import GuestReader
 
 PARAMETER: Final = "restarts"
 
@@ -33,26 +33,26 @@ def plan(
     `restored` has, by uuid, the data disks that an instance will have once its snapshot is restored.
     """
     frame = ctx.views.peek().frame
-    reader = CensusReader(ctx.database, frame)
+    reader = GuestReader(ctx.database, frame)
     reader.read([node.node_id])
-    census = reader.census
-    guests = census.guests.get(node.name, ())
+    guests_by_node = reader.guests_by_node
+    guests = guests_by_node.guests.get(node.name, ())
     if restored and guests:
         guests = [
-            _with_disks(guest, restored[guest.uuid], census.config) if guest.uuid in restored else guest
+            _with_disks(guest, restored[guest.uuid], guests_by_node.config) if guest.uuid in restored else guest
             for guest in guests
         ]
-        census.put(node.name, guests)
+        guests_by_node.put(node.name, guests)
     for namespace in {guest.namespace for guest in guests if guest.needs.rules}:
         for neighbour in neighbours.everyone(ctx.database, namespace).found:
             # One that is on its way counts only where it arrives: the others can wait until it has.
             is_leaving = neighbour.node_id == node.node_id and neighbour.incoming_id is not None
             for node_id in (neighbour.incoming_id,) if is_leaving else (neighbour.node_id, neighbour.incoming_id):
                 if name := frame.nodes.name_of(node_id):
-                    census.add_neighbour(namespace, Place(neighbour.uuid, name), neighbour.tags)
+                    guests_by_node.add_neighbour(namespace, Place(neighbour.uuid, name), neighbour.tags)
     without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
     lost = [node.name] if guests else []
-    return Loss(Destinations(frame, census), lost, without, task.params.get(PARAMETER, ()))
+    return Loss(Destinations(frame, guests_by_node), lost, without, task.params.get(PARAMETER, ()))
 
 
 def _with_disks(guest: Guest, data_disks: Sequence[Disk], config: ClusterConfig) -> Guest:

@@ -1,6 +1,6 @@
 """How much CPU the guests and nodes of a layout ask for, in threads, and which nodes can take more.
 
-A guest's *appetite* is its use plus its wait, because a starved guest takes more as soon as it can. A node's appetite
+A guest's *CPU demand* is its use plus its wait, because a starved guest takes more as soon as it can. A node's demand
 is the sum over the guests that the ledger has there or on their way there, plus what its other processes use. So it
 follows a move at once, while the node's own figures take a minute or two.
 """
@@ -30,7 +30,7 @@ class Reading:
     is_settling: bool = False  # the figures may still include a guest that has moved away
 
 
-class Appetites:
+class CpuDemand:
     """Follows the moves of its layout. `readings` are by node name.
 
     If `is_cautious`, a guest without figures is fully busy, and a node without figures takes no guest. Otherwise only
@@ -68,12 +68,12 @@ class Appetites:
 
     def clear_with(self, instance: int) -> Mask:
         """Return the nodes that are under no pressure, and stay well clear of CPU pressure with the instance."""
-        appetite = self.of_guests[instance]
-        if not appetite and not self._is_cautious:
+        demand = self.of_guests[instance]
+        if not demand and not self._is_cautious:
             return ~self.pressed
         # One busy guest on an otherwise idle node is no pressure, even if it fills the node.
-        is_alone = self._is_idle & (appetite <= self.capacity)
-        is_clear = np.where(self.is_known, (appetite <= self._room) | is_alone, not self._is_cautious)
+        is_alone = self._is_idle & (demand <= self.capacity)
+        is_clear = np.where(self.is_known, (demand <= self._room) | is_alone, not self._is_cautious)
         return is_clear & ~self.pressed
 
     def _of_guest(self, resident: Resident, load: GuestLoad) -> float:

@@ -21,7 +21,7 @@ from fleet.model.request import PlacementRequest, Reason, guest_needs, image_nee
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, Amounts
 from fleet.model.supply import totals_of
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
-from fleet.placement.moves.census import Census, Guest, Needs
+from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Needs
 from fleet.placement.moves.margins import Margins
 from fleet.placement.stage import all_strategies
 from fleet.services.base.view_cache import ViewCache
@@ -35,21 +35,21 @@ _IGNORED: Final = {
 }
 
 
-class CensusReader:
-    """Keeps a census up to date. It reads only the guests that have changed, and parses equal requests once."""
+class GuestReader:
+    """Keeps `guests_by_node` up to date. It reads only changed guests, and parses equal requests once."""
 
     def __init__(self, db: Database, frame: FleetColumns) -> None:
         self._db = db
-        self.census = Census(abilities.listing(db), frame.nodes, frame.config)
+        self.guests_by_node = GuestsByNode(abilities.listing(db), frame.nodes, frame.config)
         self._guests: dict[int, dict[Version, Guest]] = {}  # by node id
         self._needs: WeakValueDictionary[str, Needs] = WeakValueDictionary()
         self._image_needs: dict[str | None, Any] = {None: None}
 
     def read(self, node_ids: Collection[int]) -> None:
-        node_index = self.census.node_index
+        node_index = self.guests_by_node.node_index
         names = {node_id: node_index.name_of(node_id) for node_id in node_ids}
         versions = guest_rows.versions(
-            self._db, [node_id for node_id in names if names[node_id] in self.census.origins]
+            self._db, [node_id for node_id in names if names[node_id] in self.guests_by_node.origins]
         )
         unknown = [
             version[0]
@@ -67,14 +67,14 @@ class CensusReader:
                 if version in known or version[0] in rows  # else it was released between the two reads
             }
             self._guests[node_id] = guests
-            self.census.put(home, list(guests.values()))
+            self.guests_by_node.put(home, list(guests.values()))
 
     def needs(self, body: Mapping[str, Any], namespace: str, amounts: Amounts) -> Needs:
         """Return what the restart of an instance asks for. `body` is its request as JSON.
 
         The size comes from `amounts`, except with cores or pages, which those do not include.
         """
-        config = self.census.config
+        config = self.guests_by_node.config
         restart = {name: value for name, value in body.items() if name not in _IGNORED}
         if (affinity := (body.get("metadata") or {}).get("affinity")) is not None:
             restart["affinity"] = affinity
@@ -120,11 +120,16 @@ class CensusReader:
         try:
             needs = self.needs(body, row.namespace, amounts)
         except InvalidRequest:
-            needs = Needs(PlacementRequest(cpus=1, memory_mb=1), self.census.config)
+            needs = Needs(PlacementRequest(cpus=1, memory_mb=1), self.guests_by_node.config)
             unrecoverable = "a newer release stored its request"
         if row.origin is Origin.ADOPTED:
             unrecoverable = "fleet does not manage the disks of an adopted guest"
-        elif row.origin is Origin.REBUILT and row.image and not row.image_id and self.census.abilities[home].has_worker:
+        elif (
+            row.origin is Origin.REBUILT
+            and row.image
+            and not row.image_id
+            and self.guests_by_node.abilities[home].has_worker
+        ):
             unrecoverable = f"the ledger was rebuilt without image {row.image}"
         return Guest(
             uuid=row.uuid,
@@ -135,23 +140,23 @@ class CensusReader:
             amounts=amounts,
             needs=needs,
             holdings=holdings,
-            moving_to=self.census.node_index.name_of(row.incoming_id),
+            moving_to=self.guests_by_node.node_index.name_of(row.incoming_id),
             protected=row.protected,
             unrecoverable=unrecoverable,
         )
 
 
-class CensusCache:
-    """The census of all nodes. It is read at the first growth under `SURVIVE=node`. Hold `lock` for every use."""
+class GuestCache:
+    """The guests of all nodes, read at the first growth under `SURVIVE=node`. Hold `lock` for every use."""
 
     def __init__(self, db: Database, views: ViewCache, elapsed: Callable[[], float]) -> None:
         self._db = db
         self._views = views
         self._elapsed = elapsed
         self.lock = threading.Lock()
-        self.reader: CensusReader
+        self.reader: GuestReader
         self.margins: Margins
-        self.seen = 0  # the number of the latest growth that the census is sure to include
+        self.seen = 0  # the number of the latest growth that the cache is sure to include
         self.read_at = float("-inf")
         self._counted_at = float("-inf")
         self._config: ClusterConfig | None = None
@@ -177,21 +182,25 @@ class CensusCache:
         generations = guest_rows.generations(self._db)
         if known.config != self._config:
             self._config = None
-            self.reader = CensusReader(self._db, self._read_frame())
+            self.reader = GuestReader(self._db, self._read_frame())
             self._generations = {}
-        census = self.reader.census
+        guests_by_node = self.reader.guests_by_node
         changed = {node_id for node_id, _ in generations.items() ^ self._generations.items()}
-        is_new_node = any(census.node_index.name_of(node_id) not in census.origins for node_id in changed)
+        is_new_node = any(
+            guests_by_node.node_index.name_of(node_id) not in guests_by_node.origins for node_id in changed
+        )
         if not is_declared or is_new_node or now - self._counted_at >= RECOUNT_SECONDS:
-            census.declare(abilities.listing(self._db), self._read_frame().nodes)
-            self.margins = Margins(census, self._read_frame)
+            guests_by_node.declare(abilities.listing(self._db), self._read_frame().nodes)
+            self.margins = Margins(guests_by_node, self._read_frame)
             self._counted_at = now
         self.reader.read(changed)
         self.margins.renew(len(changed))
         self._generations = {
-            node_id: generation for node_id, generation in generations.items() if node_id in census.node_index.by_id
+            node_id: generation
+            for node_id, generation in generations.items()
+            if node_id in guests_by_node.node_index.by_id
         }
-        self._config = census.config
+        self._config = guests_by_node.config
         self._node_index = known.nodes
         self.seen = latest.growths
         self.read_at = now

@@ -209,7 +209,7 @@ class Place(NamedTuple):
     node: str
 
 
-class Census:
+class GuestsByNode:
     """It changes node by node, so that a process can keep it between placements."""
 
     def __init__(self, abilities: Sequence[NodeAbilities], node_index: NodeIndex, config: ClusterConfig) -> None:
