@@ -37,7 +37,7 @@ def n1(site: Outage) -> Member:
     return maintenance_nodes.listing(site.db)[0]
 
 
-def standing(site: Outage) -> tuple[str, str]:
+def states_of_n1(site: Outage) -> tuple[str, str]:
     return n1(site).state, nodes.get(site.db, "n1").scheduling
 
 
@@ -53,5 +53,5 @@ def stopped(site: Outage) -> str:
     uuid = running(site, "n1")
     start_n1(site, stop_unmovable=True)
     advance(site)
-    assert (*standing(site), site.instance(uuid).state) == ("ready", "cordoned", "stopped")
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("ready", "cordoned", "stopped")
     return uuid

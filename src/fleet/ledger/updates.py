@@ -18,7 +18,7 @@ from typing import Any
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import charges, locked_neighbours, locked_rules
-from fleet.ledger.capacity.vicinity import Change
+from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql, to_json
 from fleet.ledger.nodes import node_rows

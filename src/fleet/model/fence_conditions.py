@@ -117,7 +117,7 @@ class NodeFindings:
     queue_failed: bool = False
 
 
-def standing_refusal(
+def lasting_refusal(
     device: FenceDevice | None, scheduling: Scheduling, *, has_old_worker: bool, is_proven_off: bool = False
 ) -> FenceRefusal | None:
     """Return the first objection that is known before an outage, apart from the guests."""
@@ -152,11 +152,11 @@ def refusal(
 
     If the node `is_off` already, a fencing harms no guest.
     """
-    standing = standing_refusal(
+    lasting = lasting_refusal(
         device, outage.scheduling, has_old_worker=outage.has_old_worker, is_proven_off=outage.is_proven_off
     )
-    if standing:
-        return standing
+    if lasting:
+        return lasting
     failures = outage.failures
     missing = len(cluster.outages)
     wait_seconds = config.fence_after_seconds

@@ -17,7 +17,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery.restore import discard_open_work
 from fleet.services.tasks import drain, maintenance, maintenance_wave, steps
 from tests.faults.domains import ADMIN
-from tests.faults.maintenance_steps import advance, bring_back, n1, site, standing, start_n1, stopped
+from tests.faults.maintenance_steps import advance, bring_back, n1, site, start_n1, states_of_n1, stopped
 from tests.faults.operation_steps import domain_of, power, running
 from tests.faults.sites import OTHERS, REFUSES, Outage, site_on_emptied_ledger
 from tests.support.fleet_setup import execute
@@ -40,7 +40,7 @@ def test_a_wave_waits_for_the_last_one_and_a_cordoned_node_stays_so(site: Outage
     (ended,) = tasks.listing(site.db, 9, kind=TaskKind.MAINTENANCE)
     assert (ended.id, ended.state, "fleet rebalance" in ended.reason) == (task.id, "done", True)
     assert len(tasks.listing(site.db, 9, kind=TaskKind.DRAIN)) == 4
-    assert (standing(site), nodes.get(site.db, "n4").scheduling) == (("finished", "enabled"), "cordoned")
+    assert (states_of_n1(site), nodes.get(site.db, "n4").scheduling) == (("finished", "enabled"), "cordoned")
     assert {site.instance(uuid).node for uuid in guests} <= {"n2", "n3"}
     assert (site.differences(), rollback.blockers(site.db, "r0021")) == ([], [])
 
@@ -51,7 +51,7 @@ def test_a_second_start_and_an_early_done_are_refused(site: Outage) -> None:
         start_n1(site)
     with pytest.raises(Conflict, match="not ready"):
         maintenance.done(site.context, "n1")
-    assert standing(site) == ("waiting", "enabled")
+    assert states_of_n1(site) == ("waiting", "enabled")
 
 
 @pytest.mark.parametrize("starts_late", [False, True])
@@ -64,7 +64,7 @@ def test_no_guest_is_stopped_without_consent(site: Outage, starts_late: bool) ->
     advance(site, 1)
     power(site, uuid, "start")
     advance(site)
-    assert (*standing(site), site.instance(uuid).state) == ("left_out", "enabled", "running")
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("left_out", "enabled", "running")
     assert "pinned" in n1(site).unmovable[0]["why"]
 
 
@@ -75,21 +75,21 @@ def test_a_node_opens_only_with_a_new_sample_and_an_answer(site: Outage, stopped
     site.publish("n1")
     maintenance.done(site.context, "n1")  # a repeat needs no further sample
     maintenance_wave.advance(replace(site.context, ask=lambda *_: {"error": "libvirtd is down"}))
-    assert standing(site) == ("returning", "cordoned")
+    assert states_of_n1(site) == ("returning", "cordoned")
     advance(site, 1)
     maintenance.done(site.context, "n1")
-    assert (*standing(site), site.instance(stopped).state) == ("finished", "enabled", "running")
+    assert (*states_of_n1(site), site.instance(stopped).state) == ("finished", "enabled", "running")
 
 
 def test_a_ready_node_outlasts_a_cancel(site: Outage, stopped: str) -> None:
     maintenance.cancel(site.context)
     advance(site, 1)
-    assert (*standing(site), site.instance(stopped).state) == ("ready", "cordoned", "stopped")
+    assert (*states_of_n1(site), site.instance(stopped).state) == ("ready", "cordoned", "stopped")
     assert [blocker.name for blocker in rollback.blockers(site.db, "r0021")] == ["n1"]
     with pytest.raises(Conflict, match="still ready"):
         start_n1(site)
     bring_back(site)
-    assert (*standing(site), site.instance(stopped).state) == ("finished", "enabled", "running")
+    assert (*states_of_n1(site), site.instance(stopped).state) == ("finished", "enabled", "running")
     assert start_n1(site).state == "running"
 
 
@@ -100,7 +100,7 @@ def test_a_cancel_before_ready_undoes_everything(site: Outage, rounds: int) -> N
     advance(site, rounds)
     steps.cancel(site.context, task.id)
     advance(site, 2)
-    assert (*standing(site), site.instance(uuid).state) == ("skipped", "enabled", "running")
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("skipped", "enabled", "running")
 
 
 def test_its_shutdown_timeout_overrides_that_of_the_guest(site: Outage) -> None:
@@ -143,7 +143,7 @@ def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str)
     with pytest.raises(Conflict, match="skipped"):
         maintenance.done(site.context, "n1")
     advance(site, 1)
-    assert (*standing(site), site.instance(stopped).state) == ("skipped", "cordoned", "stopped")
+    assert (*states_of_n1(site), site.instance(stopped).state) == ("skipped", "cordoned", "stopped")
     drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
     advance(site, 1)
     assert site.instance(stopped).state == "running"
@@ -152,7 +152,7 @@ def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str)
 def test_an_operators_cordon_outlasts_the_maintenance(site: Outage, stopped: str) -> None:
     drain.set_scheduling(site.context, "n1", Scheduling.CORDONED, ADMIN)
     bring_back(site)
-    assert (*standing(site), site.instance(stopped).state) == ("finished", "cordoned", "running")
+    assert (*states_of_n1(site), site.instance(stopped).state) == ("finished", "cordoned", "running")
 
 
 def test_an_owner_cannot_start_on_a_ready_node_and_its_stop_lasts(site: Outage, stopped: str) -> None:
@@ -205,7 +205,7 @@ def test_a_failed_drain_holds_the_wave_until_it_is_repeated(site: Outage) -> Non
     site.drain()
     advance(site)
     bring_back(site)
-    assert standing(site) == ("finished", "enabled")
+    assert states_of_n1(site) == ("finished", "enabled")
 
 
 def test_the_task_says_why_no_node_can_go_and_continues_later(site: Outage) -> None:
@@ -223,10 +223,10 @@ def test_a_former_leader_begins_no_wave(site: Outage) -> None:
     task = start_n1(site)
     execute(site.db, "UPDATE tasks SET lease_number = lease_number + 1")
     maintenance.step(site.context, task)
-    assert standing(site) == ("waiting", "enabled")
+    assert states_of_n1(site) == ("waiting", "enabled")
 
 
 def test_a_restored_backup_opens_no_node_and_starts_no_guest(site: Outage, stopped: str) -> None:
     discard_open_work(site.db, "test")
     advance(site, 1)
-    assert (*standing(site), site.count("maintenance_guests")) == ("skipped", "cordoned", 0)
+    assert (*states_of_n1(site), site.count("maintenance_guests")) == ("skipped", "cordoned", 0)

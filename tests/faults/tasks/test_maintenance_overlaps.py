@@ -21,7 +21,7 @@ from fleet.services.recovery import lost_node
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import drain, maintenance, maintenance_wave, runner, steps
 from tests.faults.domains import ADMIN
-from tests.faults.maintenance_steps import advance, bring_back, n1, site, standing, start_n1, stopped
+from tests.faults.maintenance_steps import advance, bring_back, n1, site, start_n1, states_of_n1, stopped
 from tests.faults.operation_steps import power, running
 from tests.faults.sites import Outage, site_on_emptied_ledger
 from tests.support import placement_setup
@@ -127,14 +127,14 @@ def test_a_cordon_just_as_the_wave_begins_lasts(site: Outage) -> None:
     advance(site, 2)
     if n1(site).state == "ready":
         bring_back(site)
-    assert standing(site)[1] == "cordoned"
+    assert states_of_n1(site)[1] == "cordoned"
 
 
 def test_an_uncordon_just_as_the_node_becomes_ready_is_refused(site: Outage) -> None:
     site.step(start_n1(site))
     with preceded(nodes, "schedule", lambda: advance(site, 1)), pytest.raises(Conflict, match="in maintenance"):
         drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
-    assert standing(site) == ("ready", "cordoned")
+    assert states_of_n1(site) == ("ready", "cordoned")
 
 
 def test_an_owners_stop_just_before_that_of_the_maintenance_lasts(site: Outage) -> None:
@@ -150,7 +150,7 @@ def test_a_cordon_or_an_uncordon_takes_a_draining_node_out(site: Outage, schedul
     uuid = reach(site, "draining")
     drain.set_scheduling(site.context, "n1", scheduling, ADMIN)
     advance(site, 2)
-    assert (*standing(site), site.instance(uuid).state) == ("skipped", scheduling, "running")
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("skipped", scheduling, "running")
 
 
 def test_an_operators_drain_holds_a_waiting_node_back_and_leaves_it_cordoned(site: Outage) -> None:
@@ -162,7 +162,7 @@ def test_an_operators_drain_holds_a_waiting_node_back_and_leaves_it_cordoned(sit
     execute(site.db, "UPDATE tasks SET params = JSON_OBJECT() WHERE node = ''")
     advance(site, 2)
     bring_back(site)
-    assert standing(site) == ("finished", "cordoned")
+    assert states_of_n1(site) == ("finished", "cordoned")
 
 
 @pytest.mark.parametrize("end", ["skip", "cancel"])
@@ -181,7 +181,7 @@ def test_skip_and_cancel_do_what_the_manual_says(site: Outage, state: str, end: 
         ("ready", "cancel"): ("ready", "cordoned", "stopped"),
         ("returning", "cancel"): ("finished", "enabled", "running"),
     }.get((state, end), ("skipped", "enabled", "running"))
-    assert (*standing(site), site.instance(uuid).state) == expected
+    assert (*states_of_n1(site), site.instance(uuid).state) == expected
     assert tasks.activity(site.db) == []
 
 
@@ -199,7 +199,7 @@ def test_a_node_that_dies_keeps_its_state_and_goes_on_after_its_return(site: Out
     execute(site.db, "UPDATE tasks SET params = JSON_OBJECT() WHERE node = ''")
     advance(site, 3)
     bring_back(site)
-    assert (*standing(site), site.instance(uuid).state) == ("finished", "enabled", "running")
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("finished", "enabled", "running")
 
 
 @pytest.mark.parametrize("state", ["draining", "ready"])
@@ -207,7 +207,7 @@ def test_an_evacuated_node_stays_cordoned_and_its_guest_runs_elsewhere(site: Out
     uuid = reach(site, state)
     site.run(site.evacuate(rebuild=True))
     advance(site, 2)
-    assert standing(site) == ("skipped" if state == "draining" else "ready", "cordoned")
+    assert states_of_n1(site) == ("skipped" if state == "draining" else "ready", "cordoned")
     assert site.instance(uuid).state == "running"
     assert site.instance(uuid).node != "n1"
 
@@ -267,6 +267,6 @@ def test_a_reconciler_that_dies_after_each_of_its_writes_still_finishes(site: Ou
             assert running_domains(site) == []
             maintenance.done(site.context, "n1")
             site.publish("n1")
-    assert (steps.get(site.context, task.id).state, *standing(site)) == ("done", "finished", "enabled")
+    assert (steps.get(site.context, task.id).state, *states_of_n1(site)) == ("done", "finished", "enabled")
     assert (site.instance(pinned).state, site.instance(movable).node != "n1") == ("running", True)
     assert (site.count("maintenance_guests"), site.differences()) == (0, [])

@@ -3,7 +3,7 @@
 import pytest
 
 from fleet.ledger.capacity import locked_neighbours
-from fleet.ledger.capacity.vicinity import Change
+from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.records import watches
 from fleet.model.neighbour_rules import Break
 from tests.support import fleet_setup, placement_setup

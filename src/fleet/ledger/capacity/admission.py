@@ -36,8 +36,8 @@ from fleet.ledger.capacity import (
 from fleet.ledger.capacity.holdings import LockedStocks
 from fleet.ledger.capacity.one_admission import Admission
 from fleet.ledger.capacity.release import LOCK_CLUSTER, Credits
+from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
-from fleet.ledger.capacity.vicinity import Vicinity
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
 from fleet.ledger.db.statements import NO_WAIT, Batch, Insert, Sql
 from fleet.ledger.nodes import node_rows, returning
@@ -159,7 +159,7 @@ def _grow_one(conn: Connection, admission: Admission) -> None:
             _credit_source(conn, growth.instance_uuid, source, refunds)
     if admission.has_rules_to_check:
         change = admission.as_change(conn)
-        if refusal := admission.check_rules(Vicinity(conn, [change]), change):
+        if refusal := admission.check_rules(RuleScope(conn, [change]), change):
             raise Rollback(refusal)
 
     # Step 2. A guarded growth on a node with local disks changes no storage and no total.
@@ -207,21 +207,21 @@ def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admis
     changes = {}
     if any(admission.has_rules_to_check for admission in charged):
         changes = {admission: admission.as_change(conn) for admission in charged}
-    vicinity = Vicinity(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
+    rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
     stocks = _stocks_for(conn, charged, defers=True)
     admitted = []
     totals = TotalsChange()
     refunds = Batch(conn)
     for admission in charged:
         change = changes.get(admission)
-        breaks_rule = change is not None and admission.check_rules(vicinity, change) is not None
+        breaks_rule = change is not None and admission.check_rules(rule_scope, change) is not None
         if breaks_rule or admission.take_supplies(conn, stocks, totals) is not None:
             growth = admission.growth
             NODE_FORCED.into(refunds, admission.node_values(), **(-growth.added).as_dict(), demand=-growth.demand)
             continue
         admitted.append(admission)
         if change is not None:
-            vicinity.add(change)
+            rule_scope.add(change)
     stocks.flush()
     refunds.send()
 

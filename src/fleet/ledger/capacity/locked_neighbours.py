@@ -7,7 +7,7 @@ from dataclasses import replace
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import locked_rules
-from fleet.ledger.capacity.vicinity import Change
+from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records import cluster_config, watches

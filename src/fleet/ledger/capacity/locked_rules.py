@@ -2,7 +2,7 @@
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity.vicinity import Change, Vicinity
+from fleet.ledger.capacity.rule_scope import Change, RuleScope
 from fleet.ledger.plan import AddCharge, Arrival, Growth, Plan, Rollback
 from fleet.ledger.records import watches
 from fleet.model.admission import Busy, RuleBroken
@@ -32,27 +32,27 @@ def change_of(conn: Connection, plan: Plan, *, may_be_watched: bool) -> Change:
     )
 
 
-def judge(vicinity: Vicinity, change: Change, arrival: Arrival | None) -> Refusal | tuple[Break, ...]:
+def judge(rule_scope: RuleScope, change: Change, arrival: Arrival | None) -> Refusal | tuple[Break, ...]:
     """Return why the instance may not arrive, or else the constraints of others that it breaks."""
-    if change in vicinity.unsettled:
+    if change in rule_scope.unsettled:
         return Busy(change.node_id)
-    if violations := vicinity.violations(change):
+    if violations := rule_scope.violations(change):
         return RuleBroken(change.node_id, violations[0])
     if arrival is None:
         return ()
-    breaks = tuple(broken for broken in vicinity.breaks(change) if broken.instance not in arrival.companions)
+    breaks = tuple(broken for broken in rule_scope.breaks(change) if broken.instance not in arrival.companions)
     for broken in breaks:
         if broken.by_arrival and change.spares_watchers:
             return RuleBroken(change.node_id, f"{broken.constraint} of {broken.instance}")
     return breaks
 
 
-def around(conn: Connection, change: Change) -> Vicinity:
-    """Return the vicinity of one change. Roll back with `Busy` if a node of a group is locked, joins or leaves."""
-    vicinity = Vicinity(conn, [change])
-    if vicinity.unsettled:
+def around(conn: Connection, change: Change) -> RuleScope:
+    """Return the scope of one change. Roll back with `Busy` if a node of a group is locked, joins or leaves."""
+    rule_scope = RuleScope(conn, [change])
+    if rule_scope.unsettled:
         raise Rollback(Busy(change.node_id))
-    return vicinity
+    return rule_scope
 
 
 def violations(conn: Connection, rules: Constraints, *, uuid: str, namespace: str, node_id: int) -> list[str]:

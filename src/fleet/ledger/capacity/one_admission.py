@@ -9,8 +9,8 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import charges, cluster, holdings, locked_memory, locked_neighbours, locked_rules, payer
 from fleet.ledger.capacity.holdings import LockedStocks
+from fleet.ledger.capacity.rule_scope import Change, RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
-from fleet.ledger.capacity.vicinity import Change, Vicinity
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import AddCharge, Growth, Plan, ReserveCharge, ResizeCharge
@@ -124,9 +124,9 @@ class Admission:
     def as_change(self, conn: Connection) -> Change:
         return locked_rules.change_of(conn, self.plan, may_be_watched=self.may_be_watched)
 
-    def check_rules(self, vicinity: Vicinity, change: Change) -> locked_rules.Refusal | None:
+    def check_rules(self, rule_scope: RuleScope, change: Change) -> locked_rules.Refusal | None:
         """Return why the instance may not come to its node. Otherwise note the constraints of others that it breaks."""
-        verdict = locked_rules.judge(vicinity, change, self.growth.arrival)
+        verdict = locked_rules.judge(rule_scope, change, self.growth.arrival)
         if not isinstance(verdict, tuple):
             return verdict
         if verdict:

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from fleet.ledger.capacity import locked_neighbours
-from fleet.ledger.capacity.vicinity import Change
+from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from fleet.hypervisor.contract import Abilities
-from fleet.ledger.nodes import outages, standing
+from fleet.ledger.nodes import outages, report_state
 from fleet.ledger.records import instances, sleepy
 from fleet.model.guest import Guest
 from fleet.model.idleness import AwakeInstance
@@ -29,7 +29,7 @@ def report(scope: NodeScope, node: str, guests_digest: str, abilities: Abilities
     scope.require(node)
     if abilities is not None:
         scope.call(report_worker, node, abilities)
-    found = standing.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
+    found = report_state.read(scope.db, node)  # before the guests, so that a change in between shows in the next report
     if found is None:
         return None
     if found.is_presumed_down:

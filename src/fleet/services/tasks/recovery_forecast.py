@@ -57,7 +57,7 @@ class Forecaster:
         found = {}
         candidates = []
         for node in recovery_obstacles.nodes(ctx.database):
-            refusal = fence_conditions.standing_refusal(
+            refusal = fence_conditions.lasting_refusal(
                 self._devices.get(node.name), node.scheduling, has_old_worker=node.has_old_worker
             )
             if refusal:

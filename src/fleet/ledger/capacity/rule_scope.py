@@ -72,7 +72,7 @@ class Change:
         return {self.node_id, *filter(None, left)}
 
 
-class Vicinity:
+class RuleScope:
     """Build it before the changes are written. Judge them in order, and `add` each one that goes ahead."""
 
     def __init__(self, conn: Connection, changes: Sequence[Change], *, group_nodes_max: int | None = None) -> None:

@@ -29,7 +29,7 @@ READ = Sql(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class ReportState:
     node_id: int
     registered_at_us: int
     is_presumed_down: bool  # missing, or fenced since its last sample
@@ -40,7 +40,7 @@ class Standing:
     needs_comparison: bool  # even if the node has a domain for each of its guests, and no other
 
 
-def read(db: Database, name: str) -> Standing | None:
+def read(db: Database, name: str) -> ReportState | None:
     """None: the node is not registered."""
     row = READ.first(db, name=name)
     if row is None:
@@ -49,7 +49,7 @@ def read(db: Database, name: str) -> Standing | None:
     instances = json.loads(f"[{row['instances'] or ''}]")
     states = {state for state, *_ in instances}
     differences = json.loads(row["domain_differences"] or "{}")
-    return Standing(
+    return ReportState(
         node_id=node_id,
         registered_at_us=registered_at_us,
         is_presumed_down=node_state == NodeState.MISSING or bool(is_fenced),
