@@ -257,9 +257,9 @@ def test_values_that_no_response_shows_are_read(ledger: Ledger) -> None:
     assert free_bytes["control"] > 0
     assert cluster.attempts == 1  # both were made in one outage
     assert {outage.name for outage in cluster.outages if outage.heard_at} == {"cut-off"}
-    assert cut_off.landing is not None
-    assert cut_off.landing.pools == {"bulk": "/srv/bulk"}
-    assert (cut_off.landing.shared_cpus, cut_off.landing.unshared_cells) == ("0-3", (1,))
+    assert cut_off.endpoint is not None
+    assert cut_off.endpoint.pools == {"bulk": "/srv/bulk"}
+    assert (cut_off.endpoint.shared_cpus, cut_off.endpoint.unshared_cells) == ("0-3", (1,))
 
 
 @pytest.mark.system

@@ -52,14 +52,14 @@ def states(driver: Hypervisor) -> dict[str, DomainState]:
 def test_running_domain_moves_from_source_to_destination(
     nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint],
 ) -> None:
-    source, destination, landing = nodes
+    source, destination, endpoint = nodes
     source.create(SPEC)
     [before] = source.domains()
 
     destination.receive(SPEC)
     destination.receive(SPEC)
     for _ in range(2):
-        source.migrate(MigrationSpec(SPEC.uuid, landing))
+        source.migrate(MigrationSpec(SPEC.uuid, endpoint))
 
     assert states(source) == {}
     assert states(destination) == {SPEC.uuid: DomainState.RUNNING}
@@ -73,12 +73,12 @@ def test_running_domain_moves_from_source_to_destination(
 
 
 def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint]) -> None:
-    source, destination, landing = nodes
+    source, destination, endpoint = nodes
     source.create(SPEC)
     source.stop(SPEC.uuid, force=True)
 
     destination.receive(SPEC)
-    source.migrate(MigrationSpec(SPEC.uuid, landing, running=False))
+    source.migrate(MigrationSpec(SPEC.uuid, endpoint, running=False))
 
     assert states(source) == {}
     assert states(destination)[SPEC.uuid] is not DomainState.RUNNING
@@ -92,7 +92,7 @@ def test_stopped_domain_moves_without_running(nodes: tuple[Hypervisor, Hyperviso
 def test_cancelled_migration_leaves_domain_unchanged(
     nodes: tuple[Hypervisor, Hypervisor, MigrationEndpoint], *, running: bool
 ) -> None:
-    source, destination, landing = nodes
+    source, destination, endpoint = nodes
     source.create(SPEC)
     if not running:
         source.stop(SPEC.uuid, force=True)
@@ -100,7 +100,7 @@ def test_cancelled_migration_leaves_domain_unchanged(
     destination.receive(SPEC)
 
     with pytest.raises(HypervisorError) as caught:
-        source.migrate(MigrationSpec(SPEC.uuid, landing, running=running, cancelled=lambda: True))
+        source.migrate(MigrationSpec(SPEC.uuid, endpoint, running=running, cancelled=lambda: True))
 
     assert (caught.value.fault, caught.value.transient) == (Fault.CANCELLED, False)
     assert (states(source), states(destination)) == (before, {})

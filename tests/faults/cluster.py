@@ -182,7 +182,7 @@ class Cluster:
         self._await_workers()
 
     def _await_workers(self) -> None:
-        self.wait(lambda: all(node.landing for node in abilities.listing(self.rig.db)), "the workers report")
+        self.wait(lambda: all(node.endpoint for node in abilities.listing(self.rig.db)), "the workers report")
 
     def _stop(self, name: str) -> None:
         if name in self.hosts:

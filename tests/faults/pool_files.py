@@ -83,7 +83,7 @@ class PoolFiles:
     def _migrate(self, node, spec):
         for disk in self.site.instance(spec.uuid).disks:
             if disk.pool not in spec.shared_pools:
-                self.contents[self._key(spec.landing.uri, disk)] = self.contents[self._key(node, disk)]
+                self.contents[self._key(spec.endpoint.uri, disk)] = self.contents[self._key(node, disk)]
 
     def _install_disk(self, node, spec, source, *_):
         self.contents |= {self._key(node, disk): "snapshot" for disk in spec.disks if disk.name in source.disks}

@@ -29,7 +29,7 @@ class Node:
     folder: Path
 
     @property
-    def landing(self) -> MigrationEndpoint:
+    def endpoint(self) -> MigrationEndpoint:
         abilities = self.driver.abilities()
         assert abilities is not None
         assert abilities.landing is not None

@@ -95,7 +95,7 @@ def in_guest(node: Node, disk: Disk, command: str) -> str:
 
 def move(source: Node, destination: Node, spec, shared_pools=FAST, **options) -> None:
     destination.driver.receive(spec, shared_pools=shared_pools)
-    source.driver.migrate(MigrationSpec(UUID, destination.landing, shared_pools=shared_pools, **options))
+    source.driver.migrate(MigrationSpec(UUID, destination.endpoint, shared_pools=shared_pools, **options))
 
 
 def test_guest_keeps_its_data_through_release_migration_and_growth(nodes: list[Node], tiny_image: TinyImage) -> None:

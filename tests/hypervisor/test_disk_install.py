@@ -63,7 +63,7 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     source = take_snapshot(first, UUID)
     write_as_guest(first, UUID, "write -P 9 1M 3M")
     second.receive(spec)
-    first.migrate(MigrationSpec(UUID, nodes[1].landing))  # the first node keeps an outdated copy
+    first.migrate(MigrationSpec(UUID, nodes[1].endpoint))  # the first node keeps an outdated copy
     second.stop(UUID, force=True)
 
     second.install_disk(restored, source, no_progress, never, replaces=True)
@@ -76,14 +76,14 @@ def test_zeros_over_the_image_stay_through_restore_migration_fork_and_evacuation
     assert_guest_sees(second, UUID, expected)
 
     first.receive(restored)
-    second.migrate(MigrationSpec(UUID, nodes[0].landing, running=False))
+    second.migrate(MigrationSpec(UUID, nodes[0].endpoint, running=False))
     first.stop(UUID, force=True)
     assert disks(first) == [OWN_DISK]
     assert_guest_sees(first, UUID, expected)
 
     first.start(UUID)
     second.receive(restored)
-    first.migrate(MigrationSpec(UUID, nodes[1].landing))
+    first.migrate(MigrationSpec(UUID, nodes[1].endpoint))
     assert_guest_sees(second, UUID, expected)
     assert (second.folder / UUID / OWN_DISK).stat().st_blocks * 512 < 16 * MIB
 

@@ -60,7 +60,7 @@ def test_paused_guest_stays_paused_through_a_copy_and_a_migration(nodes):
         a.driver.save(uuid, no_progress, never)
     a.driver.copy_disk(uuid, replace(EMPTY, uuid=COPY), no_progress, never)
     b.driver.receive(EMPTY)
-    a.driver.migrate(MigrationSpec(uuid, b.landing))
+    a.driver.migrate(MigrationSpec(uuid, b.endpoint))
 
     assert [(domain.state, domain.paused_by) for domain in b.driver.domains()] == [
         (DomainState.PAUSED, PauseReason.USER)

@@ -52,7 +52,7 @@ def test_migrated_guest_keeps_its_data_and_keeps_serving(nodes: list[Node], boot
     a, b = nodes
     text = a.driver.console(UUID, 0, 100_000)
 
-    a.driver.migrate(MigrationSpec(UUID, b.landing))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
     b.driver.keep_console(UUID, a.driver.console(UUID, 0, 100_000))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
@@ -72,7 +72,7 @@ def test_move_that_is_cancelled_half_way_leaves_guest_serving(nodes: list[Node],
     updates: list[str] = []
 
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, b.landing, progress=updates.append, cancelled=lambda: len(updates) > 2))
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint, progress=updates.append, cancelled=lambda: len(updates) > 2))
 
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
@@ -94,7 +94,7 @@ def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[No
         a.driver.migrate(
             MigrationSpec(
                 UUID,
-                b.landing,
+                b.endpoint,
                 shared_pools=frozenset([DEFAULT_POOL]),
                 progress=updates.append,
                 cancelled=lambda: len(updates) > 2,
@@ -103,7 +103,7 @@ def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[No
     assert UUID in page_of(a.driver)
     assert not b.driver.has_own_copy(UUID)
     limit_speed(a, 1000)
-    a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=frozenset([DEFAULT_POOL])))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, shared_pools=frozenset([DEFAULT_POOL])))
 
     assert UUID in page_of(b.driver)
     assert not a.driver.has_own_copy(UUID)
@@ -113,7 +113,7 @@ def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[No
 def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted: DomainSpec) -> None:
     """A stopped destination holds the job. A speed limit could not be lifted: a disk's copy keeps its first speed."""
     a, b = nodes
-    spec = MigrationSpec(UUID, b.landing)
+    spec = MigrationSpec(UUID, b.endpoint)
     destination = b.host.pids()["libvirtd"]
     began = threading.Event()
     ended = threading.Event()
@@ -143,7 +143,7 @@ def test_next_worker_waits_for_a_migration_that_has_only_to_remove_its_domain(no
     a, b = nodes
     a.driver.create(GUEST)
     b.driver.receive(GUEST)
-    spec = MigrationSpec(UUID, b.landing)
+    spec = MigrationSpec(UUID, b.endpoint)
     destination = b.host.pids()["libvirtd"]
     looks: list[None] = []
 
@@ -171,7 +171,7 @@ def test_next_worker_waits_for_a_migration_that_has_only_to_remove_its_domain(no
 def test_guest_stays_when_destination_dies(nodes: list[Node], booted: DomainSpec, victim: str) -> None:
     a, b = nodes
     limit_speed(a, 1)
-    landing = b.landing
+    endpoint = b.endpoint
     dead: list[None] = []
 
     def kill(_text: str) -> None:
@@ -183,7 +183,7 @@ def test_guest_stays_when_destination_dies(nodes: list[Node], booted: DomainSpec
                 b.host.kill_libvirtd()
 
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, landing, progress=kill))
+        a.driver.migrate(MigrationSpec(UUID, endpoint, progress=kill))
 
     assert not caught.value.transient
     assert a.states() == {UUID: DomainState.RUNNING}
@@ -218,7 +218,7 @@ def test_guest_from_before_the_video_device_is_resized_restored_and_moved(nodes,
     a.driver.save(UUID, no_progress, lambda: False)
     a.driver.start(UUID)
     b.driver.receive(spec)
-    a.driver.migrate(MigrationSpec(UUID, b.landing))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
 
     assert UUID in page_of(b.driver)
     assert b.driver.sizes(UUID).current.cpus == 2
@@ -233,7 +233,7 @@ def test_guest_moves_to_libvirt_that_lacks_synchronous_writes(nodes, monkeypatch
     a.driver.create(GUEST)
     b.driver.receive(GUEST)
 
-    a.driver.migrate(MigrationSpec(UUID, b.landing))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
 
@@ -253,9 +253,9 @@ def test_paused_copy_is_defined_only_when_it_is_complete(nodes):
         return bool(unfinished)
 
     with pytest.raises(HypervisorError, match="cancelled"):
-        a.driver.migrate(MigrationSpec(UUID, b.landing, running=False, cancelled=has_seen_copy))
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint, running=False, cancelled=has_seen_copy))
     limit_speed(a, 10_000)
-    a.driver.migrate(MigrationSpec(UUID, b.landing, running=False))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, running=False))
 
     assert [(domain.state, domain.is_defined) for domain in unfinished] == [(DomainState.PAUSED, False)]
     assert [(domain.state, domain.is_defined) for domain in b.driver.domains()] == [(DomainState.PAUSED, True)]

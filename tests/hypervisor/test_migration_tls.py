@@ -100,10 +100,10 @@ def test_guest_and_disk_move_over_tls_and_only_to_trusted_node(nodes: list[Node]
     make_certificates(b.folder / "etc/pki")
 
     with pytest.raises(HypervisorError, match=r"(?i)certificate|tls"):
-        a.driver.migrate(MigrationSpec(UUID, b.landing))
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint))
     assert a.states() == {UUID: DomainState.RUNNING}
     shutil.copytree(hosts_folder / "pki", b.folder / "etc/pki", dirs_exist_ok=True)
-    a.driver.migrate(MigrationSpec(UUID, b.landing))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
 
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
     with (b.folder / "guests" / UUID / "disk.raw").open("rb") as copy:
@@ -135,13 +135,13 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
 
     domain.migrateSetMaxSpeed(4)
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=shared_pools, cancelled=is_well_under_way))
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools, cancelled=is_well_under_way))
 
     assert sent["multifd-bytes"] > 0.95 * sent["transferred"]
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
     domain.migrateSetMaxSpeed(1000)
-    a.driver.migrate(MigrationSpec(UUID, b.landing, shared_pools=shared_pools))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools))
     assert UUID in page_of(b.driver)
 
 

@@ -117,7 +117,7 @@ def test_guest_sees_its_new_size_and_migrates_with_it(nodes: list[Node], tiny_im
     assert SPARE_MB < a.driver.sizes(UUID).current.memory_mb < 384
     a.driver.resize(UUID, Size(1, 384, 2))
     b.driver.receive(replace(spec, disk_gb=2))
-    a.driver.migrate(MigrationSpec(UUID, b.landing))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
     b.driver.save(UUID, print, lambda: False)
     assert b.driver.sizes(UUID).current.memory_mb == 384
     b.driver.start(UUID)

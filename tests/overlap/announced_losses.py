@@ -121,8 +121,8 @@ class AnnouncedLosses:
         files = self._world.invariants.written.files
         for move in dry_run.moves:
             if move.details["action"] in {"restore", "rebuild"}:
-                fates = {disk["name"]: disk["fate"] for disk in move.details.get("disks", ())} or {ROOT: "rebuilt"}
-                disks = {name for name, fate in fates.items() if fate in {"restored", "rebuilt", "blank"}}
+                actions = {disk["name"]: disk["fate"] for disk in move.details.get("disks", ())} or {ROOT: "rebuilt"}
+                disks = {name for name, action in actions.items() if action in {"restored", "rebuilt", "blank"}}
                 self.give_up(file for file in files if file.folder == move.instance_uuid and file.disk in disks)
 
     def remove_lost(self, node: str) -> None:

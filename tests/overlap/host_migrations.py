@@ -94,7 +94,7 @@ class HostMigrations(HostDisks):
             self.poll("migrating")
 
     def _begin_transfer(self, spec: MigrationSpec) -> None:
-        destination = self.peers[spec.landing.uri]
+        destination = self.peers[spec.endpoint.uri]
         original = self._existing(spec.uuid)
         transfers = [transfer for host in self.peers.values() for transfer in host.transfers.values()]
         if original.is_active and any(

@@ -136,7 +136,7 @@ class World:
                 is_simulated=False,
                 has_worker=True,
                 storage=node.storage,
-                landing=MigrationEndpoint(uri=node.name),
+                endpoint=MigrationEndpoint(uri=node.name),
                 resizes=True,
                 evacuates=True,
             )

@@ -45,7 +45,7 @@ def destinations_of(world: World) -> Destinations:
             is_simulated=True,
             has_worker=False,
             storage=node.storage,
-            landing=None,
+            endpoint=None,
             resizes=True,
             evacuates=False,
             shared_pools=frozenset((pool_of(supply.name), supply.shared) for supply in node.supplies if supply.shared),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fleet.model import disk_fates
+from fleet.model import disk_actions
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import Disk, with_root
 from fleet.model.image import Firmware
@@ -33,9 +33,9 @@ SNAPSHOT = DiskSnapshot(
         ("bulk", "restore", "restored set_aside blank added"),
     ],
 )
-def test_fates(reachable: str, options: str, expected: str) -> None:
+def test_actions(reachable: str, options: str, expected: str) -> None:
     snapshot = SNAPSHOT if "restore" in options else None
-    fates = disk_fates.decide(DISKS, reachable.split(), snapshot, rebuild="rebuild" in options)
-    assert list(fates.values()) == expected.split()
-    assert tuple(fates)[:3] == DISKS
-    assert disk_fates.from_json(disk_fates.to_json(fates)) == fates
+    actions = disk_actions.decide(DISKS, reachable.split(), snapshot, rebuild="rebuild" in options)
+    assert list(actions.values()) == expected.split()
+    assert tuple(actions)[:3] == DISKS
+    assert disk_actions.from_json(disk_actions.to_json(actions)) == actions

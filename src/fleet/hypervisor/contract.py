@@ -120,7 +120,7 @@ class DomainSpec(HasRecord):
 @dataclass(frozen=True, slots=True)
 class MigrationSpec:
     uuid: str
-    landing: MigrationEndpoint
+    endpoint: MigrationEndpoint
     running: bool = True  # False: the guest arrives paused, and the destination must stop it
     pools: frozenset[str] = frozenset()  # in which the ledger has disks; the definition may have lost one
     shared_pools: frozenset[str] = frozenset()  # the same storage on both nodes, so their disks are not copied

@@ -71,7 +71,7 @@ class NodeAbilities:
     is_simulated: bool  # and has no worker of its own
     has_worker: bool
     storage: str
-    landing: MigrationEndpoint | None  # None: guests can neither leave nor arrive by migration
+    endpoint: MigrationEndpoint | None  # None: guests can neither leave nor arrive by migration
     resizes: bool  # compat(0.1.0): False for a worker of a build before it
     evacuates: bool
     shared_pools: frozenset[tuple[str, str]] = frozenset()  # further pools with their counters, online or not

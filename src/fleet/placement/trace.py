@@ -171,8 +171,8 @@ class DecisionTrace:
             choice = f"is the first choice of the {len(ranked)} nodes that fit{others}"
         else:
             rank = np.argmax(ranked == at) + 1
-            fate = "went to concurrent creates" if rank == taken + 1 else "were passed over"
-            choice = f"is choice {rank} of the {len(ranked)} nodes that fit{others}; the earlier ones {fate}"
+            what_happened = "went to concurrent creates" if rank == taken + 1 else "were passed over"
+            choice = f"is choice {rank} of the {len(ranked)} nodes that fit{others}; the earlier ones {what_happened}"
         note = self.ordering.note(int(np.argmax(self.ordering.ranked == at)))
         return f"{node} {choice}; strategy {decision.strategy}: {note}"
 

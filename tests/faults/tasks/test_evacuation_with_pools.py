@@ -54,7 +54,7 @@ def foreseen(site: Outage, **options: bool) -> Move:
     return evacuate.preview(site.context, "n1", **options).moves[0]
 
 
-def fates(move: Move) -> list[str]:
+def actions(move: Move) -> list[str]:
     return [disk["fate"] for disk in move.details["disks"]]
 
 
@@ -85,7 +85,7 @@ def test_guest_with_reachable_disks_restarts_whatever_the_options(site: Outage) 
     files.list_disks(replace(DATA, size_gb=9), unconfirmed=["data"])
     site.publish("n3", **files.metrics("n3", offline="fast"))
     move = foreseen(site, restore=True, rebuild=True)
-    assert (move.state, fates(move)) == ("waiting", ["kept", "kept"])
+    assert (move.state, actions(move)) == ("waiting", ["kept", "kept"])
     assert "Its disk data may come back empty" in move.details["data_lost"]
     assert ["empty" in disk["data_lost"] for disk in move.details["disks"]] == [False, True]
     assert fence_findings.find(site.context, nodes.get(site.db, "n1"), is_off=False).stuck_guests
@@ -129,7 +129,7 @@ def test_restore_takes_all_disks_of_the_snapshot_and_deletes_none(site: Outage, 
     (move,) = site.run(site.evacuate(restore=True)).moves
     files.revive("n1")
 
-    assert fates(move) == ["set_aside", "set_aside", "restored", "kept", "added"]
+    assert actions(move) == ["set_aside", "set_aside", "restored", "kept", "added"]
     assert by_disk(files) == dict.fromkeys(["root", "data", "logs", "removed"], "snapshot") | {"scratch": "own"}
     assert {key[1]: content for key, content in files.aside.items()} == dict.fromkeys(["root", "data", "logs"], "own")
     assert site.instance(files.uuid).disks == (Disk("root", 1), DATA, LOGS, SCRATCH, REMOVED)

@@ -14,19 +14,19 @@ REAL = NodeAbilities(
     is_simulated=False,
     has_worker=True,
     storage="nfs",
-    landing=MigrationEndpoint(uri="real"),
+    endpoint=MigrationEndpoint(uri="real"),
     resizes=True,
     evacuates=True,
 )
 SIMULATED = replace(REAL, node_id=2, name="simulated", is_simulated=True, has_worker=False, storage="", evacuates=False)
-FOREIGN = replace(SIMULATED, node_id=3, name="foreign", is_simulated=False, landing=None)
+FOREIGN = replace(SIMULATED, node_id=3, name="foreign", is_simulated=False, endpoint=None)
 NODES = [
     REAL,
     SIMULATED,
     FOREIGN,
     replace(REAL, node_id=4, name="shared"),
     replace(REAL, node_id=5, name="local", storage=""),
-    replace(REAL, node_id=6, name="no-certificate", landing=None),
+    replace(REAL, node_id=6, name="no-certificate", endpoint=None),
     replace(REAL, node_id=7, name="old", evacuates=False),
     replace(SIMULATED, node_id=8, name="simulated-2"),
     replace(FOREIGN, node_id=9, name="foreign-2"),

@@ -90,8 +90,8 @@ def _print(output: Output, maintenance: Maintenance, only: str | None = None) ->
     nodes.sort(key=lambda node: (node.wave is None, node.wave))
     guests = [guest | {"node": node.node} for node in nodes for guest in node.unmovable]
     if guests and output.is_human and only is None:
-        fate = "; the running ones are stopped and started again" if maintenance.stop_unmovable else ""
-        output.text(f"these guests cannot move{fate}:")
+        consequence = "; the running ones are stopped and started again" if maintenance.stop_unmovable else ""
+        output.text(f"these guests cannot move{consequence}:")
         output.listing(guests, ("node", "namespace", "name", "why"))
         output.text()
     output.listing([node.raw for node in nodes], ("node", "wave", "state", "why"))

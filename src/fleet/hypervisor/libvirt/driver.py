@@ -122,7 +122,7 @@ class LibvirtHypervisor(GuestCreation):
         def read(connection: Any) -> Abilities:
             host = self._link.host(connection)
             networks = {one.name: (str(one.kind), one.source) for one in self.networks if has_network(connection, one)}
-            landing = MigrationEndpoint(
+            endpoint = MigrationEndpoint(
                 uri=self.migration_uri,
                 guests=str(self.folder),
                 images=str(self.images.folder),
@@ -153,7 +153,7 @@ class LibvirtHypervisor(GuestCreation):
                 uefi_code="" if uefi is None else str(uefi.code),
                 updates=True,
                 announces_stop=True,
-                landing=landing if self.migration_uri and not missing else None,
+                landing=endpoint if self.migration_uri and not missing else None,
                 no_migration=missing and f"its libvirt has no TLS certificates (missing: {missing})",
             )
 
@@ -330,7 +330,7 @@ class LibvirtHypervisor(GuestCreation):
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             folders = {}
-            remote_pools = {DEFAULT_POOL: spec.landing.guests, **spec.landing.pools}
+            remote_pools = {DEFAULT_POOL: spec.endpoint.guests, **spec.endpoint.pools}
             for pool in read_definition(xml).domain.pools:
                 if pool not in remote_pools:
                     raise refused(f"the other node has no pool {pool}")
@@ -338,8 +338,8 @@ class LibvirtHypervisor(GuestCreation):
                 folders[folder] = str(Path(remote_pools[pool], folder.name))
                 if pool not in spec.shared_pools:
                     xml = owners.without_labels(xml, folder)
-            folders[self.images.folder] = spec.landing.images
-            moved = moved_definition(xml, folders, self.networks, spec.landing.networks)
+            folders[self.images.folder] = spec.endpoint.images
+            moved = moved_definition(xml, folders, self.networks, spec.endpoint.networks)
             return firmware.with_code(moved, spec.uefi_code)
 
         if not spec.is_offline:

@@ -150,7 +150,7 @@ class OutgoingMigration:
         self._require_files_defined(stored)
         for pool in stored.domain.pools:
             marks = self.folders.marks(self.spec.uuid, pool)
-            marks.sending(self.spec.landing.uri, shared=pool in self.spec.shared_pools)
+            marks.sending(self.spec.endpoint.uri, shared=pool in self.spec.shared_pools)
         state = domain.state()[0]
         if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
             domain.pMWakeup()
@@ -195,7 +195,7 @@ class OutgoingMigration:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC
         if copied and self.spec.shared_pools:  # by default, libvirt would also copy each shared disk onto itself
             parameters[lib.VIR_MIGRATE_PARAM_MIGRATE_DISKS] = copied
-        address = urlsplit(self.spec.landing.uri)
+        address = urlsplit(self.spec.endpoint.uri)
         if address.scheme == TLS:
             flags |= lib.VIR_MIGRATE_TLS
             if domain.connect().getVersion() >= MEMORY_CONNECTIONS_SINCE_QEMU:
@@ -221,13 +221,13 @@ class OutgoingMigration:
         synchronous = newer_flag(lib, domain.connect(), "VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES")
         if synchronous and copied:
             try:
-                domain.migrateToURI3(self.spec.landing.uri, parameters, flags | synchronous)
+                domain.migrateToURI3(self.spec.endpoint.uri, parameters, flags | synchronous)
                 return
             except lib.libvirtError as error:
                 # An older destination refuses the flag before anything is sent, and the worker cannot ask its version.
                 if error.get_error_code() != lib.VIR_ERR_INVALID_ARG:
                     raise
-        domain.migrateToURI3(self.spec.landing.uri, parameters, flags)
+        domain.migrateToURI3(self.spec.endpoint.uri, parameters, flags)
 
     def _require_files_defined(self, stored: ParsedDomain) -> None:
         """Only the disks of the definition are copied, but the clean-up deletes whole folders."""
@@ -250,8 +250,8 @@ class OutgoingMigration:
                     raise lacks_disk(file.name)
 
     def _for_destination(self, xml: str, hardware: Assignment) -> str:
-        landing = self.spec.landing
-        shared = SharedCpus(landing.shared_cpus, are_remote=hardware.cell in landing.unshared_cells)
+        endpoint = self.spec.endpoint
+        shared = SharedCpus(endpoint.shared_cpus, are_remote=hardware.cell in endpoint.unshared_cells)
         return with_hardware(self.rewrite(xml), hardware, NO_GPUS, shared)
 
     def _restore(self, domain: Any) -> bool:

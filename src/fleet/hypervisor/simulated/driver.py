@@ -389,7 +389,7 @@ class SimulatedHypervisor(Hypervisor):
         return True
 
     def migrate(self, spec: MigrationSpec) -> None:
-        """The landing's URI is the name of a node whose file is in the same folder."""
+        """The endpoint's URI is the name of a node whose file is in the same folder."""
         polls = round(self.plan.delays.get("migrate", 0.0) / MIGRATION_POLL_SECONDS) + 1
         began = time.monotonic()
         for poll in range(polls):
@@ -406,7 +406,7 @@ class SimulatedHypervisor(Hypervisor):
         domain = domains[spec.uuid]
         hardware = hardware_rules.hardware_on_arrival(domain, spec, is_saved=domain.stopped_by == StopCause.SAVED)
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.
-        simulated_hypervisor(self.path.parent, spec.landing.uri).put(
+        simulated_hypervisor(self.path.parent, spec.endpoint.uri).put(
             replace(domain, hardware=hardware, gpu_uuids=(), detached_disks=()),
             own_disk=spec.uuid in read_state(self.path).own_disks,
         )

@@ -34,10 +34,10 @@ def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
     """compat(0.2.0): it fails on an unknown field in `landing`, so the CPUs and pools are stored beside it."""
     stored = dict(abilities)
     if abilities.get("landing"):
-        landing = dict(abilities["landing"])
-        cpus = {name: landing.pop(name) for name in ("shared_cpus", "unshared_cells") if name in landing}
-        pools = landing.pop("pools", None)
-        stored["landing"] = landing
+        endpoint = dict(abilities["landing"])
+        cpus = {name: endpoint.pop(name) for name in ("shared_cpus", "unshared_cells") if name in endpoint}
+        pools = endpoint.pop("pools", None)
+        stored["landing"] = endpoint
         if pools:
             stored["landing_pools"] = pools
         if any(cpus.values()):
@@ -52,7 +52,7 @@ def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbil
     nodes = []
     rows = NODES.all(db) if names is None else NAMED_NODES.all(db, names=names)
     for row in rows:
-        landing = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
+        endpoint = {"uri": row["name"]} if row["simulated"] else json.loads(row["landing"] or "null")
         cpus = json.loads(row["landing_cpus"] or "{}")
         cpus["unshared_cells"] = tuple(cpus.get("unshared_cells", ()))
         pools = json.loads(row["landing_pools"] or "{}")
@@ -62,7 +62,7 @@ def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbil
             is_simulated=bool(row["simulated"]),
             has_worker=bool(row["has_worker"]),
             storage=row["storage"],
-            landing=MigrationEndpoint(**landing, **cpus, pools=pools) if landing else None,
+            endpoint=MigrationEndpoint(**endpoint, **cpus, pools=pools) if endpoint else None,
             resizes=bool(row["resizes"]),
             evacuates=bool(row["evacuates"]),
             shared_pools=frozenset(shared_pools[row["id"]]),

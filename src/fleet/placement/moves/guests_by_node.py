@@ -142,7 +142,7 @@ def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, 
         peers = (peer for mount in mounts for peer in witnesses[mount][:2])
         surviving = surviving_pools(node, peers, (pool for pool, _ in mounts))
         storage = node.storage if DEFAULT_POOL in surviving else ""
-        source = replace(node, node_id=0, name="", landing=None, storage=storage)
+        source = replace(node, node_id=0, name="", endpoint=None, storage=storage)
         arch = effective_arch(node_index.attributes[node_index.index[node.name]].arch)
         found[node.name] = _with_pools(_origin(source, arch), surviving)
     return found

@@ -55,7 +55,7 @@ def way_after_loss(source: NodeAbilities, *, is_shared: bool) -> Way:
 
 def migration_group(node: NodeAbilities) -> int | None:
     """Guests can migrate between the nodes of one group. None: they can neither leave nor arrive."""
-    return None if node.landing is None else int(node.is_simulated)
+    return None if node.endpoint is None else int(node.is_simulated)
 
 
 def shares_storage(source: NodeAbilities, node: NodeAbilities) -> bool:

@@ -19,8 +19,8 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
-from fleet.model import disk_fates
-from fleet.model.disk_fates import Fate, Fates
+from fleet.model import disk_actions
+from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disks import Disk, disks_from_json
 from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
@@ -40,10 +40,10 @@ class Displacement:
     added: tuple[Disk, ...]
 
 
-def of_evacuation(operation_uuid: str, fates: Fates) -> Displacement | None:
-    set_aside = disk_fates.having(fates, Fate.SET_ASIDE)
-    shared_pools = disk_fates.shared_pools(fates)
-    added = tuple(disk for disk in disk_fates.having(fates, Fate.ADDED) if disk.pool in shared_pools)
+def of_evacuation(operation_uuid: str, actions: DiskActions) -> Displacement | None:
+    set_aside = disk_actions.having(actions, DiskAction.SET_ASIDE)
+    shared_pools = disk_actions.shared_pools(actions)
+    added = tuple(disk for disk in disk_actions.having(actions, DiskAction.ADDED) if disk.pool in shared_pools)
     return Displacement(AsideReason.EVACUATED.suffix(operation_uuid), set_aside, added) if set_aside or added else None
 
 

@@ -10,8 +10,8 @@ from fleet.ledger.records.disk_snapshots import LeavingRotation
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, OperationUpdate
-from fleet.model import disk_fates, disk_identity
-from fleet.model.disk_fates import Fate, Fates
+from fleet.model import disk_actions, disk_identity
+from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.errors import FencedOff
@@ -47,10 +47,10 @@ from fleet.services.operations.undo import abort_move, leftovers_of
 
 CLEAN_UP_SECONDS: Final = 2.0
 STARTED_AGAIN: Final = frozenset({InstanceState.RUNNING, InstanceState.CREATING, STALE_MEMORY})
-_ROOT_FATES: Final = {
-    EvacuationMethod.RESTART: Fate.KEPT,
-    EvacuationMethod.RESTORE: Fate.RESTORED,
-    EvacuationMethod.REBUILD: Fate.REBUILT,
+_ROOT_ACTIONS: Final = {
+    EvacuationMethod.RESTART: DiskAction.KEPT,
+    EvacuationMethod.RESTORE: DiskAction.RESTORED,
+    EvacuationMethod.REBUILD: DiskAction.REBUILT,
 }
 
 
@@ -62,12 +62,12 @@ class EvacuationJob(MoveJob):
     abandoned: tuple[Displacement, ...] = ()  # of earlier evacuations
 
 
-def planned_fates(evacuation: StoredOperation, instance: InstanceView) -> Fates:
+def planned_actions(evacuation: StoredOperation, instance: InstanceView) -> DiskActions:
     """An unfinished create has none. Without data disks, the method says all, and the operation lists no disks."""
     if "disks" in evacuation.params:
-        return disk_fates.from_json(evacuation.params["disks"])
-    fate = _ROOT_FATES.get(evacuation.params["method"])
-    return dict.fromkeys(instance.disks, fate) if fate else {}
+        return disk_actions.from_json(evacuation.params["disks"])
+    action = _ROOT_ACTIONS.get(evacuation.params["method"])
+    return dict.fromkeys(instance.disks, action) if action else {}
 
 
 def _reservation(operation: HeldOperation, instance: InstanceView | None) -> Reservation | None:
@@ -75,8 +75,8 @@ def _reservation(operation: HeldOperation, instance: InstanceView | None) -> Res
     reservation = migration.reservation(operation.db, operation.instance_uuid)
     if instance is None or reservation is None or reservation.holder != operation.leased.uuid:
         return None
-    fates = planned_fates(operation.leased, instance)
-    return replace(reservation, shared_pools=disk_fates.shared_pools(fates)) if fates else reservation
+    actions = planned_actions(operation.leased, instance)
+    return replace(reservation, shared_pools=disk_actions.shared_pools(actions)) if actions else reservation
 
 
 def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
@@ -96,8 +96,8 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     may_wait = leased.step != CREATING_STEP and not interruption
     if may_wait and clean.is_in_the_way(operation.db, reservation):
         return operation.wait("waits for the removal of an older copy", CLEAN_UP_SECONDS)
-    fates = planned_fates(leased, instance)
-    displacement = displaced_disks.of_evacuation(leased.uuid, fates)
+    actions = planned_actions(leased, instance)
+    displacement = displaced_disks.of_evacuation(leased.uuid, actions)
     recorded = list(map(displaced_disks.recorded_in, displaced_disks.open_clean_ups(operation.db, instance.uuid)))
     if displacement and displacement not in recorded and not interruption:
         is_still_lost = InstanceChange(uuid=instance.uuid, states={InstanceState.LOST}, on_node=reservation.source)
@@ -106,7 +106,7 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
             raise FencedOff
     abandoned = [earlier for earlier in recorded if earlier != displacement]
     return EvacuationJob(
-        definition=_definition(operation, instance, fates),
+        definition=_definition(operation, instance, actions),
         shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         interruption=interruption.reason if interruption else None,
@@ -115,18 +115,18 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
     )
 
 
-def _definition(operation: HeldOperation, instance: InstanceView, fates: Fates) -> Definition:
+def _definition(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> Definition:
     size = instance.sizes.of_new_domain  # this is the next start that a pending resize waits for
     overrides = {
         **size._asdict(),
         "starts": instance.lost_from in STARTED_AGAIN,
-        "data_disks": disk_fates.data_disks_of(fates) or instance.data_disks,
-        "unconfirmed_disks": (*instance.unconfirmed_disks, *disk_fates.names(fates, Fate.ADDED)),
+        "data_disks": disk_actions.data_disks_of(actions) or instance.data_disks,
+        "unconfirmed_disks": (*instance.unconfirmed_disks, *disk_actions.names(actions, DiskAction.ADDED)),
         # A failed create leaves their folders, which the source needs if it returns.
-        "reused_disks": disk_fates.names(fates, Fate.KEPT, Fate.SET_ASIDE),
+        "reused_disks": disk_actions.names(actions, DiskAction.KEPT, DiskAction.SET_ASIDE),
         "reuses_disk": operation.leased.params["method"] == EvacuationMethod.RESTART,
     }
-    if ROOT in disk_fates.names(fates, Fate.KEPT):
+    if ROOT in disk_actions.names(actions, DiskAction.KEPT):
         return operation.definition(instance, **overrides)
     return operation.definition_from(instance, snapshot_of(operation.leased, instance), **overrides)
 
@@ -146,13 +146,13 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     reservation = _reservation(operation, instance)
     if reservation is None or instance is None:
         raise FencedOff
-    fates = planned_fates(leased, instance)
+    actions = planned_actions(leased, instance)
     facts = facts_of(guest)
     rotation = None
     descent = None
     if leased.params["method"] in {EvacuationMethod.REBUILD, EvacuationMethod.RESTORE}:
         rotation = LeavingRotation(instance.uuid)
-    if ROOT in disk_fates.names(fates, Fate.REBUILT, Fate.RESTORED, Fate.SET_ASIDE):
+    if ROOT in disk_actions.names(actions, DiskAction.REBUILT, DiskAction.RESTORED, DiskAction.SET_ASIDE):
         facts = facts_with_disk(facts or instance.guest, own_disk="snapshot" in leased.params)
         descent = history.after_replacement(operation.db, instance.uuid, leased.params.get("snapshot"))
     arrived = InstanceChange(
@@ -165,11 +165,11 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         unconfirmed_disks=() if instance.unconfirmed_disks else None,
     )
     changes: list[InstanceChange | OperationUpdate] = [arrived, *clean.end_doubts(operation.db, instance.uuid)]
-    data_disks = disk_fates.data_disks_of(fates)
-    if fates and data_disks != instance.data_disks:
+    data_disks = disk_actions.data_disks_of(actions)
+    if actions and data_disks != instance.data_disks:
         # The size is written again, because `SettleMove` takes any growth in the default pool for the root disk's.
         changes.append(InstanceChange(uuid=instance.uuid, size=Amounts(*instance.size), data_disks=data_disks))
-    ids = _ids_afterwards(operation, instance, fates)
+    ids = _ids_afterwards(operation, instance, actions)
     if ids != instance.disk_ids:
         changes.append(InstanceChange(uuid=instance.uuid, disk_ids=ids))
     put_backs = displaced_disks.open_clean_ups(operation.db, instance.uuid)
@@ -192,9 +192,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     return operation.settle(plan)
 
 
-def _ids_afterwards(operation: HeldOperation, instance: InstanceView, fates: Fates) -> DiskIds:
-    ids = instance.ids_with_new(disk_fates.names(fates, Fate.BLANK))
-    installed = disk_fates.names(fates, *disk_fates.FROM_SNAPSHOT)
+def _ids_afterwards(operation: HeldOperation, instance: InstanceView, actions: DiskActions) -> DiskIds:
+    ids = instance.ids_with_new(disk_actions.names(actions, DiskAction.BLANK))
+    installed = disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT)
     snapshot = disk_snapshots.get(operation.db, operation.leased.params["snapshot"]) if installed else None
     return disk_identity.copied(ids, installed, snapshot.disk_ids) if snapshot else ids
 

@@ -302,7 +302,7 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         target = next((node for node in abilities.listing(db) if node.node_id == reservation.destination), None)
         if target is None:
             return job
-        return replace(job, landing=target.landing, uefi_code=reported_abilities(db, target).get("uefi_code", ""))
+        return replace(job, landing=target.endpoint, uefi_code=reported_abilities(db, target).get("uefi_code", ""))
 
     return _preparation(operation, instance, reservation, job, is_blocked=is_blocked)
 

@@ -83,12 +83,12 @@ def _receivers(
     source = found.get(instance.node or "")
     if source is None:
         return None  # `move_request` reports the instance's state
-    if source.landing is None:
+    if source.endpoint is None:
         raise Conflict(_cannot_migrate(ctx, source))
     if instance.origin is Origin.REBUILT and instance.image and not instance.image_id and not source.is_simulated:
         raise Conflict(f"cannot migrate: the ledger was rebuilt without image {instance.image}")
     if target := found.get(named or ""):
-        if target.landing is None:
+        if target.endpoint is None:
             raise Conflict(_cannot_migrate(ctx, target))
         if not can_receive(source, target, Way.MIGRATE):
             raise Conflict(f"a guest cannot move between a real node and a simulated one: {source.name}, {named}")

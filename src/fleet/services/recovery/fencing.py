@@ -18,7 +18,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
-from fleet.model.disk_fates import Fate
+from fleet.model.disk_actions import DiskAction
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
 from fleet.model.node import NodeState
 from fleet.model.operation import (
@@ -187,8 +187,8 @@ def _is_fenced(ctx: Context, node_id: int) -> bool:
 
 def stale_memory(instance: InstanceView, abandoned: OperationView) -> tuple[InstanceChange, ...]:
     """Return the change that marks a lost instance if this move may have booted it with one of its disks."""
-    fates = evacuate.planned_fates(abandoned, instance) if abandoned.kind is OperationKind.EVACUATE else {}
-    if Fate.KEPT in fates.values() and abandoned.was_leased and instance.lost_from == InstanceState.RUNNING:
+    actions = evacuate.planned_actions(abandoned, instance) if abandoned.kind is OperationKind.EVACUATE else {}
+    if DiskAction.KEPT in actions.values() and abandoned.was_leased and instance.lost_from == InstanceState.RUNNING:
         return (InstanceChange(uuid=instance.uuid, lost_from=STALE_MEMORY),)
     return ()
 

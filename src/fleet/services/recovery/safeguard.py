@@ -124,7 +124,7 @@ def check_other_nodes(
 
 def _nodes_with_keys(operation: HeldOperation, keys: Collection[str]) -> set[int]:
     nodes = abilities.listing(operation.db) if keys else []
-    return {node.node_id for node in nodes if node.landing and marker_key(node.landing.uri) in keys}
+    return {node.node_id for node in nodes if node.endpoint and marker_key(node.endpoint.uri) in keys}
 
 
 def _possible_hosts(

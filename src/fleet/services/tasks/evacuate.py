@@ -15,9 +15,9 @@ from fleet.ledger.records.disk_snapshots import Reading
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
-from fleet.model import disk_fates
+from fleet.model import disk_actions
 from fleet.model.data_disks import as_stored
-from fleet.model.disk_fates import Fate
+from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.features import Feature
@@ -163,7 +163,7 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
             details[instance.uuid] = verdict_on(ctx, task, node, instance, peers).as_details()
     restarting = {uuid for uuid, known in details.items() if known.get("action") not in {None, LOST, NO_ACTION}}
     restored = {
-        uuid: disk_fates.data_disks_of(disk_fates.from_json(known["disks"]))
+        uuid: disk_actions.data_disks_of(disk_actions.from_json(known["disks"]))
         for uuid, known in details.items()
         if "snapshot" in known and "disks" in known
     }
@@ -191,12 +191,12 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
     if instance is None or not held or verdict.action in {LOST, NO_ACTION}:
         return replace(move, destination=None, why=verdict.why)
     way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
-    shared_pools = disk_fates.shared_pools(verdict.fates)
+    shared_pools = disk_actions.shared_pools(verdict.disk_actions)
     able = receivers(source, peers.values(), way, shared_pools)
     if ONLY_DISKS in details:
         able = [name for name in able if has_feature(ctx.database, name, Feature.PARTIAL_RESTORE)]
     current = ChargedInstance(instance, held[0], node.name)
-    arriving = _with_disks(current, disk_fates.data_disks_of(verdict.fates))
+    arriving = _with_disks(current, disk_actions.data_disks_of(verdict.disk_actions))
     needed = loss.needed_by_others(instance.uuid)
     choices = [[name for name in able if name != failed_on and name not in needed]]
     if (pin := instance.broken_pin) and pin in choices[0]:
@@ -317,9 +317,9 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
     seconds_left = ((task.deadline_at or 0) - task.read_at) / 1e6
     params = {"method": move.details["action"], "data_lost": move.details["data_lost"]}
     if "disks" in move.details:
-        fates = disk_fates.from_json(move.details["disks"])
-        params["disks"] = disk_fates.to_json(fates)
-        if params["method"] == EvacuationMethod.REBUILD and Fate.REBUILT not in fates.values():
+        actions = disk_actions.from_json(move.details["disks"])
+        params["disks"] = disk_actions.to_json(actions)
+        if params["method"] == EvacuationMethod.REBUILD and DiskAction.REBUILT not in actions.values():
             params[KEEPS_ROOT] = True
     if ONLY_DISKS in move.details:
         params[ONLY_DISKS] = move.details[ONLY_DISKS]

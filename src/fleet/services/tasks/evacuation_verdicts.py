@@ -8,8 +8,8 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import disk_snapshots, images, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model import disk_fates
-from fleet.model.disk_fates import Fate, Fates
+from fleet.model import disk_actions
+from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Conflict
@@ -36,14 +36,14 @@ UNKNOWN_DESCENT: Final = (
 )
 _MAY_BE_BLANK: Final = "may come back empty: the node had not confirmed a change, so a missing file is made anew."
 _NAMESAKE: Final = "the snapshot holds another disk of the same name, which takes its place."
-_LOST_BY_FATE: Final = {
-    Fate.KEPT: "Nothing: it stays as it is.",
-    Fate.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
-    Fate.RESTORED: "What was written since the snapshot.",
-    Fate.ADDED: "Nothing: it was removed after the snapshot, and comes back from it.",
-    Fate.REBUILT: "All its data: it is made anew from the image.",
-    Fate.BLANK: "All its data: it comes back empty.",
-    Fate.STRANDED: "All its data, unless the node returns.",
+_LOST_BY_ACTION: Final = {
+    DiskAction.KEPT: "Nothing: it stays as it is.",
+    DiskAction.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
+    DiskAction.RESTORED: "What was written since the snapshot.",
+    DiskAction.ADDED: "Nothing: it was removed after the snapshot, and comes back from it.",
+    DiskAction.REBUILT: "All its data: it is made anew from the image.",
+    DiskAction.BLANK: "All its data: it comes back empty.",
+    DiskAction.STRANDED: "All its data, unless the node returns.",
 }
 
 
@@ -52,30 +52,32 @@ class Verdict(NamedTuple):
     data_lost: str
     why: str = ""
     details: Mapping[str, Any] = {}  # further fields of its move
-    fates: Fates = MappingProxyType({})  # empty if it has no disks to lose
+    disk_actions: DiskActions = MappingProxyType({})  # empty if it has no disks to lose
     unconfirmed: Collection[str] = ()  # the names of kept disks whose files may be missing
     replaced_namesakes: Collection[str] = ()  # lost disks whose names the snapshot has for other disks
 
     def as_details(self) -> dict[str, Any]:
         details = {"action": str(self.action), "data_lost": self.data_lost, **self.details}
-        if disk_fates.data_disks_of(self.fates):
-            entries = disk_fates.to_json(self.fates)
+        if disk_actions.data_disks_of(self.disk_actions):
+            entries = disk_actions.to_json(self.disk_actions)
             details["disks"] = [
                 {**entry, "data_lost": self._lost_on(entry["name"], entry["fate"])} for entry in entries
             ]
         return details
 
-    def _lost_on(self, disk_name: str, fate: Fate) -> str:
+    def _lost_on(self, disk_name: str, action: DiskAction) -> str:
         if disk_name in self.replaced_namesakes:
             return f"All its data: {_NAMESAKE}"
-        return f"It {_MAY_BE_BLANK}" if disk_name in self.unconfirmed else _LOST_BY_FATE[fate]
+        return f"It {_MAY_BE_BLANK}" if disk_name in self.unconfirmed else _LOST_BY_ACTION[action]
 
 
 def as_announced(verdict: Verdict, announced: Mapping[str, Any]) -> Verdict:
     """Hold a new verdict to the details of the move, which the operator has agreed to."""
     action = announced.get("action")
-    promised = set(disk_fates.names(disk_fates.from_json(announced.get("disks", ())), Fate.KEPT))
-    is_agreed = action in REPLACING_METHODS and promised.issubset(disk_fates.names(verdict.fates, Fate.KEPT))
+    promised = set(disk_actions.names(disk_actions.from_json(announced.get("disks", ())), DiskAction.KEPT))
+    is_agreed = action in REPLACING_METHODS and promised.issubset(
+        disk_actions.names(verdict.disk_actions, DiskAction.KEPT)
+    )
     if action and verdict.action in REPLACING_METHODS and not is_agreed:
         # The last other node on a storage was removed, or a migration turns out to have delivered the guest here.
         return Verdict(LOST, "Its disk is lost unless the node returns.", NOT_ANNOUNCED)
@@ -107,8 +109,8 @@ def verdict_on(
         return Verdict(NO_ACTION, NOTHING, "it has no guest, and ends in state error")
     state = instance.lost_from if instance.state is InstanceState.LOST else instance.shown_state
     reachable = _reachable_pools(ctx, node, instance, peers)
-    untouched = disk_fates.decide(instance.disks, reachable, None, rebuild=False)
-    unreachable = disk_fates.having(untouched, Fate.STRANDED)
+    untouched = disk_actions.decide(instance.disks, reachable, None, rebuild=False)
+    unreachable = disk_actions.having(untouched, DiskAction.STRANDED)
     memory = NOTHING
     verb = "are" if len(unreachable) > 1 else "is"
     stranded = f"Its {_named(instance, unreachable)} {verb} lost unless the node returns."
@@ -123,12 +125,14 @@ def verdict_on(
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     else:
         if unreachable:
-            verdict = _verdict_without_disk(ctx, task, instance, reachable, Verdict(LOST, stranded, fates=untouched))
+            verdict = _verdict_without_disk(
+                ctx, task, instance, reachable, Verdict(LOST, stranded, disk_actions=untouched)
+            )
         else:
             intact = "Its disks are intact." if instance.data_disks else "Its disk is intact."
             if instance.unconfirmed_disks:
                 intact = "Its disks are reachable."
-            verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {intact}", fates=untouched)
+            verdict = Verdict(EvacuationMethod.RESTART, f"{memory} {intact}", disk_actions=untouched)
         if reachable and task.details["rebuild"] and not has_arrived and _may_have_left(ctx, node, instance):
             data_lost = f"{verdict.data_lost} {LOST_IN_DOUBT}" if unreachable else LOST_IN_DOUBT
             verdict = verdict._replace(data_lost=data_lost)
@@ -154,7 +158,11 @@ def _named(instance: InstanceView, disks: Sequence[Disk]) -> str:
 
 
 def _with_unconfirmed_disks(instance: InstanceView, verdict: Verdict) -> Verdict:
-    disks = [disk for disk in disk_fates.having(verdict.fates, Fate.KEPT) if disk.name in instance.unconfirmed_disks]
+    disks = [
+        disk
+        for disk in disk_actions.having(verdict.disk_actions, DiskAction.KEPT)
+        if disk.name in instance.unconfirmed_disks
+    ]
     if not disks or verdict.action == LOST:
         return verdict
     others = verdict.data_lost.removeprefix(NOTHING).strip()
@@ -177,7 +185,7 @@ def _verdict_without_disk(
     ctx: Context, task: Task, instance: InstanceView, reachable: Collection[str], lost: Verdict
 ) -> Verdict:
     """`lost` is the verdict if nothing replaces the unreachable disks, without its reason."""
-    unreachable = _named(instance, disk_fates.having(lost.fates, Fate.STRANDED))
+    unreachable = _named(instance, disk_actions.having(lost.disk_actions, DiskAction.STRANDED))
     problem = f"no other node has its {unreachable}"
     if instance.protected:
         return lost._replace(why=f"{problem}, and a protected instance is never rebuilt")
@@ -209,8 +217,8 @@ def _verdict_without_disk(
         data_lost = "All its data: it gets a new disk from its image."
         if instance.data_disks:
             data_lost = f"All data on its {unreachable}."
-        fates = disk_fates.decide(instance.disks, reachable, None, rebuild=True)
-        return Verdict(EvacuationMethod.REBUILD, data_lost + unused, fates=fates)
+        actions = disk_actions.decide(instance.disks, reachable, None, rebuild=True)
+        return Verdict(EvacuationMethod.REBUILD, data_lost + unused, disk_actions=actions)
     if advice:
         return lost._replace(why=f"{problem}; {advice}")
     lacking = "it has no snapshot, and " if restore else ""
@@ -228,7 +236,7 @@ def _restoring(
 ) -> Verdict:
     """Raises Conflict if the instance would have too many disks."""
     namesakes = snapshot.namesakes(instance.uuid, instance.data_disks, instance.disk_ids)
-    fates = disk_fates.decide(instance.disks, reachable, snapshot, rebuild=False, namesakes=namesakes)
+    actions = disk_actions.decide(instance.disks, reachable, snapshot, rebuild=False, namesakes=namesakes)
     taken_at_us = snapshot.taken_at_us or snapshot.created_at_us
     age_seconds = max(0, now_us(ctx.database) - taken_at_us) // 1_000_000
     age = f"which is {format_duration(age_seconds)} old"
@@ -236,20 +244,22 @@ def _restoring(
         data_lost = f"All that it wrote since snapshot {snapshot.name}, {age}."
     else:
         data_lost = f"All that is not in {_of_other_origin(snapshot)}, {age}."
-    if blank := disk_fates.having(fates, Fate.BLANK):
+    if blank := disk_actions.having(actions, DiskAction.BLANK):
         data_lost += f" All data on its {_named(instance, blank)}, which the snapshot lacks."
-        if Fate.RESTORED not in fates.values():
+        if DiskAction.RESTORED not in actions.values():
             data_lost += " Note that --rebuild alone would lose only that."
-    replaced = [name for name in disk_fates.names(fates, Fate.RESTORED) if name in namesakes]
+    replaced = [name for name in disk_actions.names(actions, DiskAction.RESTORED) if name in namesakes]
     for name in replaced:
         data_lost += f" All data on its disk {name}: {_NAMESAKE}"
     if not is_certain:
         data_lost += f" {UNKNOWN_DESCENT}"
     details = {"snapshot": snapshot.uuid, "snapshot_age_seconds": age_seconds}
-    installed = disk_fates.names(fates, *disk_fates.FROM_SNAPSHOT)
+    installed = disk_actions.names(actions, *disk_actions.FROM_SNAPSHOT)
     if len(installed) < len(snapshot.disks):
         details[ONLY_DISKS] = list(installed)
-    return Verdict(EvacuationMethod.RESTORE, data_lost, details=details, fates=fates, replaced_namesakes=replaced)
+    return Verdict(
+        EvacuationMethod.RESTORE, data_lost, details=details, disk_actions=actions, replaced_namesakes=replaced
+    )
 
 
 def _of_other_origin(snapshot: DiskSnapshot) -> str:

@@ -42,15 +42,15 @@ function restoreObstacle(instance, snapshot) {
   return null;
 }
 
-function diskFates(instance, snapshot, chosen) {
+function diskActions(instance, snapshot, chosen) {
   const present = ["root", ...instance.data_disks.map((disk) => disk.name)];
   const saved = chosen ?? snapshot.disks.map((disk) => disk.name);
-  const fates = facts({
+  const summary = facts({
     Replaced: saved.filter((name) => present.includes(name)).join(", "),
     Added: saved.filter((name) => !present.includes(name)).join(", "),
     "Left as it is": present.filter((name) => !saved.includes(name)).join(", "),
   });
-  return (present.length > 1 || saved.length > 1) && fates;
+  return (present.length > 1 || saved.length > 1) && summary;
 }
 
 function restore(snapshot) {
@@ -92,7 +92,7 @@ function restore(snapshot) {
           : `${loser} loses all its data, and gets that of ${snapshot.instance_name || snapshot.name}.`;
       return [
         notice("bad", el("p", el("b", loss)), "Its saved memory is discarded too. You cannot undo this."),
-        diskFates(instance, snapshot, disks),
+        diskActions(instance, snapshot, disks),
         isMixed && notice("warn", "The disks then show different moments. Take a new snapshot afterwards."),
         el("p", "To keep the present data, take a snapshot first. The instance stays stopped."),
       ];

@@ -10,9 +10,9 @@ from tests.support.placement_setup import context, node
 
 def test_shared_cpus_come_back_but_stay_out_of_what_an_earlier_release_reads(db):
     node(db, context(db), "n1")
-    landing = MigrationEndpoint(uri="qemu+tls://n1/system", shared_cpus="0-7", unshared_cells=(1,))
+    endpoint = MigrationEndpoint(uri="qemu+tls://n1/system", shared_cpus="0-7", unshared_cells=(1,))
 
-    node_registry.report_worker(db, "n1", asdict(Abilities(version="1", landing=landing)))
+    node_registry.report_worker(db, "n1", asdict(Abilities(version="1", landing=endpoint)))
 
-    assert [found.landing for found in abilities.listing(db)] == [landing]
+    assert [found.endpoint for found in abilities.listing(db)] == [endpoint]
     assert node_registry.get(db, "n1").worker["landing"].keys() == {"uri", "guests", "images", "networks"}

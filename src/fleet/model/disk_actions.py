@@ -9,7 +9,7 @@ from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT, Disk
 
 
-class Fate(StrEnum):
+class DiskAction(StrEnum):
     KEPT = "kept"  # reachable, and used as it is
     SET_ASIDE = "set_aside"  # reachable, but the snapshot's disk takes its place
     RESTORED = "restored"  # unreachable, and comes from the snapshot
@@ -19,9 +19,9 @@ class Fate(StrEnum):
     STRANDED = "stranded"  # unreachable, and nothing replaces it, so the instance stays lost
 
 
-FROM_SNAPSHOT: Final = (Fate.SET_ASIDE, Fate.RESTORED, Fate.ADDED)
+FROM_SNAPSHOT: Final = (DiskAction.SET_ASIDE, DiskAction.RESTORED, DiskAction.ADDED)
 
-Fates = Mapping[Disk, Fate]
+DiskActions = Mapping[Disk, DiskAction]
 """The disks as they are afterwards, the root disk first."""
 
 
@@ -32,53 +32,53 @@ def decide(
     *,
     rebuild: bool,
     namesakes: Collection[str] = (),
-) -> Fates:
+) -> DiskActions:
     """`reachable` are pools. `snapshot` is the one to restore. Raises Conflict if that would give too many disks.
 
     `namesakes` are the disks that only share a name with a disk of the snapshot. If reachable, they are kept.
     """
     if all(disk.pool in reachable for disk in disks):
-        return dict.fromkeys(disks, Fate.KEPT)
+        return dict.fromkeys(disks, DiskAction.KEPT)
     root, *data_disks = disks
     spared = {disk.name for disk in data_disks if disk.name in namesakes and disk.pool in reachable}
     installed = snapshot.disk_contents.keys() - spared if snapshot else set()
     afterwards = (root, *snapshot.merged_with(data_disks, installed)) if snapshot else disks
     present = {disk.name for disk in disks}
-    fates = {}
+    actions = {}
     for disk in afterwards:
         if disk.name not in present:
-            fates[disk] = Fate.ADDED
+            actions[disk] = DiskAction.ADDED
         elif disk.name in installed:
-            fates[disk] = Fate.SET_ASIDE if disk.pool in reachable else Fate.RESTORED
+            actions[disk] = DiskAction.SET_ASIDE if disk.pool in reachable else DiskAction.RESTORED
         elif disk.pool in reachable:
-            fates[disk] = Fate.KEPT
+            actions[disk] = DiskAction.KEPT
         elif snapshot or rebuild:
-            fates[disk] = Fate.REBUILT if disk.name == ROOT else Fate.BLANK
+            actions[disk] = DiskAction.REBUILT if disk.name == ROOT else DiskAction.BLANK
         else:
-            fates[disk] = Fate.STRANDED
-    return fates
+            actions[disk] = DiskAction.STRANDED
+    return actions
 
 
-def having(fates: Fates, *wanted: Fate) -> tuple[Disk, ...]:
-    return tuple(disk for disk, fate in fates.items() if fate in wanted)
+def having(actions: DiskActions, *wanted: DiskAction) -> tuple[Disk, ...]:
+    return tuple(disk for disk, action in actions.items() if action in wanted)
 
 
-def names(fates: Fates, *wanted: Fate) -> tuple[str, ...]:
-    return tuple(disk.name for disk in having(fates, *wanted))
+def names(actions: DiskActions, *wanted: DiskAction) -> tuple[str, ...]:
+    return tuple(disk.name for disk in having(actions, *wanted))
 
 
-def data_disks_of(fates: Fates) -> tuple[Disk, ...]:
-    return tuple(disk for disk in fates if disk.name != ROOT)
+def data_disks_of(actions: DiskActions) -> tuple[Disk, ...]:
+    return tuple(disk for disk in actions if disk.name != ROOT)
 
 
-def shared_pools(fates: Fates) -> frozenset[str]:
+def shared_pools(actions: DiskActions) -> frozenset[str]:
     """Return the pools in which the destination must see the guest's files."""
-    return frozenset(disk.pool for disk in having(fates, Fate.KEPT, Fate.SET_ASIDE))
+    return frozenset(disk.pool for disk in having(actions, DiskAction.KEPT, DiskAction.SET_ASIDE))
 
 
-def to_json(fates: Fates) -> list[dict[str, Any]]:
-    return [{**asdict(disk), "fate": str(fate)} for disk, fate in fates.items()]
+def to_json(actions: DiskActions) -> list[dict[str, Any]]:
+    return [{**asdict(disk), "fate": str(action)} for disk, action in actions.items()]
 
 
-def from_json(entries: Iterable[Mapping[str, Any]]) -> Fates:
-    return {Disk(*(entry[field.name] for field in fields(Disk))): Fate(entry["fate"]) for entry in entries}
+def from_json(entries: Iterable[Mapping[str, Any]]) -> DiskActions:
+    return {Disk(*(entry[field.name] for field in fields(Disk))): DiskAction(entry["fate"]) for entry in entries}
