@@ -1,4 +1,4 @@
-"""A maintenance of the node n1 of a `Site`."""
+"""A maintenance of the node n1 of a `DrainRig`."""
 
 from typing import Any
 

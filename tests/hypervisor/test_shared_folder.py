@@ -80,9 +80,9 @@ def test_no_other_host_removes_a_disk_that_qemu_has_locked(rig: Rig, uris: dict[
 
     assert len(disks(rig)) == 1
     assert [disk.name for disk in own.stored_data_disks(uuid, [DEFAULT_POOL])] == ["data"]
-    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: []}
+    assert own.foreign_markers(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: []}
     other.mark_folders(uuid, [DEFAULT_POOL])
-    assert own.foreign_marks(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: [marker_key(other.migration_uri)]}
+    assert own.foreign_markers(uuid, [DEFAULT_POOL]) == {DEFAULT_POOL: [marker_key(other.migration_uri)]}
 
 
 def test_evacuation_waits_for_the_lock_and_keeps_the_disk_at_its_deadline(rig: Outage, uris: dict[str, str]) -> None:

@@ -169,7 +169,7 @@ class HostDisks(Hypervisor):
         self.require_online(pool)
         return self.pools[pool].has_own_copy(uuid)
 
-    def foreign_marks(self, uuid, pools):
+    def foreign_markers(self, uuid, pools):
         marks = {}
         for pool, folder in self._shared_folders(uuid, pools).items():
             names = folder.domain_marks | ({folder.mark[1]} if folder.mark else set())

@@ -75,7 +75,7 @@ def cause(node, pool):
     [
         ("", "is damaged"),
         ("[]", "is damaged"),
-        ('{"pool": "fast", "marked_at": 1}', "has the mark of pool 'fast'"),
+        ('{"pool": "fast", "marked_at": 1}', "has the marker of pool 'fast'"),
         ('{"pool": "bulk", "marked_at": 1}', "shares the file system of pool default"),
     ],
 )

@@ -47,7 +47,7 @@ def _negative_cache(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 @pytest.fixture
 def store(tmp_path: Path) -> DiskSnapshotStore:
     made = DiskSnapshotStore(load_settings(None, {"FLEET_SNAPSHOTS_PATH": str(tmp_path / "snapshots")}))
-    made.put_mark("own")
+    made.put_marker("own")
     return made
 
 
@@ -69,9 +69,9 @@ def test_new_snapshot_is_removed(store: DiskSnapshotStore) -> None:
 
 
 def test_new_mark_is_found(store: DiskSnapshotStore) -> None:
-    assert not store.has_mark("other")
+    assert not store.has_marker("other")
     add_on_another_host(store.folder / "hosts/other")
-    assert store.has_mark("other")
+    assert store.has_marker("other")
 
 
 def test_new_upload_is_found(store: DiskSnapshotStore) -> None:

@@ -69,15 +69,15 @@ def run(attempt: OperationAttempt) -> WorkResult:
             leftover = attempt.control.call(clean.leftover, leased.node_id, spec.uuid)
             if leftover:
                 unused = leftover.unused(spec.pools)
-                marks = attempt.driver.foreign_marks(spec.uuid, unused)
-                attempt.driver.delete(spec.uuid, pools=[pool for pool in unused if not marks.get(pool)])
+                markers = attempt.driver.foreign_markers(spec.uuid, unused)
+                attempt.driver.delete(spec.uuid, pools=[pool for pool in unused if not markers.get(pool)])
         raise
 
 
 def _require_unused(attempt: OperationAttempt, spec: DomainSpec) -> None:
     """A restored ledger can repeat the create of a guest that has moved since."""
-    marks = attempt.driver.foreign_marks(spec.uuid, spec.pools)
-    if (marks or attempt.leased.is_late_create) and attempt.driver.read_record(spec.uuid) is None:
+    markers = attempt.driver.foreign_markers(spec.uuid, spec.pools)
+    if (markers or attempt.leased.is_late_create) and attempt.driver.read_record(spec.uuid) is None:
         safeguard.require_sole_user(attempt, spec.pools, has_domain=False)
 
 

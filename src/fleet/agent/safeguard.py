@@ -3,7 +3,7 @@
 | witness                      | the worker asks `services/recovery/safeguard.py` if               |
 |------------------------------|-------------------------------------------------------------------|
 | the domain's record          | it has a later revision than the ledger, or is protected          |
-| the marks in a shared folder | another node has marked the folder, or this node lacks the domain |
+| markers in a shared folder   | another node has marked the folder, or this node lacks the domain |
 | the domains of other nodes   | a delete finds no domain, or a create begins late                 |
 | QEMU's lock                  | never: the driver refuses by itself                               |
 
@@ -53,12 +53,12 @@ def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_
     leased = attempt.leased
     if leased.revision is None:
         return
-    marks = attempt.driver.foreign_marks(attempt.instance_uuid, pools)
+    markers = attempt.driver.foreign_markers(attempt.instance_uuid, pools)
     # A delete that has overtaken a create expects no domain, and neither does its repeat.
     expects_domain = leased.kind is OperationKind.DELETE and leased.number == 1 and not leased.others
-    is_in_doubt = any(marks.values()) if has_domain else bool(marks) or expects_domain or leased.is_late_create
+    is_in_doubt = any(markers.values()) if has_domain else bool(markers) or expects_domain or leased.is_late_create
     if is_in_doubt:
-        _stop_if(attempt.call(safeguard.check_other_nodes, marks, has_domain=has_domain))
+        _stop_if(attempt.call(safeguard.check_other_nodes, markers, has_domain=has_domain))
 
 
 def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Collection[str]) -> list[str]:

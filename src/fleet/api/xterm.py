@@ -10,7 +10,7 @@ from typing import Final
 
 MAIN: Final = "lib/xterm.js"
 # Debian 12 has version 3.8 only as CommonJS modules: the bundle in its libjs-xterm lacks all but the first.
-UNBUNDLED_MARK: Final = "lib/public/Terminal.js"
+UNBUNDLED_FILE: Final = "lib/public/Terminal.js"
 REQUIRE: Final = re.compile(r'require\("(\.[^"]+)"\)')
 LOADER: Final = """
 const loaded = {};
@@ -40,7 +40,7 @@ def read(folder: Path) -> Files | None:
 
 @lru_cache(maxsize=1)
 def _read_version(folder: Path, _changed_at_ns: int) -> Files:
-    if (folder / UNBUNDLED_MARK).exists():
+    if (folder / UNBUNDLED_FILE).exists():
         return Files(script=_bundle(folder).encode(), style=(folder / "lib/xterm.css").read_bytes())
     return Files(script=(folder / MAIN).read_bytes(), style=(folder / "css/xterm.css").read_bytes())
 

@@ -68,6 +68,6 @@ class TokenFile:
     def write(self, token: str) -> None:
         with suppress(OSError):
             self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with tempfile.NamedTemporaryFile("w", dir=self._path.parent, delete=False) as draft:  # for its owner only
-                draft.write(token)
-            Path(draft.name).replace(self._path)
+            with tempfile.NamedTemporaryFile("w", dir=self._path.parent, delete=False) as file:  # for its owner only
+                file.write(token)
+            Path(file.name).replace(self._path)

@@ -76,9 +76,9 @@ class Snapshots:
         target = Path(file)
         digest = hashlib.sha256()
         with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.") as folder:
-            draft = Path(folder, "disk")
-            draft.touch(mode=0o600)  # a disk holds its guest's secrets
-            with draft.open("wb") as output:
+            temporary = Path(folder, "disk")
+            temporary.touch(mode=0o600)  # a disk holds its guest's secrets
+            with temporary.open("wb") as output:
 
                 def write(chunk: bytes) -> None:
                     output.write(chunk)
@@ -94,7 +94,7 @@ class Snapshots:
             if digest.hexdigest() != sha256:
                 problem = f"its SHA-256 is {digest.hexdigest()}, not {sha256}"
                 raise UnexpectedResponse(f"snapshot {found.name} is damaged: {problem}")
-            draft.replace(target)
+            temporary.replace(target)
 
     def check_import(self, name: str, **options: Unpack[ImportOptions]) -> None:
         """Raise what an import would be refused with now, whatever its files."""

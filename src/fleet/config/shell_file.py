@@ -69,7 +69,7 @@ def write_shell_file(path: Path, values: Mapping[str, str]) -> None:
     for name, value in values.items():
         escaped = re.sub(r'([\\"$`])', r"\\\1", value)
         lines.append(f'{name}="{escaped}"\n' if "'" in value else f"{name}='{value}'\n")
-    draft = path.with_name(f"{path.name}.new")
-    draft.touch(mode=0o600)
-    draft.write_text("".join(lines))
-    draft.replace(path)
+    temporary = path.with_name(f"{path.name}.new")
+    temporary.touch(mode=0o600)
+    temporary.write_text("".join(lines))
+    temporary.replace(path)

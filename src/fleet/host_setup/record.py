@@ -25,9 +25,9 @@ class SetupRecord:
             file.unlink(missing_ok=True)
             return
         file.parent.mkdir(parents=True, exist_ok=True)
-        draft = file.with_suffix(".draft")
-        with draft.open("w") as opened:
+        temporary = file.with_suffix(".draft")
+        with temporary.open("w") as opened:
             json.dump(asdict(self), opened)
             opened.flush()
             os.fsync(opened.fileno())
-        draft.replace(file)
+        temporary.replace(file)

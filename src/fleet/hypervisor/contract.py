@@ -363,12 +363,12 @@ class Hypervisor(Protocol):
         """None: there is no such domain."""
         return next((domain.record for domain in self.domains() if domain.uuid == uuid), None)
 
-    def foreign_marks(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
+    def foreign_markers(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
         """For each shared pool with disks of the guest, return the `marker_key` of other nodes that may use them."""
         return {}
 
     def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
-        """Show the other nodes of these pools, through `foreign_marks`, that this node has the domain."""
+        """Show the other nodes of these pools, through `foreign_markers`, that this node has the domain."""
         return
 
     def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:

@@ -79,7 +79,7 @@ class _MeasuredPool:
 
     def measure(self, now: float) -> None:
         try:
-            mark = self._folders.valid_marker(self.name)
+            marker = self._folders.valid_marker(self.name)
             self._require_writable()
         except StorageOffline as offline:
             _log.error("pool.offline", pool=self.name, reason=str(offline))
@@ -89,7 +89,7 @@ class _MeasuredPool:
         if self.latest.total_gb is None or now - self._scanned_at >= SCAN_INTERVAL_SECONDS:
             self._scanned_at = now
             try:
-                self.latest = self._scan_limit.run(partial(self._scan, mark))
+                self.latest = self._scan_limit.run(partial(self._scan, marker))
             except OSError as error:
                 _log.warning("pool.not_measured", pool=self.name, reason=str(error))
                 self.latest = self._unmeasured
@@ -103,26 +103,26 @@ class _MeasuredPool:
             if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the figures show a full pool
                 raise self._folders.offline(self.name, f"cannot be written: {error.strerror or error}") from error
 
-    def _scan(self, mark: PoolMarker) -> PoolSample:
+    def _scan(self, marker: PoolMarker) -> PoolSample:
         """The folders of all guests are own use, also those of a shared storage's other nodes: they are charged."""
         own_mb = guests_occupied_mb(str(self._folder))
-        space = space_of(self._folder, mark, self._machine)
+        space = space_of(self._folder, marker, self._machine)
         PoolMarker.read(self._folder)  # after an unmount meanwhile, the figures would be those of another file system
-        share = self._share if mark.fixed_size_gb is None else Decimal(1)
+        share = self._share if marker.fixed_size_gb is None else Decimal(1)
         total_gb = part_of(space.total_bytes, share) // GIB
         free_gb = part_of(space.available_bytes, share, own_mb * MIB) // GIB
         foreign_gb = foreign_disk_gb(total_gb, free_gb, own_mb // 1024)
         return replace(self._unmeasured, total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb)
 
 
-def space_of(folder: Path, mark: PoolMarker, machine: Machine) -> FilesystemFacts:
+def space_of(folder: Path, marker: PoolMarker, machine: Machine) -> FilesystemFacts:
     """Raises OSError, and may block."""
-    if mark.fixed_size_gb is None:
+    if marker.fixed_size_gb is None:
         return machine.filesystem(str(folder))
     used_bytes = 0
     for parent, _, names in os.walk(folder):
         for name in names:
             with suppress(FileNotFoundError):
                 used_bytes += Path(parent, name).lstat().st_blocks * 512
-    free_gb = max(0, mark.fixed_size_gb - used_bytes // GIB)
-    return FilesystemFacts(str(folder), mark.fixed_size_gb * GIB, free_gb * GIB)
+    free_gb = max(0, marker.fixed_size_gb - used_bytes // GIB)
+    return FilesystemFacts(str(folder), marker.fixed_size_gb * GIB, free_gb * GIB)

@@ -17,7 +17,7 @@ from fleet.placement.gpus import GpuTable
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.supplies import SupplyTable
 
-MARKS_MAX: Final = 4
+KEPT_FRAMES_MAX: Final = 4
 _LEDGER, _SAMPLE, _GPUS, _SUPPLIES = range(4)
 
 
@@ -32,7 +32,7 @@ class ClusterView:
         self.frame = frame
         self.version = self.layout_version = 1
         self._changed_at: Ints = np.zeros((4, len(frame)), dtype=np.int64)  # version by part and node
-        self._marks: dict[int, FleetColumns] = {}
+        self._kept_frames: dict[int, FleetColumns] = {}
 
     @classmethod
     def from_records(
@@ -144,15 +144,15 @@ class ClusterView:
     def supplies_changed_since(self, version: int) -> Indexes:
         return np.flatnonzero(self._changed_at[_SUPPLIES] > version)
 
-    def mark(self) -> int:
+    def keep_frame(self) -> int:
         """Keep the current frame so that later changes can be stored as differences. Return its version."""
-        self._marks[self.version] = self.frame
-        if len(self._marks) > MARKS_MAX:
-            del self._marks[min(self._marks)]
+        self._kept_frames[self.version] = self.frame
+        if len(self._kept_frames) > KEPT_FRAMES_MAX:
+            del self._kept_frames[min(self._kept_frames)]
         return self.version
 
-    def marked(self, version: int) -> FleetColumns | None:
-        return self._marks.get(version)
+    def kept_frame(self, version: int) -> FleetColumns | None:
+        return self._kept_frames.get(version)
 
     def _replace_counters(self, nodes: Indexes, fresh: Ints) -> None:
         if (ledger := self._patched(_LEDGER, self.frame.ledger, nodes, fresh)) is not None:

@@ -42,9 +42,9 @@ def add_node(db: Database, file: Path, need: Mapping[str, Any]) -> str:
     entry["labels"] = {"kind": "simulated"}
     declared = SimulatedNode.model_validate(entry).registration()
     node_registry.register(db, node_registry.NodeIn(name=declared.pop("name"), declared=declared), by="provider")
-    draft = file.with_suffix(".new")
-    draft.write_text(yaml.safe_dump({"nodes": [*(old for old in entries(file) if old["name"] != name), entry]}))
-    draft.replace(file)
+    temporary = file.with_suffix(".new")
+    temporary.write_text(yaml.safe_dump({"nodes": [*(old for old in entries(file) if old["name"] != name), entry]}))
+    temporary.replace(file)
     return name
 
 

@@ -35,10 +35,10 @@ def ctx(db: Database, tmp_path: Path) -> Context:
 @pytest.fixture
 def upload(ctx: Context) -> Put:
     def put(content: bytes) -> Source:
-        draft = image_store.Draft(image_store.ImageStore(ctx.settings.blobs_path))
-        draft.write(content)
-        draft.keep(digest(content))
-        draft.close()
+        partial_file = image_store.PartialFile(image_store.ImageStore(ctx.settings.blobs_path))
+        partial_file.write(content)
+        partial_file.keep(digest(content))
+        partial_file.close()
         return Source(sha256=digest(content))
 
     return put
@@ -227,9 +227,9 @@ def test_files_outlast_an_empty_ledger_and_a_refused_addition(ctx: Context, uplo
     registry.add(ctx, ADMIN, NewImage(name="a", file=source), None)
     ctx.database.unit(lambda conn: conn.exec_driver_sql("DELETE FROM images"))
     path = image_store.ImageStore(ctx.settings.blobs_path).path(source.sha256)
-    draft = path.with_name(".upload-1")
-    draft.touch()
-    for old in (path, draft):
+    partial_file = path.with_name(".upload-1")
+    partial_file.touch()
+    for old in (path, partial_file):
         os.utime(old, (time.time() - 90_000,) * 2)
 
     registry.delete_unneeded(ctx)

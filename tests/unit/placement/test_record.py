@@ -108,7 +108,7 @@ def test_changes_replay_onto_checkpoint() -> None:
     base, full = encode_base(view), view.version
     grow(view, 1)
     checkpoint = encode_changes(view, full)
-    version = view.mark()
+    version = view.keep_frame()
     grow(view, 1)
     grow(view, 3)
 
@@ -122,9 +122,9 @@ def test_changes_since_unmarked_version_use_full_rows() -> None:
     base, version = encode_base(view), view.version
     for at in range(1, 9):
         grow(view, at)
-        view.mark()
+        view.keep_frame()
 
-    assert view.marked(version) is None
+    assert view.kept_frame(version) is None
     assert answers(view) == answers(decode(base, encode_changes(view, version)))
 
 

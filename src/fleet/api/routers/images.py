@@ -32,7 +32,7 @@ from fleet.model.resources import AMOUNT_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import copies, registry
-from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore
+from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile
 from fleet.services.images.registry import NewImage, Source
 from fleet.storage.formats.image_file import BadImage
 from fleet.telemetry import get_logger
@@ -222,19 +222,19 @@ async def receive_copy(request: Request, ctx: ContextDep, caller: NodeOrAdminDep
 
 async def _receive(request: Request, store: ImageStore, sha256: str, declared_bytes: int) -> None:
     """Verify the request's body and move it into the store."""
-    draft = await run_sync(Draft, store, declared_bytes, limiter=_files)
+    partial_file = await run_sync(PartialFile, store, declared_bytes, limiter=_files)
     buffer = bytearray()
     try:
         async for chunk in Request(request.scope, request.receive).stream():  # without the size limit of JSON
             buffer += chunk
             if len(buffer) >= PIECE_BYTES or not chunk:
-                await run_sync(draft.write, bytes(buffer), limiter=_files)
+                await run_sync(partial_file.write, bytes(buffer), limiter=_files)
                 buffer.clear()
-        await run_sync(draft.keep, sha256, limiter=_files)
+        await run_sync(partial_file.keep, sha256, limiter=_files)
     except (BadImage, ClientDisconnect) as error:
         raise invalid("body", str(error)) from None
     finally:
-        await run_sync(draft.close, limiter=_files)
+        await run_sync(partial_file.close, limiter=_files)
 
 
 @router.head("/files/{sha256}", operation_id="image_file_check", responses=errors(404))

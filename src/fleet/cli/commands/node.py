@@ -222,7 +222,7 @@ def mark_pool(
     any_file_system: Annotated[
         bool, Option("--any-file-system", help="Accept the root file system, and a local one for a shared pool")
     ] = False,
-    again: Annotated[bool, Option("--again", help="The pool had a mark, and its disk was replaced")] = False,
+    again: Annotated[bool, Option("--again", help="The pool had a marker, and its disk was replaced")] = False,
     config: Config = None,
 ) -> None:
     """Mark the mounted folder of a storage pool, which puts it online. Run it as root on the node; it needs no API."""

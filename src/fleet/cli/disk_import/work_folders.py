@@ -21,9 +21,9 @@ def new_folder(parent: Path) -> Iterator[Path]:
             fcntl.flock(probe, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shutil.rmtree(earlier)
     with tempfile.TemporaryDirectory(prefix=PREFIX, dir=parent) as folder:
-        draft = Path(folder, "lock.new")
-        with draft.open("xb") as lock:
+        temporary = Path(folder, "lock.new")
+        with temporary.open("xb") as lock:
             with suppress(OSError):  # without locks, the folder is never swept
                 fcntl.flock(lock, fcntl.LOCK_EX)
-                draft.rename(draft.with_name(lock_name))
+                temporary.rename(temporary.with_name(lock_name))
             yield Path(folder)

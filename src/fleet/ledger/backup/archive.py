@@ -30,10 +30,10 @@ class Manifest:
 @contextmanager
 def writing(path: Path, manifest: Manifest, admin_key: bytes) -> Iterator[IO[bytes]]:
     """Lend the stream for the dump. `path` appears only when the archive is complete, on disk and read back."""
-    draft = path.with_name(f".draft-{manifest.host}")
-    draft.unlink(missing_ok=True)  # left by a run that was killed
+    temporary = path.with_name(f".draft-{manifest.host}")
+    temporary.unlink(missing_ok=True)  # left by a run that was killed
     try:
-        with create_private(draft) as file:
+        with create_private(temporary) as file:
             with ZipFile(file, "w", ZIP_DEFLATED) as members:
                 members.writestr(MANIFEST, json.dumps(asdict(manifest)))
                 members.writestr(ADMIN_KEY, admin_key)
@@ -41,10 +41,10 @@ def writing(path: Path, manifest: Manifest, admin_key: bytes) -> Iterator[IO[byt
                     yield dump
             file.flush()
             os.fsync(file.fileno())
-        check(draft, manifest.ledger_format)
-        draft.rename(path)
+        check(temporary, manifest.ledger_format)
+        temporary.rename(path)
     finally:
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(folder)

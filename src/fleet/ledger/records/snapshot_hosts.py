@@ -15,12 +15,12 @@ FREE_BYTES = Sql("""
 FORGET = Sql("DELETE FROM snapshot_hosts WHERE seen_at <= {now} - :age_us")
 
 
-def announce(db: Database, mark: str, host: str, free_bytes: int) -> None:
-    db.unit(lambda conn: ANNOUNCE.run(conn, mark=mark, host=host, free_bytes=free_bytes))
+def announce(db: Database, marker: str, host: str, free_bytes: int) -> None:
+    db.unit(lambda conn: ANNOUNCE.run(conn, mark=marker, host=host, free_bytes=free_bytes))
 
 
 def recent(db: Database, seconds: int) -> dict[str, str]:
-    """Return the names of the hosts by their marks."""
+    """Return the names of the hosts by their markers."""
     return {row["mark"]: row["host"] for row in RECENT.all(db, age_us=seconds * 1_000_000)}
 
 

@@ -123,10 +123,10 @@ class RecordReader:
 
 
 def encode_base(view: ClusterView) -> bytes:
-    """Encode the whole cluster view, and mark this version so that later changes are small."""
+    """Encode the whole cluster view, and keep its frame so that later changes are small."""
     frame = view.frame
     writer = RecordWriter()
-    view.mark()
+    view.keep_frame()
     ledger = frame.ledger.copy()
     ledger[_SAMPLE_AT] = _shift(ledger[_SAMPLE_AT], -frame.now_us)
     node_index = frame.nodes
@@ -172,7 +172,7 @@ def encode_changes(view: ClusterView, since_version: int) -> bytes:
     if view.layout_version > since_version:
         raise ValueError(f"nodes or configuration changed after version {since_version} and need a new base")
     frame = view.frame
-    before = view.marked(since_version)
+    before = view.kept_frame(since_version)
     writer = RecordWriter()
     header: dict[str, Any] = {"now_us": frame.now_us, "relative": before is not None}
     if len(rows := view.rows_changed_since(since_version)):

@@ -22,10 +22,10 @@ def ensure_admin_key(database: Database, path: Path, host: str) -> None:
     try:
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=".") as draft, suppress(FileExistsError):
-                print(new_secret(), file=draft, flush=True)
-                os.fsync(draft.fileno())
-                os.link(draft.name, path)  # unlike a rename, this keeps the key of a process that was faster
+            with tempfile.NamedTemporaryFile("w", dir=path.parent, prefix=".") as temporary, suppress(FileExistsError):
+                print(new_secret(), file=temporary, flush=True)
+                os.fsync(temporary.fileno())
+                os.link(temporary.name, path)  # unlike a rename, this keeps the key of a process that was faster
                 _log.info("api.admin_key_made", path=str(path))
         key = path.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeError) as error:

@@ -367,9 +367,9 @@ class ViewCache:
         with self._lock:
             cluster = self._cluster
             full = self._full_base
-            is_checkpoint = cluster.layout_version <= full.version and cluster.marked(full.version) is not None
+            is_checkpoint = cluster.layout_version <= full.version and cluster.kept_frame(full.version) is not None
             body = encode_changes(cluster, full.version) if is_checkpoint else encode_base(cluster)
-            base = _StoredBase(self._new_uuid(), cluster.mark())
+            base = _StoredBase(self._new_uuid(), cluster.keep_frame())
             view = DecisionView(ClusterView(cluster.frame), base.id, encode_changes(cluster, base.version))
         decisions.insert_base(self._db, base.id, full.id if is_checkpoint else None, body)
         with self._lock:

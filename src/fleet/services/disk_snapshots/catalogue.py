@@ -159,7 +159,7 @@ def remove_files(ctx: Context, uuid: str) -> None:
 
 
 def tidy(ctx: Context) -> None:
-    """Renew this host's mark, and remove what deleted and failed snapshots have left.
+    """Renew this host's marker, and remove what deleted and failed snapshots have left.
 
     A complete snapshot is removed only if its row says `deleted`. The lack of a row may mean that the ledger is behind.
     """

@@ -1,7 +1,7 @@
 """The proof that all control hosts see the same `SNAPSHOTS_PATH`.
 
-Each host puts a mark into its folder, and then names that mark in the ledger, again every minute. A host accepts a new
-snapshot only if its folder has the marks of all hosts that were heard from lately, and has snapshots that the ledger
+Each host puts a marker into its folder, and then names it in the ledger, again every minute. A host accepts a new
+snapshot only if its folder has the markers of all hosts that were heard from lately, and has snapshots that the ledger
 knows. The second part notices a missing mount on a single host. Reading needs no proof, because each file is verified.
 """
 
@@ -25,12 +25,12 @@ def proven_store(ctx: Context) -> DiskSnapshotStore:
     db = ctx.database
     store = DiskSnapshotStore(ctx.settings)
     host = socket.gethostname()
-    own_mark = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
-    store.put_mark(own_mark)
-    snapshot_hosts.announce(db, own_mark, host, store.free_bytes())
+    own_marker = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
+    store.put_marker(own_marker)
+    snapshot_hosts.announce(db, own_marker, host, store.free_bytes())
 
     hosts = snapshot_hosts.recent(db, SILENT_SECONDS_MAX)
-    if strangers := [name for mark, name in hosts.items() if not store.has_mark(mark)]:
+    if strangers := [name for marker, name in hosts.items() if not store.has_marker(marker)]:
         problem = f"control host {host} does not share SNAPSHOTS_PATH with {', '.join(strangers)}"
         raise Conflict(f"{problem}; mount one file system there on all control hosts", state="store_not_shared")
 

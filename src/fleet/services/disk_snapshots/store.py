@@ -6,7 +6,7 @@
 | `incoming/UUID.PART.SHA256`  | a finished upload                                                           |
 | `incoming/UUID.RANDOM.PART`  | an unfinished upload                                                        |
 | `incoming/UUID.RANDOM`       | a folder that is being completed or removed                                 |
-| `hosts/MARK`                 | an empty file of each control host (`sharing.py`)                           |
+| `hosts/MARKER`               | an empty file of each control host (`sharing.py`)                           |
 
 A snapshot's folder appears and disappears with one rename, so no crash leaves half of one outside `incoming`.
 A name that another host may have made is looked up through `fresh`. Listing a folder has the same effect.
@@ -74,15 +74,15 @@ class DiskSnapshotStore:
         self._reservation_bytes = int(settings.snapshots_reservation_gb * GIB)
 
     @store_errors()
-    def put_mark(self, mark: str) -> None:
+    def put_marker(self, marker: str) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._incoming.mkdir(exist_ok=True)
         self._hosts.mkdir(exist_ok=True)
-        (self._hosts / mark).touch()
+        (self._hosts / marker).touch()
 
     @store_errors()
-    def has_mark(self, mark: str) -> bool:
-        return fresh(self._hosts / mark).exists()
+    def has_marker(self, marker: str) -> bool:
+        return fresh(self._hosts / marker).exists()
 
     @store_errors()
     def free_bytes(self) -> int:
@@ -151,15 +151,15 @@ class DiskSnapshotStore:
     def publish(self, manifest: Manifest) -> None:
         """Make the finished uploads a complete snapshot. This fails if it is one already."""
         uuid = manifest.snapshot.uuid
-        draft = self.temporary_path(uuid)
-        draft.mkdir()
-        with (draft / MANIFEST).open("w", encoding="utf-8") as file:
+        temporary = self.temporary_path(uuid)
+        temporary.mkdir()
+        with (temporary / MANIFEST).open("w", encoding="utf-8") as file:
             file.write(manifest.model_dump_json(indent=2) + "\n")
             file.flush()
             os.fsync(file.fileno())
         for part, content in manifest.snapshot.contents.items():
-            rename_durably(self.upload_path(uuid, part, content.sha256), draft / file_name(part))
-        rename_durably(draft, self.folder / uuid)
+            rename_durably(self.upload_path(uuid, part, content.sha256), temporary / file_name(part))
+        rename_durably(temporary, self.folder / uuid)
 
     @store_errors()
     def remove(self, uuid: str) -> None:

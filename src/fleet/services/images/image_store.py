@@ -26,7 +26,7 @@ SYNCED_BYTES: Final = 64 * 1024 * 1024
 TEMPORARY_SECONDS: Final = 86_400
 LOCK_FILE: Final = ".uploads-lock"
 LOCK_SECONDS_MAX: Final = 20
-_DRAFT: Final = ".upload-"
+_PARTIAL: Final = ".upload-"
 _NEWCOMER: Final = ".new-"
 _SHA256: Final = re.compile("[0-9a-f]{64}")
 
@@ -70,7 +70,7 @@ class ImageStore:
     def files(self) -> list[Path]:
         return [path for path in files_in(self.folder) if _SHA256.fullmatch(path.name)]
 
-    def newcomer_mark(self, sha256: str) -> Path:
+    def newcomer_marker(self, sha256: str) -> Path:
         """While this file exists, no image has had the stored file, in any ledger."""
         return self.folder / f"{_NEWCOMER}{sha256}"
 
@@ -81,17 +81,17 @@ class ImageStore:
         long_ago = lock.stat().st_mtime - TEMPORARY_SECONDS
         for path in self.folder.iterdir():
             with suppress(FileNotFoundError):
-                if path.name.startswith((_DRAFT, _NEWCOMER)) and path.stat().st_mtime < long_ago:
+                if path.name.startswith((_PARTIAL, _NEWCOMER)) and path.stat().st_mtime < long_ago:
                     path.unlink()
 
 
-class Draft:
+class PartialFile:
     """An incoming file under a temporary name. `close` deletes it unless `keep` was called."""
 
     def __init__(self, store: ImageStore, wanted_bytes: int = 0) -> None:
         store.folder.mkdir(parents=True, exist_ok=True)
         self._store = store
-        self._path = store.folder / f"{_DRAFT}{secrets.token_hex(8)}"
+        self._path = store.folder / f"{_PARTIAL}{secrets.token_hex(8)}"
         self._require_space(wanted_bytes)
         self.file = self._path.open("w+b")
         self._digest = hashlib.sha256()
@@ -124,7 +124,7 @@ class Draft:
             raise BadImage(f"the file has the SHA-256 {sha256}, not {wanted_sha256}; it was changed in transit")
         self._sync()
         if not self._store.path(sha256).exists():
-            self._store.newcomer_mark(sha256).touch()
+            self._store.newcomer_marker(sha256).touch()
         rename_durably(self._path, self._store.path(sha256))
         return sha256
 

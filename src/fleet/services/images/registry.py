@@ -20,7 +20,7 @@ from fleet.services.access.authentication import Caller, require_admin
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images
-from fleet.services.images.image_store import PIECE_BYTES, Draft, ImageStore, open_local
+from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile, open_local
 from fleet.services.images.url_import import URL_SECONDS_MAX, import_url
 from fleet.storage.formats.boot_sector import Readable
 from fleet.storage.formats.image_file import BadImage, Facts, check_new_initrd, read_new_facts
@@ -96,13 +96,13 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             kept = zip(sources, image.files, strict=False)
             _require_files(store, {field: kept_file.sha256 for field, kept_file in kept if not kept_file.url})
             for image_file in image.files:
-                store.newcomer_mark(image_file.sha256).unlink(missing_ok=True)
+                store.newcomer_marker(image_file.sha256).unlink(missing_ok=True)
             return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:
         # Keep the stored files if the client only has to upload the others.
         if "not_uploaded" not in refusal.extra:
             with suppress(DatabaseUnavailable):
-                delete_unneeded(ctx, [sha256 for sha256 in stored if store.newcomer_mark(sha256).exists()])
+                delete_unneeded(ctx, [sha256 for sha256 in stored if store.newcomer_marker(sha256).exists()])
         raise
 
 
@@ -144,12 +144,12 @@ def _import_file(
             size = os.fstat(file.fileno()).st_size
             facts = facts_of(file, size)
             file.seek(0)
-            with closing(Draft(store, size)) as draft:
+            with closing(PartialFile(store, size)) as partial_file:
                 while piece := file.read(PIECE_BYTES):
-                    draft.write(piece)
-                sha256 = draft.keep(source.sha256)
+                    partial_file.write(piece)
+                sha256 = partial_file.keep(source.sha256)
                 stored.append(sha256)
-                return ImageFile(sha256, draft.size), facts
+                return ImageFile(sha256, partial_file.size), facts
     except BadImage as problem:
         raise _invalid(field, str(problem)) from None
 
@@ -212,12 +212,12 @@ def delete_unneeded(ctx: Context, at_once: Collection[str] = ()) -> None:
         store.delete_temporary()
         needed = images.stored_digests(ctx.database)
         for path in store.files():
-            mark = store.newcomer_mark(path.name)
+            marker = store.newcomer_marker(path.name)
             if path.name in needed:
-                mark.unlink(missing_ok=True)
-            elif path.name in at_once or (_is_removed(path, removals_us) and not mark.exists()):
+                marker.unlink(missing_ok=True)
+            elif path.name in at_once or (_is_removed(path, removals_us) and not marker.exists()):
                 path.unlink(missing_ok=True)
-                mark.unlink(missing_ok=True)
+                marker.unlink(missing_ok=True)
 
 
 def unknown_files(ctx: Context) -> list[Path]:

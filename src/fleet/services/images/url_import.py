@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 from fleet.hypervisor.images.http import open_url
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile
-from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, Draft, ImageStore
+from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, ImageStore, PartialFile
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger
 
@@ -54,7 +54,11 @@ def import_url(
                 raise BadImage(f"{url} ended after {copy.size} of {length} bytes; try again")
             if sha256 not in {"", found}:
                 raise BadImage(f"{url} has the SHA-256 {found}, not {sha256}")
-            facts = identify(copy.draft.file, copy.size) if copy.draft else remote.facts(identify, head, copy.size)
+            facts = (
+                identify(copy.partial_file.file, copy.size)
+                if copy.partial_file
+                else remote.facts(identify, head, copy.size)
+            )
             # Without a length or chunks, a broken connection looks like the end of the file.
             is_complete = length is not None or answer.chunked or sha256 or facts.proves_length
             if not (is_complete or remote.ends_at(copy.size)):
@@ -65,31 +69,31 @@ def import_url(
 
 
 class _Copy:
-    """Measures a download, and writes it to a draft for as long as the store has space."""
+    """Measures a download, and writes it to a partial file for as long as the store has space."""
 
     def __init__(self, store: ImageStore, wanted_bytes: int) -> None:
         self.digest = hashlib.sha256()
         self.size = 0
-        self.draft: Draft | None = None
+        self.partial_file: PartialFile | None = None
         with self._while_possible():
-            self.draft = Draft(store, wanted_bytes)
+            self.partial_file = PartialFile(store, wanted_bytes)
 
     def write(self, piece: bytes) -> None:
         self.digest.update(piece)
         self.size += len(piece)
-        if self.draft:
+        if self.partial_file:
             with self._while_possible():
-                self.draft.write(piece)
+                self.partial_file.write(piece)
 
     def keep(self) -> None:
-        if self.draft:
+        if self.partial_file:
             with self._while_possible():
-                self.draft.keep()
+                self.partial_file.keep()
 
     def close(self) -> None:
-        if self.draft:
-            self.draft.close()
-        self.draft = None
+        if self.partial_file:
+            self.partial_file.close()
+        self.partial_file = None
 
     @contextmanager
     def _while_possible(self) -> Iterator[None]:

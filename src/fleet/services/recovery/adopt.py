@@ -56,8 +56,8 @@ def adopt(
         raise InvalidRequest(problem, errors=[{"field": "name", "message": problem}])
     was_foreign = not domain.owned
     if was_foreign:
-        marks = {"uuid": domain.uuid, "name": name, "namespace": namespace}
-        domain = _named(ask_whole_domains(ctx, node.node_id, node.name, adopt=marks), domain.uuid, node)
+        metadata = {"uuid": domain.uuid, "name": name, "namespace": namespace}
+        domain = _named(ask_whole_domains(ctx, node.node_id, node.name, adopt=metadata), domain.uuid, node)
     return record_instance(ctx, node, replace(domain, name=name), namespace, by, was_foreign=was_foreign)
 
 

@@ -87,7 +87,7 @@ def _is_missing_on_its_node(operation: HeldOperation, instance: InstanceView) ->
 def check_other_nodes(
     operation: HeldOperation, marks: Mapping[str, Sequence[str]], *, has_domain: bool
 ) -> WorkResult | None:
-    """`marks` is the result of the driver's `foreign_marks`."""
+    """`marks` is the result of the driver's `foreign_markers`."""
     uuid = operation.instance_uuid
     instance = operation.instance()
     keys = {key for of_pool in marks.values() for key in of_pool}
@@ -112,7 +112,7 @@ def check_other_nodes(
             _follow(operation, users[0])
         return result
     for node in answers.silent:
-        # A failed migration leaves its destination's mark, and the death of that node must not block the guest.
+        # A failed migration leaves its destination's marker, and the death of that node must not block the guest.
         has_marked = node.node_id in marker_ids and not (has_domain and node.state == NodeState.MISSING)
         if node.node_id not in stale_ids and (has_marked or uuid in node.reported):
             why = f"waits for an answer from node {node.name}, which may have the guest's domain"

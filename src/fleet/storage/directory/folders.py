@@ -4,8 +4,8 @@
 
 - NODE_STORAGE_POOLS does not name it,
 - its folder does not answer in time, or gives an error,
-- its folder lacks its mark, as an empty mount point does, or
-- it is on the file system of `default`, or of a pool with an older mark.
+- its folder lacks its marker, as an empty mount point does, or
+- it is on the file system of `default`, or of a pool with an older marker.
 
 An offline pool says nothing about its files: none of them may be taken for absent.
 """
@@ -42,13 +42,13 @@ class PoolMarker:
 
     @classmethod
     def read(cls, folder: Path) -> Self:
-        """Raises OSError, also for a damaged mark."""
+        """Raises OSError, also for a damaged marker."""
         try:
             fields = json.loads((folder / MARKER_FILE).read_bytes())
             size_gb = fields.get("fixed_size_gb")
             return cls(str(fields["pool"]), float(fields["marked_at"]), None if size_gb is None else int(size_gb))
         except (ArithmeticError, AttributeError, KeyError, TypeError, ValueError) as error:
-            raise OSError(f"its mark {MARKER_FILE} is damaged") from error
+            raise OSError(f"its marker {MARKER_FILE} is damaged") from error
 
     def write(self, folder: Path) -> None:
         temporary = folder / f".{uuid4()}.new"  # several nodes may mark a shared folder at once
@@ -107,7 +107,7 @@ class PoolFolders:
         return True
 
     def valid_marker(self, name: str) -> PoolMarker:
-        """Return the mark of a further pool that is online. Raises StorageOffline."""
+        """Return the marker of a further pool that is online. Raises StorageOffline."""
         folder = self.path_of(name)
 
         def examine() -> tuple[PoolMarker, str]:
@@ -115,36 +115,40 @@ class PoolFolders:
             return PoolMarker.read(folder), device_of(str(folder))
 
         try:
-            mark, device = self._answer_limits[name].run(examine)
+            marker, device = self._answer_limits[name].run(examine)
         except TimeoutError as error:
             raise self.offline(name, NO_ANSWER) from error
         except FileNotFoundError as error:
             remedy = f"mount it, or if it is new, run `fleet node mark-pool {name}`"
-            raise self.offline(name, f"is not mounted, or has no mark; {remedy}") from error
+            raise self.offline(name, f"is not mounted, or has no marker; {remedy}") from error
         except OSError as error:
             raise self.offline(name, f"cannot be used: {error.strerror or error}") from error
-        if mark.pool != name:
-            raise self.offline(name, f"has the mark of pool {shown(mark.pool)}; check what is mounted there")
-        self.require_own_file_system(mark, device)
-        return mark
+        if marker.pool != name:
+            raise self.offline(name, f"has the marker of pool {shown(marker.pool)}; check what is mounted there")
+        self.require_own_file_system(marker, device)
+        return marker
 
-    def require_own_file_system(self, mark: PoolMarker, device: str) -> None:
+    def require_own_file_system(self, marker: PoolMarker, device: str) -> None:
         """Raises StorageOffline. The older pool keeps the device, so a wrong new pool takes no other offline."""
-        if mark.fixed_size_gb is not None:
+        if marker.fixed_size_gb is not None:
             return
         for other in self.names:
             with suppress(OSError):  # then the other pool is offline, and counts no space
-                if other != mark.pool and self._compare_limits[other].run(partial(self._precedes, other, mark, device)):
-                    raise self.offline(mark.pool, f"shares the file system of pool {other}; mount one of its own there")
+                if other != marker.pool and self._compare_limits[other].run(
+                    partial(self._precedes, other, marker, device)
+                ):
+                    raise self.offline(
+                        marker.pool, f"shares the file system of pool {other}; mount one of its own there"
+                    )
 
     def offline(self, name: str, cause: str) -> StorageOffline:
         return StorageOffline(f"pool {name} at {self.path_of(name)} {cause}")
 
-    def _precedes(self, other: str, mark: PoolMarker, device: str) -> bool:
+    def _precedes(self, other: str, marker: PoolMarker, device: str) -> bool:
         folder = self.path_of(other)
         if device_of(str(folder)) != device:
             return False
         if other == DEFAULT_POOL:
             return True
-        other_mark = PoolMarker.read(folder)
-        return other_mark.pool == other and (other_mark.marked_at, other) < (mark.marked_at, mark.pool)
+        other_marker = PoolMarker.read(folder)
+        return other_marker.pool == other and (other_marker.marked_at, other) < (marker.marked_at, marker.pool)

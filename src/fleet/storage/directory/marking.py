@@ -1,6 +1,6 @@
-"""`fleet node mark-pool`: prepares the folder of a storage pool, and writes the mark that puts it online.
+"""`fleet node mark-pool`: prepares the folder of a storage pool, and writes the marker that puts it online.
 
-A mark on an empty mount point would hide the pool's disks and fill another file system. So every doubt is a refusal.
+A marker on an empty mount point would hide the pool's disks and fill another file system. So every doubt is a refusal.
 """
 
 import os
@@ -33,27 +33,27 @@ def mark_pool(settings: NodeKeys, name: str, *, any_file_system: bool = False, a
     folder = pools.path_of(name)
     note = Path(settings.blobs_path, f"pool-{name}.marked")  # local, so it is there while the pool is not
 
-    def mark() -> bool:
+    def mark_folder() -> bool:
         access = Path(settings.instances_path).stat()
-        new_mark = None
+        new_marker = None
         if (folder / MARKER_FILE).exists():
             pools.valid_marker(name)
             if pools.is_shared(name) and folder.stat().st_uid != access.st_uid:
                 raise NotMarked(f"another user id uses {folder}; give the user sf the same id on all nodes")
         elif note.exists() and not again:
-            raise NotMarked(f"{folder} lacks the mark that pool {name} had; mount it, or give --again for a new disk")
+            raise NotMarked(f"{folder} lacks the marker that pool {name} had; mount it, or give --again for a new disk")
         else:
-            new_mark = PoolMarker(name, marked_at=time.time())
-            _make_folder(pools, new_mark, any_file_system=any_file_system)
+            new_marker = PoolMarker(name, marked_at=time.time())
+            _make_folder(pools, new_marker, any_file_system=any_file_system)
         is_changed = _copy_access(access, folder)
-        if new_mark:
-            new_mark.write(folder)
+        if new_marker:
+            new_marker.write(folder)
         if not note.exists():
             note.touch(exist_ok=False)
-        return is_changed or new_mark is not None
+        return is_changed or new_marker is not None
 
     try:
-        return TimeLimit(MARK_SECONDS).run(mark)
+        return TimeLimit(MARK_SECONDS).run(mark_folder)
     except StorageOffline as offline:
         raise NotMarked(str(offline)) from offline
     except TimeoutError as error:
@@ -65,8 +65,8 @@ def mark_pool(settings: NodeKeys, name: str, *, any_file_system: bool = False, a
         raise NotMarked(f"pool {name} cannot be marked: {error}") from error
 
 
-def _make_folder(pools: PoolFolders, mark: PoolMarker, *, any_file_system: bool) -> None:
-    folder = Path(os.path.realpath(pools.path_of(mark.pool)))
+def _make_folder(pools: PoolFolders, marker: PoolMarker, *, any_file_system: bool) -> None:
+    folder = Path(os.path.realpath(pools.path_of(marker.pool)))
     missing = [path for path in (folder, *folder.parents) if not path.exists()]
     existing = missing[-1].parent if missing else folder
     os.statvfs(existing)  # triggers an automount
@@ -75,13 +75,13 @@ def _make_folder(pools: PoolFolders, mark: PoolMarker, *, any_file_system: bool)
     for expected in _fstab_mount_points():
         if folder.is_relative_to(expected) and not mount_point.is_relative_to(expected):
             raise NotMarked(f"{expected} is in {FSTAB}, but is not mounted; mount it")
-    pools.require_own_file_system(mark, device_of(str(existing)))
+    pools.require_own_file_system(marker, device_of(str(existing)))
     if not any_file_system:
         remedy = "mount the pool, or give --any-file-system if that is intended"
         if mount_point == Path("/"):
             raise NotMarked(f"{folder} is on the root file system; {remedy}")
-        if pools.is_shared(mark.pool) and network_file_system(str(existing)) is None:
-            raise NotMarked(f"pool {mark.pool} is shared, but {folder} is on a local file system; {remedy}")
+        if pools.is_shared(marker.pool) and network_file_system(str(existing)) is None:
+            raise NotMarked(f"pool {marker.pool} is shared, but {folder} is on a local file system; {remedy}")
     for path in reversed(missing):
         path.mkdir(exist_ok=True)
         path.chmod(0o755)

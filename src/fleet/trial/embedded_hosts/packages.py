@@ -81,9 +81,9 @@ def fetch(folder: Path, progress: Callable[[str], None]) -> Path:
                 with contextlib.suppress(BlockingIOError):  # a host uses it
                     os.close(machine.lock(old, 0))
                     shutil.rmtree(old)
-            draft = folder / "new"
-            fill(draft, progress)
-            draft.rename(ready)
+            temporary = folder / "new"
+            fill(temporary, progress)
+            temporary.rename(ready)
     finally:
         os.close(lock)
     return ready

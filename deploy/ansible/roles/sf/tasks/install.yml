@@ -96,7 +96,7 @@
         creates: "{{ sf_snapshots_path | dirname }}"
       when: sf_snapshots_path | dirname != '/var/lib/sf'
 
-    - name: Look for the marks that each API leaves in the store
+    - name: Look for the markers that each API leaves in the store
       ansible.builtin.stat:
         path: "{{ sf_snapshots_path }}/hosts"
       register: sf_store_marks

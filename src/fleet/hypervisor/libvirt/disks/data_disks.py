@@ -117,7 +117,7 @@ class GuestDisks(GuestCopies):
                     self._folders.marks(uuid, disk.pool).disown()
                 aside.give_back(disk.name)
 
-    def foreign_marks(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
+    def foreign_markers(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
         by_pool = {pool: self._folders.marks(uuid, pool) for pool in self._folders.shared(uuid, pools)}
         return {pool: marks.foreign_keys() for pool, marks in by_pool.items() if marks.has_disk()}
 

@@ -105,13 +105,13 @@ def _issue(run: ModuleRun, request: Callable[[], NewKey]) -> Key | None:
     dest = Path(run.options["dest"]).resolve()
     try:
         with ExitStack() as stack:
-            draft = stack.enter_context(tempfile.NamedTemporaryFile("w", dir=dest.parent, delete=False))  # mode 0600
-            stack.callback(Path(draft.name).unlink, missing_ok=True)
+            file = stack.enter_context(tempfile.NamedTemporaryFile("w", dir=dest.parent, delete=False))  # mode 0600
+            stack.callback(Path(file.name).unlink, missing_ok=True)
             key = request()
-            draft.write(f"{key.key}\n")
-            draft.flush()
-            os.fsync(draft.fileno())
-            Path(draft.name).replace(dest)
+            file.write(f"{key.key}\n")
+            file.flush()
+            os.fsync(file.fileno())
+            Path(file.name).replace(dest)
     except OSError as error:
         raise CannotApply(f"{dest} cannot be written: {reason(error)}") from None
     return key
