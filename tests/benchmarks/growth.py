@@ -14,7 +14,7 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
 from tests.support import large_fleet, time_travel
 from tests.support.fleet_setup import execute, rows
-from tests.support.production_site import Site, production_site
+from tests.support.production_site import ProductionSite, production_site
 from tests.support.releases import Release
 
 NODES = 1000
@@ -90,21 +90,21 @@ def of_idle_fleet(releases: Sequence[Release]) -> list[Figure]:
     return figures
 
 
-def _sizes(site: Site) -> Counter[str]:
+def _sizes(site: ProductionSite) -> Counter[str]:
     with site.database.read() as conn:
         tables = [row["name"] for row in rows(site.database, SIZES)]
         conn.exec_driver_sql(f"ANALYZE TABLE {', '.join(tables)}")  # the sizes are those of the last analysis
     return Counter({row["name"]: int(row["bytes"]) for row in rows(site.database, SIZES)})
 
 
-def _base_bytes(site: Site) -> int:
+def _base_bytes(site: ProductionSite) -> int:
     site.start_api()
     with closing(site.client()) as admin:
         admin.request("POST", "/instances", large_fleet.GUEST)
     return int(rows(site.database, BASES)[0]["bytes"])
 
 
-def _retention_rate(site: Site, config: ClusterConfig, days_later: int, kind: str) -> float:
+def _retention_rate(site: ProductionSite, config: ClusterConfig, days_later: int, kind: str) -> float:
     """Return the rows of one kind that a backlog loses in a second, with the reconciler's pauses added."""
     db = site.database
     with time_travel.ago(db, -days_later * retention.DAY_SECONDS):

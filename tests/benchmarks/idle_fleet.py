@@ -21,7 +21,7 @@ from tests.benchmarks.peer import FLEET, PEER, against_peer, sites_with_fleets
 from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
-from tests.support.production_site import START_SECONDS_MAX, Site
+from tests.support.production_site import START_SECONDS_MAX, ProductionSite
 from tests.support.releases import Release
 
 NODES = 1000
@@ -78,12 +78,12 @@ def measure(releases: Sequence[Release], schedule: Schedule) -> list[Figure]:
     return figures
 
 
-def _await_first_pass(site: Site) -> None:
+def _await_first_pass(site: ProductionSite) -> None:
     log = site.folder / "log/sf-reconciler.log"
     site.processes.wait_until("the first pass", lambda: "pass complete" in log.read_text(), START_SECONDS_MAX)
 
 
-def _await_idle(sites: Sequence[Site]) -> None:
+def _await_idle(sites: Sequence[ProductionSite]) -> None:
     """Work of the start would count as background, and so lower the nodes' share."""
 
     def are_idle() -> bool:
@@ -92,7 +92,7 @@ def _await_idle(sites: Sequence[Site]) -> None:
     wait_until(are_idle, seconds=START_SECONDS_MAX, what="the servers are idle")
 
 
-def _cores(sites: Sequence[Site], seconds: float) -> dict[str, Cores]:
+def _cores(sites: Sequence[ProductionSite], seconds: float) -> dict[str, Cores]:
     """Wait, and return what the servers of each release have used meanwhile."""
     clocks = {
         site.release.name: {server: ProcessorTime(processes) for server, processes in site.servers().items()}
@@ -119,7 +119,7 @@ def _cost(name: str, background: Cores, rounds: Sequence[Cores], scale: float) -
     )
 
 
-def _calls(site: Site, requests: Counter[str], schedule: Schedule) -> Figure:
+def _calls(site: ProductionSite, requests: Counter[str], schedule: Schedule) -> Figure:
     """Also checks that the nodes were well, because failing or absent ones would be cheap."""
     assert all(request.endswith(" 200") for request in requests), requests
     assert all(child.poll() is None for child in site.processes.children.values()), "a daemon has ended"

@@ -19,7 +19,7 @@ from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import FLEET
 from tests.hypervisor.conftest import LibvirtHost
 from tests.libvirt_node import NETWORKS, NODE
-from tests.support.production_site import START_SECONDS_MAX, Node, Site, production_site
+from tests.support.production_site import START_SECONDS_MAX, Node, ProductionSite, production_site
 from tests.support.releases import Release
 
 GUESTS = 3
@@ -50,7 +50,7 @@ def counting(releases: Sequence[Release], schedule: Schedule) -> Iterator[Callab
         yield counter.submit(_count, sites, schedule, is_abandoned).result
 
 
-def _count(sites: Sequence[Site], schedule: Schedule, is_abandoned: Event) -> list[Figure]:
+def _count(sites: Sequence[ProductionSite], schedule: Schedule, is_abandoned: Event) -> list[Figure]:
     is_abandoned.wait(schedule.settle_seconds)
     before = [site.requests() for site in sites]
     began = time.monotonic()
@@ -76,7 +76,7 @@ def _count(sites: Sequence[Site], schedule: Schedule, is_abandoned: Event) -> li
 
 
 @contextmanager
-def _site_with_node(release: Release, packages: Path) -> Iterator[Site]:
+def _site_with_node(release: Release, packages: Path) -> Iterator[ProductionSite]:
     with production_site(release) as site, ExitStack() as stack:
         site.start_api()
         site.start_reconciler()

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from tests.benchmarks.figures import Figure
 from tests.support import large_fleet
-from tests.support.production_site import Node, Site, production_site
+from tests.support.production_site import Node, ProductionSite, production_site
 from tests.support.releases import TODAY, Release, installed
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ def peer_release() -> Release | None:
 @contextmanager
 def sites_with_fleets(
     releases: Sequence[Release], nodes: int, backend: str = "simulated"
-) -> Iterator[list[tuple[Site, list[Node]]]]:
+) -> Iterator[list[tuple[ProductionSite, list[Node]]]]:
     """Yield a site of each release with its nodes. The fleets are built at the same time."""
     with ExitStack() as stack:
         sites = [stack.enter_context(production_site(release)) for release in releases]

@@ -27,7 +27,7 @@ from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by
 from tests.benchmarks.stage import token_of
 from tests.servers import HOST
 from tests.support import fleet_history, large_fleet
-from tests.support.production_site import Site, production_site
+from tests.support.production_site import ProductionSite, production_site
 from tests.support.releases import Release
 
 SMALL = 1000
@@ -63,7 +63,7 @@ LONGEST_PAGES = [f"{path}?limit=1000" for path in ("/nodes", "/instances", "/ope
 class Viewer:
     """One connection to an API host, so that one worker gets all requests."""
 
-    site: Site
+    site: ProductionSite
     connection: http.client.HTTPSConnection
     tokens: Mapping[str, str]
     api: Sequence[psutil.Process]
@@ -132,7 +132,7 @@ def _against_small(viewers: Mapping[int, Viewer], held: Mapping[int, leases.Lead
     return figures
 
 
-def _renew_sums(site: Site, lease: leases.LeaderLease) -> None:
+def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
     """At the reconciler's intervals."""
     db = site.database
     if summaries.get(db, Subject.NODES).age_seconds > overview.RENEW_SECONDS:
@@ -161,7 +161,7 @@ def _beside_peer(viewers: Mapping[str, Viewer], rounds: int) -> list[Figure]:
     return figures
 
 
-def _run_duties(site: Site, lease: leases.LeaderLease) -> list[Figure]:
+def _run_duties(site: ProductionSite, lease: leases.LeaderLease) -> list[Figure]:
     """Store the reconciler's summaries, and return what each has cost this process and the database."""
     db = site.database
     while event_counts.advance_stored(db, lease):
@@ -183,7 +183,7 @@ def _run_duties(site: Site, lease: leases.LeaderLease) -> list[Figure]:
 
 
 @contextmanager
-def _fleet(nodes: int) -> Iterator[Site]:
+def _fleet(nodes: int) -> Iterator[ProductionSite]:
     with production_site(api_hosts=2, mariadb_options=MARIADB_OPTIONS) as site:
         large_fleet.build(site, nodes)
         fleet_history.add(site)
@@ -192,7 +192,7 @@ def _fleet(nodes: int) -> Iterator[Site]:
 
 
 @contextmanager
-def _viewer(site: Site, peer: Release | None = None) -> Iterator[Viewer]:
+def _viewer(site: ProductionSite, peer: Release | None = None) -> Iterator[Viewer]:
     host = 0 if peer is None else 1
     name = site.start_api(host, () if peer is None else peer.daemon("api"))
     admin = site.client(host)

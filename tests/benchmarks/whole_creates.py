@@ -34,7 +34,7 @@ from tests.benchmarks.stage import ProcessorTime
 from tests.servers import wait_until
 from tests.support import large_fleet
 from tests.support.fleet_setup import execute, rows
-from tests.support.production_site import Node, Site, production_site
+from tests.support.production_site import Node, ProductionSite, production_site
 from tests.support.releases import TODAY, Release
 
 NODES = 1000
@@ -72,7 +72,7 @@ class Clients:
     It watches the simulated hypervisor's file, because asking the API would add to the time that is measured.
     """
 
-    site: Site
+    site: ProductionSite
     idle: SimpleQueue[Client]
 
     def create(self, _number: int = 0) -> Instance:
@@ -149,7 +149,7 @@ def _clients(release: Release, api_command: Sequence[str] = ()) -> Iterator[Clie
 
 
 @contextmanager
-def _serving(site: Site, nodes: Sequence[Node], api_command: Sequence[str] = ()) -> Iterator[Clients]:
+def _serving(site: ProductionSite, nodes: Sequence[Node], api_command: Sequence[str] = ()) -> Iterator[Clients]:
     with ExitStack() as stack:
         served = nodes[:WORKERS]
         execute(site.database, f"UPDATE nodes SET scheduling = 'cordoned' WHERE id > {served[-1].id}")
@@ -173,7 +173,7 @@ def _serving(site: Site, nodes: Sequence[Node], api_command: Sequence[str] = ())
 
 
 @contextmanager
-def _turn(site: Site, turns: list[Turn]) -> Iterator[None]:
+def _turn(site: ProductionSite, turns: list[Turn]) -> Iterator[None]:
     clocks = {server: ProcessorTime(processes) for server, processes in site.servers().items()}
     began = time.monotonic()
     yield
@@ -218,7 +218,7 @@ def _calls(name: str, clients: Clients) -> list[Figure]:
 
 
 @contextmanager
-def _counted(site: Site, counts: list[int]) -> Iterator[None]:
+def _counted(site: ProductionSite, counts: list[int]) -> Iterator[None]:
     before = site.requests().total()
     yield
     time.sleep(LAST_ANSWER_SECONDS)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.deploy import images
 from tests.deploy.images import CLEAN, run
-from tests.deploy.site import Site, descendant, new_site, wait_until
+from tests.deploy.site import PrivateNetwork, descendant, new_site, wait_until
 from tests.provision import SYSTEMD_NSPAWN, required
 
 REFERENCE = {"c1": 12, "h1": 12, "h2": 12}
@@ -45,7 +45,7 @@ while boot=$(date +%s%N); (
 
 
 class ContainerHost:
-    def __init__(self, site: Site, name: str, release: int) -> None:
+    def __init__(self, site: PrivateNetwork, name: str, release: int) -> None:
         self.site = site
         self.name = name
         self.address = site.addresses[name]
@@ -132,7 +132,7 @@ class ContainerHost:
 
 
 @contextlib.contextmanager
-def boot(releases: Mapping[str, int] = REFERENCE, *, empty: bool = False) -> Iterator[Site]:
+def boot(releases: Mapping[str, int] = REFERENCE, *, empty: bool = False) -> Iterator[PrivateNetwork]:
     """Boot one host for each name, with that Debian release. Empty hosts have only SSH and Python."""
     image = images.empty_root if empty else images.preinstalled_root
     with new_site(releases) as site:

@@ -62,7 +62,7 @@ def descendant(pid: int, generations: int) -> int | None:
     return pid
 
 
-class Site:
+class PrivateNetwork:
     def __init__(self, folder: Path, names: Iterable[str]) -> None:
         self.folder = folder
         self.inventory = folder / "inventory"
@@ -124,12 +124,12 @@ class Site:
 
 
 @contextlib.contextmanager
-def new_site(names: Iterable[str]) -> Iterator[Site]:
+def new_site(names: Iterable[str]) -> Iterator[PrivateNetwork]:
     """A site in a temporary folder. It has addresses for these hosts, and is not started yet."""
     for need in (IP, SSH):
         required(need)
     with (
         tempfile.TemporaryDirectory(prefix="fleet-site-", dir="/var/tmp") as folder,
-        contextlib.closing(Site(Path(folder), names)) as site,
+        contextlib.closing(PrivateNetwork(Path(folder), names)) as site,
     ):
         yield site

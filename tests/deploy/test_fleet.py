@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.deploy.container_hosts import ContainerHost, boot, has_room, qemu_pids
-from tests.deploy.site import Site, wait_until
+from tests.deploy.site import PrivateNetwork, wait_until
 from tests.deploy.wire import CAPTURE, CAPTURING
 
 # The first test's timeout includes the roll-out and, with an empty cache, building the root file system.
@@ -22,16 +22,16 @@ GPUS = {"gpus": [{"uuid": "GPU-1", "model": "NVIDIA A100", "compute_cap": "8.0",
 H2 = {"sf_node_ram_reservation_gb": "0.5", "sf_node_labels": {"rack": "b"}, "sf_gpu_inventory": GPUS}
 
 
-def fleet(site: Site, command: str, *, check: bool = True) -> str:
+def fleet(site: PrivateNetwork, command: str, *, check: bool = True) -> str:
     return site.hosts["c1"].run(f". /etc/sf/admin.sh; fleet {command}", check=check)
 
 
-def show(site: Site, kind: str, name: str):
+def show(site: PrivateNetwork, kind: str, name: str):
     """Return the object, or {} while the API is down."""
     return json.loads(fleet(site, f"--json {kind} show {name}", check=False) or "{}")
 
 
-def roll_out(site: Site, *arguments: str) -> list[int]:
+def roll_out(site: PrivateNetwork, *arguments: str) -> list[int]:
     """Run site.yml and return each host's number of changes."""
     done = site.play("site.yml", "--diff", *arguments)
     with (site.folder / "ansible.log").open("a") as log:
@@ -40,7 +40,7 @@ def roll_out(site: Site, *arguments: str) -> list[int]:
     return [done.counts(name)["changed"] for name in site.hosts]
 
 
-def create(site: Site, name: str, options: str = "") -> None:
+def create(site: PrivateNetwork, name: str, options: str = "") -> None:
     fleet(site, f"instance create {name} --image tiny --memory 128M --disk 1G {options}")
 
 
@@ -53,7 +53,7 @@ def wait_for_page(host: ContainerHost) -> None:
     wait_until(served, f"the guest serves its page on {host.name}")
 
 
-def daemon_pids(site: Site) -> dict[tuple[str, str], str]:
+def daemon_pids(site: PrivateNetwork) -> dict[tuple[str, str], str]:
     return {(name, unit): site.hosts[name].unit(unit, "MainPID") for name, units in DAEMONS.items() for unit in units}
 
 

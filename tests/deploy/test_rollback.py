@@ -17,7 +17,7 @@ UNSHARE = ("unshare", "--map-root-user", "--mount")
 rollback_plan = runpy.run_path(str(PLAYBOOKS / "roles/sf_defaults/filter_plugins/sf.py"))["rollback_plan"]
 
 
-class Site:
+class FolderHosts:
     def __init__(self, folder):
         self.folder, self.times = folder, count(1)
 
@@ -57,7 +57,7 @@ class Site:
 def site(tmp_path):
     if run(*UNSHARE, "echo", "works", check=False) != "works":
         cannot_run("user namespaces are not available")
-    made = Site(tmp_path)
+    made = FolderHosts(tmp_path)
     made.roll_out("c1 h1 h2", "old")
     made.roll_out("c1 h1 h2", "A")
     return made

@@ -41,7 +41,7 @@ DRY_RUNS = [
 
 
 @dataclass
-class Site:
+class KeyHolders:
     admin: As
     ledger: Path
     objects: dict[str, list[str]]  # by the word before their place in a path
@@ -75,12 +75,12 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KeyHolders]:
     folder = tmp_path_factory.mktemp("read-only")
     with admin_on_sqlite(folder) as admin, closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
         cluster_config.store(db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
         cluster_config.store(db, "SCHEDULER_CACHE_TIMEOUT", "0")
-        yield Site(admin, folder / "ledger.db", fill(admin, db))
+        yield KeyHolders(admin, folder / "ledger.db", fill(admin, db))
 
 
 def fill(admin: As, db: Database) -> dict[str, list[str]]:
@@ -131,7 +131,7 @@ def fill(admin: As, db: Database) -> dict[str, list[str]]:
 
 
 @pytest.mark.parametrize("namespace", ["system", "ci"])
-def test_every_route_is_refused_or_changes_and_reveals_nothing(site: Site, namespace: str) -> None:
+def test_every_route_is_refused_or_changes_and_reveals_nothing(site: KeyHolders, namespace: str) -> None:
     reader = site.reader(namespace, "everywhere")
     permitted = reader.get("/auth/permissions").json()["routes"]
     before = site.stored()
@@ -161,7 +161,7 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: Site, names
     assert site.stored() == before
 
 
-def test_websockets_are_refused(site: Site) -> None:
+def test_websockets_are_refused(site: KeyHolders) -> None:
     reader = site.reader("system", "console")
     paths = [path for route in site.routes(APIWebSocketRoute) for path in site.paths(route.path)]
     assert paths
@@ -175,7 +175,7 @@ def test_websockets_are_refused(site: Site) -> None:
         assert (refused.value.status_code, refused.value.json()["read_only"]) == (403, True)
 
 
-def test_route_without_a_mark_is_closed(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_route_without_a_mark_is_closed(site: KeyHolders, monkeypatch: pytest.MonkeyPatch) -> None:
     def unmarked(caller: CallerDep) -> str:
         return caller.by
 
@@ -187,7 +187,7 @@ def test_route_without_a_mark_is_closed(site: Site, monkeypatch: pytest.MonkeyPa
     assert_problem(site.reader("system", "unmarked").get("/unmarked"), 403, "forbidden")
 
 
-def test_dry_runs_are_answered_and_store_nothing(site: Site) -> None:
+def test_dry_runs_are_answered_and_store_nothing(site: KeyHolders) -> None:
     reader = site.reader("system", "dry")
     before = site.stored()
 
@@ -211,7 +211,7 @@ def test_dry_runs_are_answered_and_store_nothing(site: Site) -> None:
     assert site.stored() == before
 
 
-def test_key_stays_read_only_when_rotated_and_listed(site: Site) -> None:
+def test_key_stays_read_only_when_rotated_and_listed(site: KeyHolders) -> None:
     former = site.reader("ci", "rotated")
 
     rotated = site.admin.post("/auth/namespaces/ci/keys/rotated/rotate", {"grace_seconds": 600}).json()

@@ -18,7 +18,7 @@ from tests.support.views import scraped
 WORKER = {"version": "1", "evacuates": True, "announces_stop": True}
 
 
-class Site(Outage):
+class FencingRig(Outage):
     """n1 runs the guest i0 from shared storage, and is dead for just long enough."""
 
     def prepare(self):

@@ -29,7 +29,7 @@ OTHERS = ("n2", "n3", "n4")
 REFUSES = {"failures": {"receive": {"probability": 1.0, "fault": "refused", "transient": False}}}
 
 
-class Site(Rig):
+class DrainRig(Rig):
     """Four nodes, of which n1 is drained."""
 
     lease: leases.LeaderLease
@@ -83,7 +83,7 @@ class Site(Rig):
         return nodes.get(self.db, "n1").scheduling, self.count("charges WHERE role = 'incoming'")
 
 
-class Outage(Site):
+class Outage(DrainRig):
     dead: frozenset[str] = frozenset()
 
     def kill(self, name: str) -> None:

@@ -31,7 +31,7 @@ def disk(path, image_format="qcow2", *, source=None, kind="file"):
 
 
 @dataclass
-class Site:
+class AdoptionHost:
     """A host with the image base.qcow2, which belongs to the guest that a test deletes."""
 
     host: LibvirtHost
@@ -75,7 +75,7 @@ class Site:
 def site(libvirt_host, host_packages, tmp_path):
     libvirt = load_binding(host_packages)
     connection = libvirt.open(libvirt_host.uri)
-    made = Site(
+    made = AdoptionHost(
         host=libvirt_host, connection=connection, driver=open_driver(libvirt_host.uri, tmp_path), folder=tmp_path
     )
     made.image("base.qcow2")

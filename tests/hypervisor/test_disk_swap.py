@@ -32,7 +32,7 @@ NEW = {"disk.own.qcow2": ROOT, "data.kept.qcow2": "old"} | {f"data.{n}.qcow2": n
 STEPS_MAX = 200
 
 
-class Site:
+class RestoringNode:
     """A node whose pools are shared, and a snapshot whose files end with the names of their disks."""
 
     def __init__(self, folder: Path) -> None:
@@ -116,16 +116,16 @@ class Site:
 
 
 @pytest.fixture
-def site(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+def site(host_packages: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RestoringNode]:
     load_binding(host_packages)
     monkeypatch.setattr(os, "fsync", lambda _file: None)  # only a power cut would show it
-    made = Site(tmp_path)
+    made = RestoringNode(tmp_path)
     made.new_guest()
     yield made
     remove_domains(made.connection)
 
 
-def test_killed_restore_of_one_data_disk_never_touches_the_root_disk(site: Site) -> None:
+def test_killed_restore_of_one_data_disk_never_touches_the_root_disk(site: RestoringNode) -> None:
     site.source = DiskSource({"again": site.source.disks["again"]})
     restored = OLD | {"data.again.qcow2": "again"}
     for step in site.each_kill():
@@ -137,7 +137,7 @@ def test_killed_restore_of_one_data_disk_never_touches_the_root_disk(site: Site)
 
 
 @pytest.mark.parametrize("is_started", [True, False])
-def test_killed_restore_leaves_all_old_disks_or_all_new_ones(site: Site, *, is_started: bool) -> None:
+def test_killed_restore_leaves_all_old_disks_or_all_new_ones(site: RestoringNode, *, is_started: bool) -> None:
     outcomes = []
     for step in site.each_kill():
         if is_started:
@@ -156,7 +156,7 @@ def test_killed_restore_leaves_all_old_disks_or_all_new_ones(site: Site, *, is_s
 
 
 @pytest.mark.system
-def test_node_that_takes_the_guest_over_settles_a_killed_restore(site: Site) -> None:
+def test_node_that_takes_the_guest_over_settles_a_killed_restore(site: RestoringNode) -> None:
     heir = site.node("b", shared=site.folder)
     for step in site.each_kill():
         remove_domains(site.connection)
@@ -167,7 +167,7 @@ def test_node_that_takes_the_guest_over_settles_a_killed_restore(site: Site) -> 
 
 
 @pytest.mark.system
-def test_node_that_reaches_only_some_pools_gets_no_mix_and_keeps_its_data(site: Site) -> None:
+def test_node_that_reaches_only_some_pools_gets_no_mix_and_keeps_its_data(site: RestoringNode) -> None:
     site.driver = site.node(".", shared=None)
     heir = site.node("b", shared=None)
     data = site.folder / "bulk" / UUID / "data.data.qcow2"
@@ -186,7 +186,7 @@ def test_node_that_reaches_only_some_pools_gets_no_mix_and_keeps_its_data(site: 
 
 @pytest.mark.system
 @pytest.mark.parametrize("pool", ["default", "bulk"])  # the commit reaches one before the other
-def test_node_that_gets_the_guest_back_follows_what_another_has_settled(site: Site, pool: str) -> None:
+def test_node_that_gets_the_guest_back_follows_what_another_has_settled(site: RestoringNode, pool: str) -> None:
     reached = {"shared": site.folder} if pool == "default" else {pool: site.pools[pool]}
     heir = open_driver(TEST_DRIVER, site.folder / "b", migration_uri="b", **reached)
     for step in site.each_kill():
@@ -211,7 +211,7 @@ USES = {
 
 
 @pytest.mark.parametrize("use", USES)
-def test_each_use_of_the_disks_completes_the_restore_first(site: Site, use: str) -> None:
+def test_each_use_of_the_disks_completes_the_restore_first(site: RestoringNode, use: str) -> None:
     site.fail_after_commit()
 
     with suppress(HypervisorError):  # the test driver has no QEMU
@@ -220,7 +220,9 @@ def test_each_use_of_the_disks_completes_the_restore_first(site: Site, use: str)
     assert site.contents() == NEW
 
 
-def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(
+    site: RestoringNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def stall(swap: DiskSwap) -> None:
         shutil.rmtree(swap.folders["fast"] / swap.name)  # the first that `remove` takes
         commit(swap)
@@ -235,7 +237,7 @@ def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(site: Site, m
     assert (site.contents(), site.defined()) == (OLD, OLD.keys())
 
 
-def test_guest_waits_for_an_offline_pool_of_its_restore(site: Site) -> None:
+def test_guest_waits_for_an_offline_pool_of_its_restore(site: RestoringNode) -> None:
     site.fail_after_commit()
     (site.folder / "fast" / MARKER_FILE).unlink()
     before = set(site.folder.rglob("*"))
@@ -250,7 +252,7 @@ def test_guest_waits_for_an_offline_pool_of_its_restore(site: Site) -> None:
     assert site.contents() == NEW
 
 
-def test_offline_pool_and_damaged_last_disk_change_nothing(site: Site) -> None:
+def test_offline_pool_and_damaged_last_disk_change_nothing(site: RestoringNode) -> None:
     before = set(site.folder.glob(f"*/{UUID}/**/*"))
     (site.folder / "fast" / MARKER_FILE).unlink()
     with pytest.raises(StorageOffline):
@@ -264,7 +266,7 @@ def test_offline_pool_and_damaged_last_disk_change_nothing(site: Site) -> None:
     assert (site.contents(), set(site.folder.glob(f"*/{UUID}/**/*"))) == (OLD, before)
 
 
-def test_restore_is_given_up_if_another_program_has_used_the_old_disks(site: Site) -> None:
+def test_restore_is_given_up_if_another_program_has_used_the_old_disks(site: RestoringNode) -> None:
     site.fail_after_commit(replaces_root=False)
     os.utime(site.folder / "bulk" / UUID / "data.logs.qcow2", (1, 1))
 
@@ -273,7 +275,7 @@ def test_restore_is_given_up_if_another_program_has_used_the_old_disks(site: Sit
     assert (site.contents(), site.leftovers()) == (OLD, [])
 
 
-def test_mix_that_another_program_has_used_needs_a_new_restore(site: Site) -> None:
+def test_mix_that_another_program_has_used_needs_a_new_restore(site: RestoringNode) -> None:
     site.fail_after_commit()
     os.utime(site.folder / "bulk" / UUID / "data.logs.qcow2", (1, 1))
 
@@ -284,7 +286,7 @@ def test_mix_that_another_program_has_used_needs_a_new_restore(site: Site) -> No
     assert (site.contents(), site.leftovers()) == (NEW, [])
 
 
-def test_purge_ends_only_a_restore_that_cannot_be_completed(site: Site) -> None:
+def test_purge_ends_only_a_restore_that_cannot_be_completed(site: RestoringNode) -> None:
     site.fail_after_commit()
     mix = site.contents()
     (staging,) = [entry for entry in site.driver.pool_entries("default").entries if "/restore-" in entry.name]
@@ -297,7 +299,7 @@ def test_purge_ends_only_a_restore_that_cannot_be_completed(site: Site) -> None:
     assert (site.contents(), site.leftovers()) == (mix, [])
 
 
-def test_guest_that_migrates_back_is_not_restored(site: Site) -> None:
+def test_guest_that_migrates_back_is_not_restored(site: RestoringNode) -> None:
     site.fail_after_commit()
     remove_domains(site.connection)
 

@@ -42,7 +42,7 @@ RESTORE = sized([RESTORE[0], RESTORE[2]], soak=RESTORE)
 HOT_PLUG_EVENTS = "/sys/firmware/acpi/interrupts/gpe01"
 
 
-class Site:
+class KillableNode:
     """A node with the guest `db`, whose disk `data` is in the pool `bulk`."""
 
     def __init__(self, node: LibvirtNode, packages: Path, folder: Path) -> None:
@@ -109,7 +109,7 @@ def site(host_packages, hosts_folder):
     worker = [*environment, command_path("sf-worker"), "--lease-seconds", "3"]
     settings = {"NODE_STORAGE_POOLS": f"bulk={marked_pool(hosts_folder / 'bulk').path}"}
     with libvirt_node(host_packages, settings=settings, worker=worker) as node:
-        yield Site(node, host_packages, hosts_folder)
+        yield KillableNode(node, host_packages, hosts_folder)
 
 
 def test_killed_add_growth_and_removal_are_completed(site):

@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 
 from tests.deploy.roots import REPOSITORY
-from tests.deploy.site import Site
+from tests.deploy.site import PrivateNetwork
 from tests.lab.lab import NAMES, Lab
 
 KEPT = REPOSITORY / ".lab.json"
@@ -20,7 +20,7 @@ class KeptLab:
     stage: str
 
     def attach(self) -> Lab:
-        return Lab(Site(self.folder, NAMES))
+        return Lab(PrivateNetwork(self.folder, NAMES))
 
     def to_json(self) -> str:
         return json.dumps(asdict(self), default=str)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.deploy import images
 from tests.deploy.container_hosts import ContainerHost
-from tests.deploy.site import Site, wait_until
+from tests.deploy.site import PrivateNetwork, wait_until
 from tests.lab.images import RELEASE
 from tests.lab.machines import FILE_SERVER, GUEST_BRIDGE, Machine, hypervisor
 
@@ -24,7 +24,7 @@ dnsmasq --conf-file=/dev/null --port=0 --interface={GUEST_BRIDGE} --dhcp-range=1
 class Lab:
     """c1 is the control host. h1 has a newer processor than h2, and s1 is the NFS server."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: PrivateNetwork) -> None:
         self.site = site
         self.control = ContainerHost(site, "c1", RELEASE)
         self.h1 = Machine(site, "h1", hypervisor("EPYC"))

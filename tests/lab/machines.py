@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.deploy.images import run
-from tests.deploy.site import Site, wait_until
+from tests.deploy.site import PrivateNetwork, wait_until
 from tests.lab import emulator
 
 BOOT_SECONDS_MAX = 900
@@ -61,7 +61,7 @@ FILE_SERVER = Hardware(
 class Machine:
     """All its state is in the site's folder, so another process can work with a machine that runs."""
 
-    def __init__(self, site: Site, name: str, hardware: Hardware) -> None:
+    def __init__(self, site: PrivateNetwork, name: str, hardware: Hardware) -> None:
         self.site = site
         self.name = name
         self.address = site.addresses[name]

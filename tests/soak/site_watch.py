@@ -19,7 +19,7 @@ from fleet.services.base.calls import ping
 from tests.benchmarks.load import Load
 from tests.benchmarks.stage import ProcessorTime
 from tests.support.fleet_setup import rows
-from tests.support.production_site import Node, Site
+from tests.support.production_site import Node, ProductionSite
 
 LOOK_SECONDS = 1.0
 PROBE_SECONDS = 0.25
@@ -47,7 +47,7 @@ class Phase:
 
 @dataclass
 class SiteWatch:
-    site: Site
+    site: ProductionSite
     current: Phase = field(default_factory=lambda: Phase("start"))
     phases: list[Phase] = field(default_factory=list)
 
@@ -127,7 +127,7 @@ def latencies(seconds: Sequence[float]) -> str:
     return f"{len(seconds)}, {figures}, longest {load.percentile_ms(100):.0f} ms"
 
 
-def log_lines(site: Site, since: datetime) -> Iterator[dict[str, Any]]:
+def log_lines(site: ProductionSite, since: datetime) -> Iterator[dict[str, Any]]:
     """Yield what the site's daemons have logged."""
     for log in (site.folder / "log").iterdir():
         with log.open(errors="replace") as lines:

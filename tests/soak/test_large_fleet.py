@@ -36,7 +36,7 @@ from tests.soak.site_watch import Phase, SiteWatch, latencies, log_lines, proble
 from tests.soak.tenant_load import SMALL_GUEST, FloodResult, SteadyTenant, flood
 from tests.support import large_fleet
 from tests.support.fleet_setup import rows
-from tests.support.production_site import NODES_PER_PROCESS, Node, Site, production_site
+from tests.support.production_site import NODES_PER_PROCESS, Node, ProductionSite, production_site
 
 NODES = int(os.environ.get("FLEET_TEST_NODES", "2000"))
 SECONDS = int(os.environ.get("FLEET_TEST_SECONDS", "600"))
@@ -104,7 +104,7 @@ def test_fleet_outlasts_maintenance_a_dead_api_host_and_a_flood() -> None:
     assert not problems(logged).keys() & {"warning sample.not_published", "warning operation.heartbeat_missed"}
 
 
-def start_nodes(site: Site, nodes: Sequence[Node]) -> None:
+def start_nodes(site: ProductionSite, nodes: Sequence[Node]) -> None:
     """The workers of the first nodes are processes of their own, whose creates last longer than a lease."""
     site.configure_nodes(nodes)
     slow = nodes[:SLOW_NODES]
@@ -125,7 +125,7 @@ def start_nodes(site: Site, nodes: Sequence[Node]) -> None:
     site.processes.wait_until("all samples are fresh", lambda: not rows(site.database, STALE), WAIT_SECONDS_MAX)
 
 
-def domains(site: Site, nodes: Sequence[Node]) -> Counter[tuple[str, str, str]]:
+def domains(site: ProductionSite, nodes: Sequence[Node]) -> Counter[tuple[str, str, str]]:
     folder = site.domains_file(nodes[0].name).parent
     return Counter(
         (node.name, domain.uuid, str(domain.state))
@@ -135,7 +135,7 @@ def domains(site: Site, nodes: Sequence[Node]) -> Counter[tuple[str, str, str]]:
 
 
 class Run:
-    def __init__(self, site: Site, admin: Client, nodes: Sequence[Node]) -> None:
+    def __init__(self, site: ProductionSite, admin: Client, nodes: Sequence[Node]) -> None:
         self._site = site
         self._admin = admin
         self._nodes = nodes

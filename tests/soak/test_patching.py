@@ -17,7 +17,7 @@ import pytest
 
 from tests.deploy.container_hosts import boot
 from tests.deploy.images import build_wheel
-from tests.deploy.site import Site, wait_until
+from tests.deploy.site import PrivateNetwork, wait_until
 from tests.hypervisor.conftest import host_packages
 
 __all__ = ["host_packages"]
@@ -60,25 +60,25 @@ wait
 """
 
 
-def fleet(site: Site, command: str):
+def fleet(site: PrivateNetwork, command: str):
     return json.loads(site.hosts["c1"].run(f"/opt/sf/sf-deploy fleet --json {command}") or "{}")
 
 
-def everywhere(site: Site, script: str) -> dict[str, str]:
+def everywhere(site: PrivateNetwork, script: str) -> dict[str, str]:
     return {name: host.run(script) for name, host in site.hosts.items()}
 
 
-def node_states(site: Site) -> dict[str, str]:
+def node_states(site: PrivateNetwork) -> dict[str, str]:
     return {row["node"]: row["state"] for row in fleet(site, "maintenance show")["nodes"]}
 
 
-def guest_page(site: Site) -> str | None:
+def guest_page(site: PrivateNetwork) -> str | None:
     pages = (site.hosts[name].run(GET_PAGE, check=False) for name in HYPERVISORS)
     return next((page for page in pages if "<h1>web</h1>" in page), None)
 
 
 @contextlib.contextmanager
-def answer_times(site: Site) -> Iterator[list[float]]:
+def answer_times(site: PrivateNetwork) -> Iterator[list[float]]:
     """Collect the times of the guest's answers, between those of the block's start and end."""
     times = [time.monotonic()]
     stop = threading.Event()
@@ -101,7 +101,7 @@ def answer_times(site: Site) -> Iterator[list[float]]:
 class Patching:
     """A run of patch.yml in the background."""
 
-    def __init__(self, site: Site, *arguments: str) -> None:
+    def __init__(self, site: PrivateNetwork, *arguments: str) -> None:
         self.log = site.folder / "patch.log"
         command = (*site.enter, "ansible-playbook", "-i", site.inventory / "hosts.yml", "patch.yml", *arguments)
         with self.log.open("w") as log:
@@ -122,7 +122,7 @@ class Patching:
         return self.log.read_text()
 
 
-def add_guest(site: Site, host_packages: Path) -> None:
+def add_guest(site: PrivateNetwork, host_packages: Path) -> None:
     for name in ("vmlinuz", "initramfs"):
         shutil.copy(host_packages / name, site.hosts["c1"].path("/root"))
     fleet(site, "image add tiny /root/vmlinuz --initrd /root/initramfs")

@@ -11,7 +11,7 @@ import yaml
 from tests.deploy.container_hosts import boot, qemu_pids
 from tests.deploy.images import PIP, build_wheel, download, run
 from tests.deploy.roots import REPOSITORY, Run
-from tests.deploy.site import Site
+from tests.deploy.site import PrivateNetwork
 from tests.hypervisor.conftest import host_packages
 
 __all__ = ["host_packages"]
@@ -34,21 +34,21 @@ urlopen(Request('$FLEET_URL/operations', headers={'Authorization': 'Bearer ' + o
 """
 
 
-def fleet(site: Site, command: str):
+def fleet(site: PrivateNetwork, command: str):
     return json.loads(site.hosts["c1"].run(f"/opt/sf/sf-deploy fleet --json {command}") or "{}")
 
 
-def play(site: Site, playbook: str | Path, *arguments: str, fails: bool = False, **values: object) -> Run:
+def play(site: PrivateNetwork, playbook: str | Path, *arguments: str, fails: bool = False, **values: object) -> Run:
     done = site.play(playbook, "--diff", *arguments, "-e", json.dumps(values, default=str))
     assert bool(done.returncode) is fails, done.output[-6000:]
     return done
 
 
-def everywhere(site: Site, script: str) -> dict[str, str]:
+def everywhere(site: PrivateNetwork, script: str) -> dict[str, str]:
     return {name: host.run(script) for name, host in site.hosts.items()}
 
 
-def add_guest(site: Site, host_packages: Path) -> None:
+def add_guest(site: PrivateNetwork, host_packages: Path) -> None:
     for name in ("vmlinuz", "initramfs"):
         shutil.copy(host_packages / name, site.hosts["c1"].path("/root"))
     fleet(site, "image add tiny /root/vmlinuz --initrd /root/initramfs")

@@ -28,7 +28,7 @@ GUESTS = """
 """
 
 
-class Site(Cluster):
+class RunbookCluster(Cluster):
     """Runs a page's commands. Two methods stand in for Ansible, because embedded hosts have no SSH and no systemd."""
 
     def __init__(self, stack, packages):
@@ -141,7 +141,7 @@ def back_up_during_drain(site):
 @pytest.mark.timeout(1500)
 def test_guests_survive_restore_and_database_loss(host_packages):
     with ExitStack() as stack:
-        site = Site(stack, host_packages)
+        site = RunbookCluster(stack, host_packages)
         stack.push(lambda error, *_: error and print(site.rig.logs()))
         moved = back_up_during_drain(site)
         site.do("POST", f"{moved}/resize", cpus=2, disk_gb=2)

@@ -8,7 +8,7 @@ import yaml
 
 from tests.deploy.container_hosts import ContainerHost, boot, qemu_pids
 from tests.deploy.images import build_wheel
-from tests.deploy.site import Site
+from tests.deploy.site import PrivateNetwork
 from tests.hypervisor.conftest import host_packages
 
 __all__ = ["host_packages"]
@@ -29,7 +29,7 @@ def make_control_host(control: ContainerHost) -> None:
     path.write_text(yaml.safe_dump(groups))
 
 
-def play(site: Site, playbook: str, *variables: str, succeeds: bool = True) -> str:
+def play(site: PrivateNetwork, playbook: str, *variables: str, succeeds: bool = True) -> str:
     done = site.play(playbook, *(f"--extra-vars={variable}" for variable in variables))
     print(done.output, flush=True)
     assert (done.returncode == 0) == succeeds

@@ -3,7 +3,7 @@
 from pymysql.cursors import Cursor
 
 from tests.support.large_fleet import COLUMNS, NOW
-from tests.support.production_site import Site
+from tests.support.production_site import ProductionSite
 
 # A quarter of the guests had a predecessor, whose rows are copies with another last digit in each uuid.
 OTHER_UUID = "CONCAT(LEFT(#, 35), IF(RIGHT(#, 1) = '0', '1', '0'))"
@@ -18,7 +18,7 @@ STATEMENTS = (
 )
 
 
-def add(site: Site) -> None:
+def add(site: ProductionSite) -> None:
     with site.mariadb.connect(site.database.url.database, seconds=600) as connection, connection.cursor() as cursor:
         of_predecessor = {"instance_uuid": OTHER_UUID, "uuid": OTHER_UUID}
         _copy(cursor, "instances", "uuid", {"uuid": OTHER_UUID, "name": "CONCAT('old-', #)", "state": "'deleted'"})

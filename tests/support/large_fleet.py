@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 
 from pymysql.cursors import Cursor
 
-from tests.support.production_site import START_SECONDS_MAX, Node, Site
+from tests.support.production_site import START_SECONDS_MAX, Node, ProductionSite
 
 ORIGINAL = "node-00000"
 GUEST = {"cpus": 2, "memory_mb": 4096, "disk_gb": 20}
@@ -55,10 +55,12 @@ COLUMNS = """
 """
 
 
-def build(site: Site, nodes: int, guests: int = 20, backend: str = "simulated", *, deleted: bool = False) -> list[Node]:
+def build(
+    site: ProductionSite, nodes: int, guests: int = 20, backend: str = "simulated", *, deleted: bool = False
+) -> list[Node]:
     """Fill an empty site with active nodes that run `guests` instances each. No daemon is running afterwards.
 
-    Nodes with the backend `libvirt` run only through `Site.imitate`, and cannot migrate.
+    Nodes with the backend `libvirt` run only through `ProductionSite.imitate`, and cannot migrate.
     With `deleted`, only the records of the guests are left.
     """
     original = _make_original(site, guests, backend, deleted=deleted)
@@ -76,7 +78,7 @@ def build(site: Site, nodes: int, guests: int = 20, backend: str = "simulated", 
     ]
 
 
-def refresh_samples(site: Site, ahead_seconds: int = 0) -> None:
+def refresh_samples(site: ProductionSite, ahead_seconds: int = 0) -> None:
     """Date all samples now. Nodes without daemons then stay active for two minutes plus `ahead_seconds`."""
     with _cursor(site) as cursor:
         for table in ("scheduler_node_capacity", "node_metrics"):
@@ -84,12 +86,12 @@ def refresh_samples(site: Site, ahead_seconds: int = 0) -> None:
 
 
 @contextmanager
-def _cursor(site: Site) -> Iterator[Cursor]:
+def _cursor(site: ProductionSite) -> Iterator[Cursor]:
     with site.mariadb.connect(site.database.url.database, seconds=600) as connection, connection.cursor() as cursor:
         yield cursor
 
 
-def _make_original(site: Site, guests: int, backend: str, *, deleted: bool) -> Node:
+def _make_original(site: ProductionSite, guests: int, backend: str, *, deleted: bool) -> Node:
     site.start_api()
     with closing(site.client()) as admin:
         declared = {"name": ORIGINAL, "backend": backend, "arch": "amd64", "labels": {"rack": "r0"}}

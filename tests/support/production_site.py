@@ -50,7 +50,7 @@ class Node:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Site:
+class ProductionSite:
     release: Release
     folder: Path
     mariadb: MariaDBServer
@@ -197,7 +197,7 @@ def production_site(
     api_hosts: int = 1,
     settings: Mapping[str, str] | None = None,
     mariadb_options: Sequence[str] = MARIADB_OPTIONS,
-) -> Iterator[Site]:
+) -> Iterator[ProductionSite]:
     """Yield a site with the release's own empty schema and no daemon. `settings` extend the control hosts' file."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-site-")))
@@ -226,7 +226,7 @@ def production_site(
         environment = {name: value for name, value in os.environ.items() if not name.startswith("FLEET_")}
         # redis-py loads all of the system's certificates for each connection, which a thousand nodes cannot afford.
         environment |= {"SSL_CERT_FILE": certificate, "TMPDIR": str(folder / "tmp")}
-        site = Site(
+        site = ProductionSite(
             release=release,
             folder=folder,
             mariadb=mariadb,

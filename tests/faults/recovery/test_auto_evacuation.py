@@ -24,7 +24,7 @@ from fleet.services.recovery.adopt import adopt
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.tasks import fence, steps
 from tests.faults.domains import ADMIN, compare, foreign, ledger_state, put
-from tests.faults.fencing_site import Site
+from tests.faults.fencing_site import FencingRig
 from tests.faults.sites import OTHERS
 from tests.servers import HOST, wait_until
 from tests.support.fleet_setup import execute, rows
@@ -33,7 +33,7 @@ from tests.support.fleet_setup import execute, rows
 @pytest.fixture
 def site(tmp_path, mariadb_ledger_url, redis_url, monkeypatch):
     monkeypatch.setattr(fence_levels, "REREAD_PAUSE_SECONDS", 0)
-    with closing(Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
+    with closing(FencingRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
         site.prepare()
         yield site
 

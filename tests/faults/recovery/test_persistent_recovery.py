@@ -16,7 +16,7 @@ from fleet.services.operations import node_report
 from fleet.services.recovery import fence_agent, fence_levels
 from fleet.services.tasks import loss_report, recovery_forecast, steps
 from tests.faults.domains import ledger_state
-from tests.faults.fencing_site import Site
+from tests.faults.fencing_site import FencingRig
 from tests.faults.sites import OTHERS
 from tests.support.fleet_setup import execute
 from tests.support.views import scraped
@@ -25,7 +25,7 @@ from tests.support.views import scraped
 @pytest.fixture
 def site(tmp_path, mariadb_ledger_url, redis_url, monkeypatch):
     monkeypatch.setattr(fence_levels, "REREAD_PAUSE_SECONDS", 0)
-    with closing(Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
+    with closing(FencingRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
         site.prepare()
         yield site
 

@@ -12,7 +12,7 @@ from fleet.config.fence_file import read_fence_file
 from fleet.ledger.nodes import fencings
 from fleet.services.tasks import steps
 from tests.deploy import images
-from tests.faults.fencing_site import Site
+from tests.faults.fencing_site import FencingRig
 from tests.servers import HOST
 from tests.support.bmc import BMC, FENCE
 
@@ -25,7 +25,7 @@ TROUBLES = {
 
 @pytest.fixture
 def site(tmp_path, mariadb_ledger_url, redis_url):
-    with closing(Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
+    with closing(FencingRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
         site.prepare()
         yield site
 

@@ -8,7 +8,7 @@ import pytest
 from fleet.ledger.records import instances
 from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.tasks import drain, evacuate, rebalance, steps
-from tests.faults.sites import Outage, Site
+from tests.faults.sites import DrainRig, Outage
 from tests.support.api_client import ADMIN
 from tests.support.update_setup import on, update
 
@@ -16,8 +16,8 @@ PINS = ["n4", "n4", "n2", "n4"]  # no strategy would choose these
 
 
 @pytest.fixture
-def site(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Site]:
-    made = Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)
+def site(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[DrainRig]:
+    made = DrainRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)
     made.elect()
     yield made
     made.close()
@@ -31,20 +31,20 @@ def outage(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[
     made.close()
 
 
-def pinned(site: Site, *pins: str) -> list[str]:
+def pinned(site: DrainRig, *pins: str) -> list[str]:
     uuids = site.fill(len(pins))
     for uuid, pin in zip(uuids, pins, strict=True):
         update(site.context, uuid, **on(pin), force=True)
     return uuids
 
 
-def places(site: Site, uuids: list[str]) -> list[tuple[str, str]]:
+def places(site: DrainRig, uuids: list[str]) -> list[tuple[str, str]]:
     found = [instances.get(site.db, uuid) for uuid in uuids]
     return [(instance.node, instance.pin) for instance in found]
 
 
 @pytest.mark.parametrize("options", [{}, {"ignore_pins": True}, {"destinations": ["n3"], "allow_any": True}])
-def test_drain_moves_each_to_its_pin(site: Site, options: dict[str, object]) -> None:
+def test_drain_moves_each_to_its_pin(site: DrainRig, options: dict[str, object]) -> None:
     uuids = pinned(site, *PINS)
 
     task = site.run(site.drain(**options))
@@ -53,7 +53,7 @@ def test_drain_moves_each_to_its_pin(site: Site, options: dict[str, object]) -> 
     assert broken_constraints(site.db, site.context.configuration()) == []
 
 
-def test_drain_takes_no_other_node_unless_it_ignores_pins(site: Site) -> None:
+def test_drain_takes_no_other_node_unless_it_ignores_pins(site: DrainRig) -> None:
     pinned(site, "n4")
     site.schedule("cordoned", "n4")
 
@@ -66,7 +66,7 @@ def test_drain_takes_no_other_node_unless_it_ignores_pins(site: Site) -> None:
     assert ignored.destination in {"n2", "n3"}
 
 
-def test_rebalance_repairs_the_pins_that_it_can_and_moves_no_other(site: Site) -> None:
+def test_rebalance_repairs_the_pins_that_it_can_and_moves_no_other(site: DrainRig) -> None:
     uuids = pinned(site, "n4", "n3", "n1")
     site.schedule("cordoned", "n3")
 

@@ -18,7 +18,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.tasks import drain, runner, steps
 from tests.faults.operation_steps import carry_on
 from tests.faults.rig import SHORT_LEASE, WAIT_SECONDS_MAX, assert_made_once
-from tests.faults.sites import REFUSES, Site
+from tests.faults.sites import REFUSES, DrainRig
 from tests.servers import wait_until
 from tests.support.fleet_setup import execute
 from tests.support.operation_requests import cancel_operation, retry_operation
@@ -26,14 +26,14 @@ from tests.support.rule_setup import apart
 
 
 @pytest.fixture
-def site(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[Site]:
-    made = Site(tmp_path, mariadb_ledger_url, redis_url, node_count=4)
+def site(tmp_path: Path, mariadb_ledger_url: str, redis_url: str) -> Iterator[DrainRig]:
+    made = DrainRig(tmp_path, mariadb_ledger_url, redis_url, node_count=4)
     made.elect()
     yield made
     made.close()
 
 
-def test_drain_reserves_only_for_started_moves_and_passes_a_pinned_instance(site: Site) -> None:
+def test_drain_reserves_only_for_started_moves_and_passes_a_pinned_instance(site: DrainRig) -> None:
     (pinned,), movable = site.fill(1, placement={"node": "n1"}, memory_mb=1024), site.fill(4)
 
     task = site.step(site.step(site.drain(parallel=3)))
@@ -46,7 +46,7 @@ def test_drain_reserves_only_for_started_moves_and_passes_a_pinned_instance(site
         assert_made_once(site, uuid)
 
 
-def test_preview_is_cumulative_and_writes_nothing(site: Site) -> None:
+def test_preview_is_cumulative_and_writes_nothing(site: DrainRig) -> None:
     site.fill(3)
     site.limit("n2", 2)
     before = site.count("events"), site.count("decisions")
@@ -59,21 +59,21 @@ def test_preview_is_cumulative_and_writes_nothing(site: Site) -> None:
     assert (site.count("events"), site.count("decisions"), site.status()) == (*before, ("enabled", 0))
 
 
-def test_preview_says_when_it_lowers_the_parallel_moves(site: Site) -> None:
+def test_preview_says_when_it_lowers_the_parallel_moves(site: DrainRig) -> None:
     node_registry.register(site.db, NodeIn(name="real", declared={"backend": "libvirt"}))
     lowered, kept = (drain.preview(site.context, name, parallel=9) for name in ("real", "n1"))
     assert (lowered.details["parallel"], kept.details["parallel"], kept.reason) == (4, 9, "")
     assert "lowered from 9 to 4" in lowered.reason
 
 
-def test_preview_applies_rules_to_its_earlier_moves(site: Site) -> None:
+def test_preview_applies_rules_to_its_earlier_moves(site: DrainRig) -> None:
     site.fill(1, **apart("db"))
     site.fill(1, tags=apart("db")["tags"], memory_mb=1024)
 
     assert [move.destination for move in drain.preview(site.context, "n1", destinations=["n2"]).moves] == ["n2", None]
 
 
-def test_drain_waits_quietly_for_room_and_estimates_from_its_moves(site: Site) -> None:
+def test_drain_waits_quietly_for_room_and_estimates_from_its_moves(site: DrainRig) -> None:
     site.fill(3)
     site.limit("n2", 2)
     task = site.run(site.drain(destinations=["n2"]), 3)
@@ -86,7 +86,7 @@ def test_drain_waits_quietly_for_room_and_estimates_from_its_moves(site: Site) -
     assert drain.preview(site.context, "n2").expected_seconds == 80
 
 
-def test_destination_cordoned_after_ranking_is_not_taken(site: Site) -> None:
+def test_destination_cordoned_after_ranking_is_not_taken(site: DrainRig) -> None:
     def cordon(point: str) -> None:
         if point == "place_after_decide":
             site.schedule("cordoned", "n3")
@@ -100,7 +100,7 @@ def test_destination_cordoned_after_ranking_is_not_taken(site: Site) -> None:
     assert_made_once(site, uuid)
 
 
-def test_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: Site) -> None:
+def test_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: DrainRig) -> None:
     site.fill(2)
     task = site.step(site.drain(parallel=1))
 
@@ -118,7 +118,7 @@ def test_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: Site) -> None:
     assert site.run(later).state == "done"
 
 
-def test_cancel_releases_everything_and_fences_a_running_step(site: Site) -> None:
+def test_cancel_releases_everything_and_fences_a_running_step(site: DrainRig) -> None:
     site.fill(5)
     site.limit("n2", 1)
     task = site.step(site.drain(destinations=["n2"]))
@@ -132,7 +132,7 @@ def test_cancel_releases_everything_and_fences_a_running_step(site: Site) -> Non
     assert site.count("operations WHERE kind = 'migrate' AND finished_at IS NULL") == 0
 
 
-def test_node_is_told_that_its_drain_has_ended(site: Site) -> None:
+def test_node_is_told_that_its_drain_has_ended(site: DrainRig) -> None:
     site.fill(1)
     task = site.drain()
     woken = []
@@ -141,7 +141,7 @@ def test_node_is_told_that_its_drain_has_ended(site: Site) -> None:
     assert woken == [WakeUp(NOTICE, site.as_node("n1").scope.node_id)]
 
 
-def test_drain_keeps_the_labels_of_the_create(site: Site) -> None:
+def test_drain_keeps_the_labels_of_the_create(site: DrainRig) -> None:
     for name in ("n1", "n3"):
         node_registry.update(site.db, name, {"labels": {"tier": "gold"}})
     site.fill(2, placement={"labels": {"tier": "gold"}})
@@ -156,7 +156,7 @@ def test_drain_keeps_the_labels_of_the_create(site: Site) -> None:
     assert "the instance needs 1 vCPU and 512 MiB" in task.moves[1].why
 
 
-def test_node_is_not_empty_when_its_last_move_fails(site: Site) -> None:
+def test_node_is_not_empty_when_its_last_move_fails(site: DrainRig) -> None:
     site.fill(1)
     task = site.step(site.drain())
     (move,) = task.moves
@@ -171,7 +171,7 @@ def test_node_is_not_empty_when_its_last_move_fails(site: Site) -> None:
     assert (again.state, again.attempts) == ("done", 2)
 
 
-def test_failing_move_is_given_up_and_a_cancelled_one_is_not_repeated(site: Site) -> None:
+def test_failing_move_is_given_up_and_a_cancelled_one_is_not_repeated(site: DrainRig) -> None:
     site.fill(2)
     site.set_faults("n2", REFUSES)
     task = site.step(site.drain(destinations=["n2"]))
@@ -183,7 +183,7 @@ def test_failing_move_is_given_up_and_a_cancelled_one_is_not_repeated(site: Site
     assert task.reason == "these instances could not move: i0, i1"
 
 
-def test_move_goes_elsewhere_if_no_worker_takes_it(site: Site) -> None:
+def test_move_goes_elsewhere_if_no_worker_takes_it(site: DrainRig) -> None:
     site.fill(2)
     task = site.step(site.drain(destinations=["n2"], allow_any=True))
     execute(site.db, "UPDATE task_moves SET retry_at = 0")
@@ -194,7 +194,7 @@ def test_move_goes_elsewhere_if_no_worker_takes_it(site: Site) -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_move_goes_elsewhere_if_its_destination_dies_before_the_copy(site: Site, waits: bool) -> None:
+def test_move_goes_elsewhere_if_its_destination_dies_before_the_copy(site: DrainRig, waits: bool) -> None:
     (uuid,) = site.fill(1)
     task = site.step(site.drain(destinations=["n2"], allow_any=True))
     operations.lease(site.db, task.moves[0].operation_id or "", "worker", 3600)
@@ -210,7 +210,7 @@ def test_move_goes_elsewhere_if_its_destination_dies_before_the_copy(site: Site,
     assert (site.run(task).state, site.homes(uuid) == ["n2"]) == ("done", False)
 
 
-def test_drain_follows_instances_that_come_and_go(site: Site) -> None:
+def test_drain_follows_instances_that_come_and_go(site: DrainRig) -> None:
     (deleted,) = site.fill(1)
     planned = drain.preview(site.context, "n1")
     site.fill(1)
@@ -224,7 +224,7 @@ def test_drain_follows_instances_that_come_and_go(site: Site) -> None:
     assert site.run(task).state == "done"
 
 
-def test_deadline_starts_no_move_and_lets_the_running_one_finish(site: Site) -> None:
+def test_deadline_starts_no_move_and_lets_the_running_one_finish(site: DrainRig) -> None:
     site.fill(2)
     task = site.step(site.drain(parallel=1))
     execute(site.db, "UPDATE tasks SET deadline_at = 1")
@@ -238,7 +238,7 @@ def test_deadline_starts_no_move_and_lets_the_running_one_finish(site: Site) -> 
     assert site.count("tasks") + site.count("task_moves") == 0
 
 
-def test_stalled_move_is_withdrawn_after_its_task_has_ended(site: Site) -> None:
+def test_stalled_move_is_withdrawn_after_its_task_has_ended(site: DrainRig) -> None:
     (uuid,) = site.fill(1)
     task = site.step(site.drain())
     execute(site.db, "UPDATE tasks SET deadline_at = 1")
@@ -254,7 +254,7 @@ def test_stalled_move_is_withdrawn_after_its_task_has_ended(site: Site) -> None:
     assert (site.status(), site.homes(uuid), site.differences()) == (("cordoned", 0), ["n1"], [])
 
 
-def test_failed_migration_cannot_be_retried_beside_the_next_attempt(site: Site) -> None:
+def test_failed_migration_cannot_be_retried_beside_the_next_attempt(site: DrainRig) -> None:
     """Both operations would act on one reservation, and one could clean up the guest that the other has moved."""
     (uuid,) = site.fill(1)
     site.set_faults("n2", REFUSES)
@@ -271,7 +271,7 @@ def test_failed_migration_cannot_be_retried_beside_the_next_attempt(site: Site) 
     assert (site.run(task).state, site.homes(uuid)) == ("done", ["n2"])
 
 
-def test_broken_step_is_contained_and_ends_at_the_deadline(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_broken_step_is_contained_and_ends_at_the_deadline(site: DrainRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(runner.STEPS, TaskKind.DRAIN, lambda *_: 1 / 0)
     task = site.step(site.drain())
     assert task.state == "running"
@@ -279,7 +279,7 @@ def test_broken_step_is_contained_and_ends_at_the_deadline(site: Site, monkeypat
     assert site.step(task).state == "failed"
 
 
-def test_second_drain_and_bad_destinations_change_nothing(site: Site) -> None:
+def test_second_drain_and_bad_destinations_change_nothing(site: DrainRig) -> None:
     for name, error in (("n1", InvalidRequest), ("absent", NodeNotFound)):
         with pytest.raises(error, match=name):
             site.drain(destinations=[name])
@@ -297,7 +297,7 @@ def test_second_drain_and_bad_destinations_change_nothing(site: Site) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("point", ["before_move_commit", "after_move_commit", "before_task_end"])
-def test_drain_survives_killed_daemons(site: Site, point: str) -> None:
+def test_drain_survives_killed_daemons(site: DrainRig, point: str) -> None:
     uuids, point = site.fill(3), f"reconciler_{point}"
     task, worker = site.drain(), site.start_worker(*SHORT_LEASE)
     leases.drop(site.db, site.lease)

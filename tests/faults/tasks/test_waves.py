@@ -6,7 +6,7 @@ from fleet.ledger.records import cluster_config
 from fleet.services.tasks import drain
 from fleet.services.tasks.maintenance_plan import Planner
 from tests.faults.operation_steps import running
-from tests.faults.sites import Site, site_on_emptied_ledger
+from tests.faults.sites import DrainRig, site_on_emptied_ledger
 from tests.support import placement_setup
 from tests.support.rule_setup import apart
 
@@ -16,11 +16,11 @@ BESIDE_DB = {"placement_rules": [{"resource": "virtual_machine", "operator": "ha
 
 
 @pytest.fixture
-def site(site_on_emptied_ledger: Site) -> Site:
+def site(site_on_emptied_ledger: DrainRig) -> DrainRig:
     return site_on_emptied_ledger
 
 
-def test_drain_leaves_a_pinned_guest_and_its_dependant_and_follows_the_plan(site: Site) -> None:
+def test_drain_leaves_a_pinned_guest_and_its_dependant_and_follows_the_plan(site: DrainRig) -> None:
     staying = site.fill(1, placement={"node": "n1"}, tags={"role": "db"}) + site.fill(1, **BESIDE_DB)
     movable = site.fill(3)
     planner = Planner(site.context)
@@ -34,7 +34,7 @@ def test_drain_leaves_a_pinned_guest_and_its_dependant_and_follows_the_plan(site
     assert [site.homes(uuid) for uuid in staying] == [["n1"], ["n1"]]
 
 
-def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: Site) -> None:
+def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: DrainRig) -> None:
     for _ in range(3):
         running(site, **apart("web"))
     assert Planner(site.context).next_wave(["n1"], 1).nodes == ["n1"]
@@ -46,7 +46,7 @@ def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: Site) ->
     assert "would lack a node to restart" in wave.blocked["n1"]
 
 
-def test_guests_go_elsewhere_when_their_planned_node_closes(site: Site) -> None:
+def test_guests_go_elsewhere_when_their_planned_node_closes(site: DrainRig) -> None:
     pair = site.fill(1, placement={"node": "n1"}, tags={"role": "db"}) + site.fill(1, **BESIDE_DB)
     site.fill(1, **apart("web"))
     planner = Planner(site.context, ignore_pins=True)

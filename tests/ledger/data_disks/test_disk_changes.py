@@ -34,7 +34,7 @@ ARCHIVE = Disk("archive", 20, "bulk")
 LOGS = Disk("logs", 5)
 
 
-class Site:
+class TwoNodes:
     """The instance db is on the node `small`. The node `large` is empty."""
 
     def __init__(self, db, folder):
@@ -84,7 +84,7 @@ class Site:
 
 @pytest.fixture
 def site(db, tmp_path):
-    site = Site(db, tmp_path)
+    site = TwoNodes(db, tmp_path)
     with site.client:
         yield site
 

@@ -137,7 +137,7 @@ def test_gpu_guard_refusal_counts_as_capacity_and_walk_continues(db: Database, m
 # --- worker ------------------------------------------------------------------------------------------------------
 
 
-class Site:
+class GpuNodes:
     """The hypervisors of simulated nodes, in a folder."""
 
     def __init__(self, folder: Path) -> None:
@@ -147,12 +147,12 @@ class Site:
         return simulated_hypervisor(self.folder, name)
 
 
-def work(db: Database, ctx: Context, site: Site, operation: str) -> WorkResult:
+def work(db: Database, ctx: Context, site: GpuNodes, operation: str) -> WorkResult:
     return carry_out(worker_of(ctx, site), operation)
 
 
 def test_domain_gets_exactly_units_that_were_bound(db: Database, tmp_path: Path) -> None:
-    ctx, site = context(db), Site(tmp_path)
+    ctx, site = context(db), GpuNodes(tmp_path)
     node(db, ctx, "a", [card("GPU-1"), card("GPU-2"), card("GPU-3")])
     others = created(ctx)
     made = created(ctx, 2)
@@ -168,7 +168,7 @@ def test_domain_gets_exactly_units_that_were_bound(db: Database, tmp_path: Path)
 
 @pytest.mark.parametrize("elsewhere", [True, False])
 def test_gpu_lost_before_domain_creation_redirects_create(db: Database, tmp_path: Path, *, elsewhere: bool) -> None:
-    ctx, site = context(db), Site(tmp_path)
+    ctx, site = context(db), GpuNodes(tmp_path)
     node(db, ctx, "a", [card("GPU-a")])
     made = created(ctx)
     publish(db, ctx, "a", [])
@@ -191,7 +191,7 @@ def test_gpu_lost_before_domain_creation_redirects_create(db: Database, tmp_path
 
 
 def test_domain_with_other_gpus_is_not_adopted(tmp_path: Path) -> None:
-    driver = Site(tmp_path)("a")
+    driver = GpuNodes(tmp_path)("a")
     spec = DomainSpec(uuid="i", name="n", cpus=1, memory_mb=1, disk_gb=1, gpus=1, gpu_uuids=("GPU-1",))
     driver.create(spec)
     driver.create(spec)
