@@ -6,7 +6,7 @@ import pytest
 
 FIRST = (
     "tests/deploy/test_fleet.py",
-    "tests/hypervisor/test_libvirt_guests.py",
+    "tests/hypervisor/libvirt/test_driver_on_qemu.py",
     "tests/terraform/test_with_opentofu.py",
 )
 """Long files. If they started late, the other processes would be idle at the end."""

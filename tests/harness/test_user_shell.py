@@ -37,9 +37,9 @@ HOSTILE = {
 MARKER = "FLEET_TEST_HOSTILE_SHELL"
 SAMPLE = (
     f"{__file__}::test_process_has_nothing_of_the_shell",
-    "tests/unit/test_cli_usage.py::test_no_command_prints_full_help",
-    "tests/unit/test_cli_usage.py::test_help_exits_0",
-    "tests/unit/test_cli_output.py",
+    "tests/unit/cli/test_app.py::test_no_command_prints_full_help",
+    "tests/unit/cli/test_app.py::test_help_exits_0",
+    "tests/unit/cli/test_output.py",
     "tests/unit/client/test_credentials.py",
 )
 

@@ -1,4 +1,4 @@
-"""Relief, from the samples to the migrations. `tests/unit/placement/test_relief.py` has the plans."""
+"""Relief, from the samples to the migrations. `tests/unit/placement/moves/test_relief.py` has the plans."""
 
 from dataclasses import replace
 

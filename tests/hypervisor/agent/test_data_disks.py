@@ -1,6 +1,6 @@
 """The worker of a real guest is killed at each step of a disk's add, growth, removal and restore.
 
-`test_data_disks.py` and `test_disk_swap.py` interrupt the driver within these steps.
+`libvirt/disks/test_data_disks.py` and `storage/test_swap.py` interrupt the driver within these steps.
 """
 
 import os

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tools.reference.stages import render
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "stages.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "stages.md"
 
 
 def test_page_is_not_stale() -> None:

@@ -10,7 +10,7 @@ from fleet.queue import console
 from fleet.queue.acl import node_rules
 from fleet.queue.console import HEADER, OUTPUT_WINDOW_BYTES, ConsoleChannel, Ending, Kind, SessionEnded, output_channel
 
-ROLE = yaml.safe_load((Path(__file__).parents[2] / "deploy/ansible/roles/sf_redis/vars/main.yml").read_text())
+ROLE = yaml.safe_load((Path(__file__).parents[3] / "deploy/ansible/roles/sf_redis/vars/main.yml").read_text())
 API_RULES = ROLE["sf_redis_server_accounts"]["api"].replace("{{ sf_redis_queue_rules }}", ROLE["sf_redis_queue_rules"])
 SECONDS_MAX = 30
 

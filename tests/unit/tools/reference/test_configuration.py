@@ -7,7 +7,7 @@ from pathlib import Path
 from fleet.config.keys import KEYS
 from tools.reference.configuration import COMMAND, page
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "configuration.md"
 
 
 def test_page_is_up_to_date() -> None:

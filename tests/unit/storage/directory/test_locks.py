@@ -1,4 +1,4 @@
-"""Telling a lock conflict from QEMU's other errors. `test_shared_folder.py` meets a real lock."""
+"""Telling a lock conflict from QEMU's other errors. `libvirt/test_migration_shared_storage.py` meets a real lock."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Which troubles of a folder make its storage offline. `tests/hypervisor/test_hanging_storage.py` has a real hang."""
+"""When a folder counts as offline. `tests/hypervisor/storage/test_mounted_folder.py` has a real hang."""
 
 import errno
 import os

@@ -9,7 +9,7 @@ import pytest
 
 from tools.reference import cli, rest
 
-FOLDER = Path(__file__).parents[2] / "docs" / "reference"
+FOLDER = Path(__file__).parents[4] / "docs" / "reference"
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from pathlib import Path
 from fleet.services.monitoring.metric_catalogue import COUNTERS, GAUGES
 from tools.reference.metrics import COMMAND, metric_names, page
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "metrics.md"
+PAGE = Path(__file__).parents[4] / "docs" / "reference" / "metrics.md"
 KNOWN_BY_THESE_NAMES = {
     "scheduler_capacity_node_expected_demand",
     "scheduler_capacity_last_success_timestamp_seconds",

@@ -174,7 +174,7 @@ def test_worker_that_cannot_read_disks_takes_and_restores_snapshots(host_package
             os.chown(folder, owner, group)
             folder.chmod(mode)
         [init] = Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split()
-        inside = ["nsenter", "--mount", "--pid", "--target", init, "env", "-C", Path(__file__).parents[2]]
+        inside = ["nsenter", "--mount", "--pid", "--target", init, "env", "-C", Path(__file__).parents[3]]
 
         subprocess.run(
             [*inside, sys.executable, "-m", unprivileged_worker.__name__, uri, node],

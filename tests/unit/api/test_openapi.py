@@ -14,7 +14,7 @@ from tests.support.api_client import admin_on_sqlite
 
 DOCUMENT = application("any").openapi()
 SCHEMAS = DOCUMENT["components"]["schemas"]
-PINNED_IDS = Path(__file__).parents[1] / "compat/operation_ids.txt"
+PINNED_IDS = Path(__file__).parents[2] / "compat/operation_ids.txt"
 RULE = {"resource": "virtual_machine", "operator": "has_not", "tags": {"role": "db"}, "within": "rack"}
 
 
