@@ -1,6 +1,7 @@
 """Calls with a time limit."""
 
 import threading
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -38,3 +39,13 @@ def test_blocked_call_times_out_and_is_not_started_twice():
     limit.seconds = PATIENCE_SECONDS
     assert limit.run(blocked) is True
     assert blocked.call_count == 2
+
+
+def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
+    probe = partial(TimeLimit(60).run, lambda: "read")
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
+        with pytest.raises(RuntimeError):
+            probe()
+
+    assert probe() == "read"

@@ -1,20 +1,21 @@
-"""Strict JSON: input that the framework would accept is refused before validation."""
+"""Request bodies: strict JSON, and large bodies off the event loop."""
 
 from __future__ import annotations
 
 import json
+import threading
 import time
 from typing import Any
 
+import anyio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from starlette.types import Message
 
-from fleet.api.paging import Paging
+from fleet.api import routing
 from fleet.api.problems import BodyProblem
-from fleet.api.routing import NESTING_MAX, parse
-from fleet.model.errors import InvalidRequest
-from fleet.model.timestamps import iso
+from fleet.api.routing import INLINE_BYTES_MAX, NESTING_MAX, StrictRequest, parse
 
 LARGEST_BODY_SECONDS = 5.0
 """Thread CPU time: fifty times the usual. A pairwise comparison of names takes longer."""
@@ -24,6 +25,8 @@ VALUES = st.recursive(
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(TEXT, inner, max_size=4),
     max_leaves=12,
 )
+
+SECONDS_MAX = 60
 
 
 @given(VALUES)
@@ -83,25 +86,38 @@ def test_surrogate_pair_is_accepted() -> None:
     assert parse(b'{"a": "\\ud83d\\ude80"}') == {"a": "\N{ROCKET}"}
 
 
-def test_database_microseconds_are_formatted_as_utc() -> None:
-    assert iso(1_764_417_600_000_001) == "2025-11-29T12:00:00.000001Z"
-    assert iso(None) is None
+def reading(body: bytes) -> StrictRequest:
+    async def receive() -> Message:
+        return {"type": "http.request", "body": body, "more_body": False}
+
+    return StrictRequest({"type": "http", "path": "/", "headers": []}, receive)
 
 
-@pytest.mark.parametrize("cursor", ["", "x", "1", "1.2", "-1." + "a" * 36, "9" * 19 + "." + "a" * 36, "1." + "g" * 36])
-def test_invalid_cursor_is_refused(cursor: str) -> None:
-    with pytest.raises(InvalidRequest) as refused:
-        Paging(cursor=cursor).position()
+def test_large_body_does_not_block_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    served = threading.Event()
+    # Parsing finishes only after another task has run.
+    monkeypatch.setattr(routing, "parse", lambda _body: served.wait(SECONDS_MAX))
 
-    assert refused.value.extra["errors"][0]["field"] == "cursor"
+    async def run() -> Any:
+        async def somebody_else() -> None:
+            served.set()
+
+        request = reading(b" " * (INLINE_BYTES_MAX + 1))
+        async with anyio.create_task_group() as group:
+            group.start_soon(somebody_else)
+            return await request.json()
+
+    assert anyio.run(run) is True
 
 
-def test_cursors_round_trip() -> None:
-    uuid = "00000000-0000-4000-8000-000000000000"
+@pytest.mark.parametrize("size", [10, INLINE_BYTES_MAX + 1])
+def test_validation_is_independent_of_body_size(size: int) -> None:
+    async def read(body: bytes) -> Any:
+        return await reading(body).json()
 
-    assert Paging(cursor=f"17.{uuid}").position() == (17, uuid)
-    assert Paging(cursor=None).position() is None
-    assert Paging(cursor="42").number() == 42
-    assert (Paging(cursor="node-1").last_name(), Paging(cursor=None).last_name()) == ("node-1", "")
-    with pytest.raises(InvalidRequest):
-        Paging(cursor="４２").number()
+    filler = " " * size
+    assert anyio.run(read, f'{{"a": 1}}{filler}'.encode()) == {"a": 1}
+    with pytest.raises(json.JSONDecodeError):
+        anyio.run(read, f'{{"a": {filler}'.encode())
+    with pytest.raises(BodyProblem, match="appears twice"):
+        anyio.run(read, f'{{"a": 1, "a": 2}}{filler}'.encode())

@@ -7,7 +7,6 @@ import pytest
 
 from fleet.cli.app import run
 from fleet.cli.commands.placement import InstanceOptions
-from fleet.cli.output import Output, OutputFormat, wrap
 from fleet.cli.refusal_text import describe_refusal
 from fleet.client import Client, Response
 from fleet.model.errors import RateLimited
@@ -64,17 +63,6 @@ def test_null_in_a_rules_file_keeps_the_rules_of_the_request_file(tmp_path):
 
 def test_conflict_of_a_node_named_keys_gets_no_hint_about_keys():
     assert describe_refusal({"code": "conflict", "detail": "in use"}, "/nodes/keys", {"gpu_count": 1}).hints == ()
-
-
-def test_csv_keeps_a_negative_number_with_an_exponent(capsys):
-    Output(OutputFormat.CSV).rows([[-0.00001]])
-    assert float(capsys.readouterr().out) == -0.00001
-
-
-def test_trailing_spaces_are_wrapped_in_linear_time():
-    started = time.thread_time()
-    assert wrap("a" + " " * 60_000, 80) == ["a"]
-    assert time.thread_time() - started < 1
 
 
 def test_client_logs_in_again_when_its_token_is_refused_with_429(monkeypatch):

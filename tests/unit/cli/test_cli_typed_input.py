@@ -5,7 +5,6 @@ import json
 import pytest
 
 from fleet.cli import app
-from fleet.cli.escape_key import parse_escape_key
 from fleet.cli.outcome import Misused
 from fleet.cli.request_file import read_json_option, read_request, read_ssh_keys
 from fleet.client import Client, UnexpectedResponse, Unreachable
@@ -13,11 +12,9 @@ from fleet.config.fence_file import read_fence_file
 from fleet.config.plain_file import read_plain
 from fleet.measure.gpu_file import read_gpu_file
 from fleet.measure.simulated_node import read_nodes
-from fleet.model.affinity import TagMatch
 from fleet.model.body_problems import problems_of
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest, parse_placement_request
-from fleet.model.similar_tags import similar_tag_warnings
 from fleet.model.ssh_key import parse_ssh_keys
 from tests.support.scripted_api import scripted_api
 
@@ -168,34 +165,6 @@ def test_missing_key_file_says_what_to_run(present, remedy, tmp_path):
         read_ssh_keys(str(tmp_path / "id_ed25519.pub"))
 
     assert refused.value.hint == remedy.format(tmp_path)
-
-
-@pytest.mark.parametrize(
-    ("named", "similar"),
-    [
-        *((typed, "role=db") for typed in ("role=DB", "Role=db", "roles=db", "rloe=db")),
-        *((typed, "app=web-shop1") for typed in ("app=web_shop1", "app=webshp1")),
-        ("ROLE", "role"),
-        *((typed, None) for typed in ("role=db", "role", "role=lb", "app=web-shop2", "app=web-shop12", "zone=db")),
-    ],
-)
-def test_only_a_slip_counts_as_a_similar_tag(named, similar):
-    warnings = similar_tag_warnings([TagMatch.of(named)], [("role", "db"), ("app", "web-shop1")], "no")
-
-    assert [warning.partition("did you mean ")[2] for warning in warnings] == ([f"'{similar}'?"] if similar else [])
-
-
-@pytest.mark.parametrize("text", ["ctrl-x", "Ctrl+X", "^X", "C-x", "Strg+x"])
-def test_escape_key_in_its_usual_spellings(text):
-    assert parse_escape_key(text) == ("Ctrl-X", b"\x18")
-
-
-@pytest.mark.parametrize("text", ["x", "", "ctrl-ü", "ctrl-m", "^["])
-def test_escape_key_must_be_a_control_key_of_its_own(text):
-    with pytest.raises(Misused) as refused:
-        parse_escape_key(text)
-
-    assert "--escape ctrl-x" in refused.value.hint
 
 
 @pytest.mark.parametrize(

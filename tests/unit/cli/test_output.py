@@ -10,6 +10,7 @@ import pty
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from io import StringIO
 from pathlib import Path
@@ -23,7 +24,7 @@ from fleet.cli import app, output
 from fleet.cli.commands import ctl, resources
 from fleet.cli.event_text import print_events
 from fleet.cli.outcome import REFUSED, CliRefusal
-from fleet.cli.output import Output, OutputFormat
+from fleet.cli.output import Output, OutputFormat, wrap
 
 UUID = "6c95a2f8-7189-433c-81b3-7618fc9f3377"
 ITEM = {"id": UUID, "node": "sim-01", "created_at": "2026-11-30T00:00:01.123456Z", "summary": "0 of 12 nodes fit"}
@@ -340,3 +341,14 @@ def test_line_break_in_user_text_cannot_forge_row(lines_at):
 
     assert len(lines_at(None, lambda shown: shown.listing([event], ("payload",)))) == 2
     assert len(lines_at(None, lambda shown: print_events(shown, [event]))) == 2
+
+
+def test_csv_keeps_a_negative_number_with_an_exponent(capsys):
+    Output(OutputFormat.CSV).rows([[-0.00001]])
+    assert float(capsys.readouterr().out) == -0.00001
+
+
+def test_trailing_spaces_are_wrapped_in_linear_time():
+    started = time.thread_time()
+    assert wrap("a" + " " * 60_000, 80) == ["a"]
+    assert time.thread_time() - started < 1

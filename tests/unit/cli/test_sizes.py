@@ -6,7 +6,7 @@ import pytest
 import typer
 
 from fleet.cli.outcome import Misused
-from fleet.cli.sizes import disk_gb, memory_mb, parse_sizes
+from fleet.cli.sizes import InvalidValue, disk_gb, memory_mb, page_size_mb, parse_sizes
 
 MEMORY = {
     "2048": 2048,
@@ -68,3 +68,15 @@ def test_shape_takes_same_sizes(text):
 def test_invalid_shape_error_names_flag(text):
     with pytest.raises(Misused, match=r"^--shape "):
         parse_sizes(text, "--shape")
+
+
+def test_page_sizes_as_people_type_them() -> None:
+    assert set(map(page_size_mb, ("2M", "2mb", " 2 MiB", "2Mi", "2", "2048kB"))) == {2}
+    assert set(map(page_size_mb, ("1G", "1Gi", "1024M", "1024", "1048576kB"))) == {1024}
+    assert set(map(page_size_mb, ("off", "False", "0"))) == {0}
+
+
+@pytest.mark.parametrize("text", ["1", "2G", "4k", "2049k", "-2", "yes", ""])
+def test_refusal_says_how_to_type_a_page_size(text: str) -> None:
+    with pytest.raises(InvalidValue, match="write 2M or 1G"):
+        page_size_mb(text)

@@ -1,22 +1,14 @@
-"""Command-line options of `sf-worker`."""
+"""What the daemons check and import at their start."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
-from daemons import worker
-
-
-@pytest.mark.parametrize("seconds", ["0", "0.99", "-1", "nan", "inf", "3601", "x", ""])
-def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], seconds: str) -> None:
-    with pytest.raises(SystemExit) as ended:
-        worker.main([f"--lease-seconds={seconds}", "--check"])
-
-    assert ended.value.code == 2
-    assert "--lease-seconds" in capsys.readouterr().err
+from daemons import reconciler
 
 
 def test_api_starts_without_libraries_that_few_requests_need() -> None:
@@ -41,3 +33,17 @@ def test_daemons_do_not_import_unused_libraries() -> None:
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
 
     assert {"alembic", "fastapi", "pycdlib", "rich", "typer"}.isdisjoint(imported)
+
+
+@pytest.mark.parametrize(("option", "code"), [("password", 0), ("pasword", 2)])
+def test_check_validates_redis_options(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], option: str, code: int
+) -> None:
+    config = tmp_path / "config"
+    config.write_text(f"DATABASE_URL=sqlite:///{tmp_path}/db\nREDIS_URL=unix://{tmp_path}/redis?{option}=hunter2\n")
+    config.chmod(0o600)
+
+    assert reconciler.main(["--check", "--config", str(config)], {}) == code
+    errors = capsys.readouterr().err
+    assert ("REDIS_URL" in errors) is bool(code)
+    assert "hunter2" not in errors

@@ -44,3 +44,12 @@ def test_guests_are_thawed_before_the_api_is_asked(tmp_path: Path, monkeypatch: 
         worker.serve(load_settings(tmp_path / "config", environ), daemon)
 
     assert steps == ["thaw", "ask the API"]
+
+
+@pytest.mark.parametrize("seconds", ["0", "0.99", "-1", "nan", "inf", "3601", "x", ""])
+def test_invalid_lease_duration_is_refused(capsys: pytest.CaptureFixture[str], seconds: str) -> None:
+    with pytest.raises(SystemExit) as ended:
+        worker.main([f"--lease-seconds={seconds}", "--check"])
+
+    assert ended.value.code == 2
+    assert "--lease-seconds" in capsys.readouterr().err

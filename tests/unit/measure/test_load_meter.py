@@ -1,4 +1,4 @@
-"""Rates from counters, their history, and the attribution of OOM kills."""
+"""Rates from counters, and their history."""
 
 import os
 import time
@@ -11,11 +11,10 @@ from fleet.agent.questions import answer_question
 from fleet.measure.host_counters import HostCounters, read_host_counters
 from fleet.measure.load_history import DAY, LoadHistory
 from fleet.measure.load_meter import LoadMeter
-from fleet.measure.oom_kills import OomKills
 from fleet.measure.sample import NodeSample
 from fleet.measure.simulated import SimulatedFleet
 from fleet.measure.simulated_node import nodes_from
-from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.domain import Domain, DomainState
 from fleet.model.load import GuestCounters, GuestLoad, NodeLoad, NodeUse
 
 UUID = "00000000-0000-4000-8000-000000000001"
@@ -126,34 +125,3 @@ def test_busy_simulated_guests_wait_for_each_other():
 
     assert sample.guest_loads[UUID] == GuestLoad(1.5, 0.5, 64)
     assert NodeLoad.of(sample.metrics) == NodeLoad(3, 3, 3, 1)
-
-
-def dead(domain):
-    return replace(domain, state=DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
-
-
-@pytest.mark.parametrize(
-    ("looks", "victims"),
-    [
-        pytest.param([(1, 1, 0, [dead(WEB), OTHER])], {UUID}, id="OOM kill"),
-        pytest.param([(1, 0, 0, [dead(WEB), OTHER])], set(), id="SIGKILL"),
-        pytest.param([(1, 1, 0, [WEB, OTHER]), (9, 1, 0, [dead(WEB), OTHER])], {UUID}, id="slow exit"),
-        pytest.param([(1, 1, 0, [WEB, OTHER]), (99, 1, 0, [dead(WEB), OTHER])], set(), id="old kill"),
-        pytest.param([(1, 1, 0, [dead(WEB), OTHER]), (2, 1, 0, [dead(WEB), dead(OTHER)])], {UUID}, id="then SIGKILL"),
-        pytest.param([(1, 1, 0, [dead(WEB), dead(OTHER)])], set(), id="one of two"),
-        pytest.param([(1, 1, 0, [dead(WEB)])], set(), id="transient domain"),
-        pytest.param([(1, 1, 1, [dead(WEB), OTHER])], set(), id="in a container"),
-        pytest.param([(1, 1, 0, [dead(WEB), OTHER]), (2, 1, 0, [WEB, OTHER])], set(), id="restarted"),
-    ],
-)
-def test_crash_is_an_oom_kill_only_if_the_count_explains_it(tmp_path, looks, victims):
-    (tmp_path / "libpod-1.scope").mkdir()
-    clock = Mock()
-    kills = OomKills(tmp_path, clock)
-    for at, total, in_container, domains in [(0, 0, 0, [WEB, OTHER]), *looks]:
-        clock.return_value = at
-        (tmp_path / "memory.events").write_text(f"oom 0\noom_kill {7 + total}\n")
-        (tmp_path / "libpod-1.scope/memory.events").write_text(f"oom_kill {in_container}\n")
-        kills.observe(domains)
-
-    assert kills.victims == victims

@@ -24,7 +24,7 @@ from fleet.model.errors import InvalidRequest
 from fleet.model.gpu import ambiguous_kind, parse_profile, supports_mig
 from fleet.model.input_errors import PROBLEMS_MAX
 from fleet.model.labels import parse_pair, selector_text
-from fleet.model.request import InstanceRequest, PlacementRequest
+from fleet.model.request import InstanceRequest, PlacementRequest, parse_placement_request
 from fleet.model.rules import (
     GROUP_DEPTH_MAX,
     RULES_MAX,
@@ -357,3 +357,18 @@ def test_invalid_label_is_refused_as_typed(text: str) -> None:
         parse_pair(text)
 
     assert repr(text) in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("body", "cause"),
+    [
+        ({"huge_pages_mb": 1024}, "multiple of 1024 MiB, such as 2048 MiB"),
+        ({"huge_pages_mb": 4}, "must be 2"),
+        ({"huge_pages_mb": 2, "max_memory_mb": 4096}, "cannot be combined with max_memory_mb"),
+        ({"dedicated": True, "max_cpus": 4}, "cannot be combined with max_cpus"),
+        ({"dedicated": True, "external": True}, "cannot be combined with dedicated"),
+    ],
+)
+def test_refusal_names_the_cause(body, cause):
+    with pytest.raises(InvalidRequest, match=cause):
+        parse_placement_request({"cpus": 2, "memory_mb": 1500, **body})

@@ -7,16 +7,18 @@ import pytest
 
 from fleet.model.admission import Busy, Refused, Stage
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.request import PlacementRequest
 from fleet.placement.choice import as_tried
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.affinity_answer import affinity_facts, affinity_sentences
-from fleet.placement.formats import document
+from fleet.placement.formats import document, record
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
+from fleet.placement.stage import own_strategies
 from fleet.placement.walk import NO_NODES, Try, Walk
-from tests.documents import a_document, a_node
+from tests.documents import a_document, a_node, a_request
 from tests.support.move_planning import World, request_for
 from tests.support.surviving import destinations_of
 from tests.unit.placement.decisions import request_of
@@ -152,3 +154,16 @@ def test_only_a_hard_constraint_is_repaired_on_a_pressed_node(matching, body, mo
     world.add(world.add_node(8, 8192), request_for(1, 64, tags={"role": "web"}), movable=False)
     readings = {"n1": Reading(pressure=["cpu"])}
     assert len(plan_rebalance(world.layout(), min_gain_percent=20, max_moves=9, readings=readings).moves) == moves
+
+
+@pytest.mark.parametrize("strategy", own_strategies())
+def test_pressed_node_follows_one_over_its_load_target_also_in_a_replay(strategy: str) -> None:
+    pressed = a_node(name="pressed")
+    pressed["metrics"]["under_cpu_pressure"] = True
+    live = ClusterView(document.read_document(a_document(pressed, a_node(name="loaded", cpu_load_1=500))))
+    stored = record.decode(record.encode_base(live))
+    exported = ClusterView(document.read_document(document.write_document(live.frame)))
+
+    for view in (live, stored, exported):
+        decision = decide(PlacementRequest(**a_request(strategy=strategy)), view, 1)
+        assert as_tried(decision).ranked == ("loaded", "pressed")

@@ -169,3 +169,11 @@ def test_plain_url_accepts_ssl_option() -> None:
 def test_option_without_effect_is_refused(url: str, query: str) -> None:
     with pytest.raises(InvalidRequest, match="REDIS_URL has an option"):
         connect(f"{url}?{query}")
+
+
+@pytest.mark.parametrize(("hosts", "address"), [("127.0.0.1:7,", ("127.0.0.1", 7)), ("[::1]", ("::1", 26379))])
+def test_sentinel_address_forms(hosts: str, address: tuple[str, int]) -> None:
+    [sentinel] = connect(f"redis+sentinel://{hosts}/main").connection_pool.sentinel_manager.sentinels
+    options = sentinel.get_connection_kwargs()
+
+    assert (options["host"], options["port"]) == address

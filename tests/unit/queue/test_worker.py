@@ -5,11 +5,14 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable, Iterable
+from threading import Event
+from uuid import uuid4
 
+import fakeredis
 import pytest
 
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
-from fleet.queue.jobs import NOTICE, Inbox
+from fleet.queue.jobs import NOTICE, Inbox, WakeUp, WakeUps, queue_key
 from fleet.queue.worker import Worker, WorkerStuck
 from tests.servers import wait_until
 
@@ -333,3 +336,11 @@ def test_operation_that_starts_while_its_group_is_asked_runs_once() -> None:
     running.end()
 
     assert done[:3] == list("abc")
+
+
+def test_single_round_continues_after_malformed_entry() -> None:
+    client, stop = fakeredis.FakeStrictRedis(), Event()
+    client.rpush(queue_key(7), b"\xff\x00")
+    WakeUps(client).put(WakeUp(str(uuid4()), 7))
+
+    assert Worker(Inbox(client), lambda _uuid: stop.set(), lambda: [7], stop).burst() == 1

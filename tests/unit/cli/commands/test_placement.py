@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from fleet.cli.commands.placement import print_explanation
+from fleet.cli.commands.placement import InstanceOptions, print_explanation
 from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
@@ -93,3 +93,11 @@ def test_simple_output_has_refusal_code_and_stage(capsys: pytest.CaptureFixture[
     assert refused[:4] == ["outcome,refused", "code,out_of_capacity", "stage,region", "transient,False"]
     assert refused[4].startswith("summary,0 of 1 nodes fit: 1 region")
     assert ranked[0] == "node,weight"
+
+
+def test_options_that_are_off_override_the_file_and_are_not_sent(tmp_path) -> None:
+    file = tmp_path / "db.yaml"
+    file.write_text("resources: {cpus: 1, dedicated: true, huge_pages: 2M}")
+
+    assert InstanceOptions(file=file).body() == {"cpus": 1, "dedicated": True, "huge_pages_mb": 2}
+    assert InstanceOptions(file=file, dedicated=False, huge_pages=0).body() == {"cpus": 1}

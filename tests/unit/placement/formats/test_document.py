@@ -7,7 +7,8 @@ import pytest
 
 from fleet.model.errors import InvalidRequest
 from fleet.placement.cluster_view import ClusterView
-from fleet.placement.columns import UNKNOWN, UNLIMITED
+from fleet.placement.columns import LEDGER_AT, UNKNOWN, UNLIMITED
+from fleet.placement.formats.document import read_document
 from tests.documents import a_document, a_node
 from tests.unit.placement.decisions import decision_on, reason_on, view_of
 
@@ -311,3 +312,25 @@ def test_unused_figures_are_accepted() -> None:
     node["metrics"] |= {"cpu_load_5": 1.0, "cpu_cores": 8, "swap_used": 7}
 
     assert len(view_of(node)) == 1
+
+
+def test_computed_counters_hold_each_disk_of_storage_once() -> None:
+    storages = {"a": "nfs", "b": "nfs", "c": "nfs", "d": ""}
+    nodes = [{**a_node(name=name, without=["capacity"]), "storage": storage} for name, storage in storages.items()]
+    instances = [
+        {"uuid": "inside", "node": "a", "incoming_node": "b", "disk_gb": 10},
+        {"uuid": "arriving", "node": "d", "incoming_node": "b", "disk_gb": 3},
+    ]
+
+    rows = read_document(a_document(*nodes, instances=instances)).ledger.T
+
+    assert [row[LEDGER_AT["used_disk_gb"]] for row in rows] == [13, 13, 13, 3]
+    assert [row[LEDGER_AT["pending_disk_gb"]] for row in rows] == [3, 3, 3, 0]
+
+
+@pytest.mark.parametrize("name", ["n1", ""])
+def test_configuration_and_node_errors_are_reported_together(name):
+    with pytest.raises(InvalidRequest) as refused:
+        ClusterView.from_json(a_document(a_node(), a_node(name=name), config={"RAM_OVERCOMMIT_RATIO": "x"}))
+
+    assert [one["field"] for one in refused.value.extra["errors"]] == ["config.RAM_OVERCOMMIT_RATIO", "nodes[1].name"]

@@ -1,5 +1,7 @@
 """Stored cluster views and decisions: small, and they replay to the same decision."""
 
+from dataclasses import replace
+from decimal import Decimal
 from typing import Any
 
 import numpy as np
@@ -18,7 +20,7 @@ from fleet.placement.formats.record import (
     unpack,
 )
 from fleet.placement.pipeline import decide
-from tests.documents import a_node
+from tests.documents import a_document, a_node
 from tests.unit.placement.decisions import request_of, view_of
 
 
@@ -201,3 +203,11 @@ def test_base_of_another_version_is_read_by_column_name() -> None:
 
     assert set(matrix[0].tolist()) == {UNKNOWN}
     assert matrix[1].tolist() == view.frame.ledger[1].tolist()
+
+
+def test_replay_uses_the_reservations_of_the_deciding_process():
+    view = ClusterView.from_json(a_document(a_node(memory_reserved_mb=None)))
+    view.configure(replace(view.config, node_ram_reservation_gb=Decimal(8)))
+
+    for stored in (decode(encode_base(view)), ClusterView.from_json(view.to_json())):
+        assert stored.frame.sample.memory_reserved[0] == 8192

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from fleet.model.decision import Decision
 from fleet.model.errors import InvariantViolation
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.pipeline import decide
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import (
     Figures,
@@ -358,3 +359,14 @@ def test_entry_point_names_module_or_its_strategy(value: str) -> None:
 def test_entry_point_without_strategy_is_refused_by_name(points: list[tuple[str, str]], problem: str) -> None:
     with pytest.raises(InvariantViolation, match=problem):
         read_strategies([entry(*point) for point in points], own_strategies())
+
+
+def test_empty_node_with_pages_ranks_before_a_node_in_use():
+    pages = [{"name": "huge-pages-mb:2", "part": "0", "cell": 0, "total": 65_536}]
+    with_pages = a_node(name="pages", memory_max=131_072, memory_available=65_536, resources=pages)
+    in_use = a_node(name="used", memory_max=65_536, memory_available=45_000)
+    view = view_of(in_use, with_pages)
+
+    decision = decide(request_of(strategy="balanced"), view, 0)
+
+    assert [view.name(at) for at in decision.ranked_indices] == ["pages", "used"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -11,7 +12,7 @@ from structlog.testing import capture_logs
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.jobs import WakeUp
 from fleet.services.base import wake as wake_module
-from fleet.services.base.wake import BURST_WAKE_UPS, Wake
+from fleet.services.base.wake import BURST_WAKE_UPS, Wake, record_eviction
 
 SECONDS = 60.0
 
@@ -104,3 +105,11 @@ def test_unavailable_queue_triggers_backoff(wake: Wake, queue: Queue, clock: Clo
     wake(WakeUp("back", 1))
     assert wake.flush(SECONDS)
     assert queue.taken == ["back"]
+
+
+@pytest.mark.parametrize(("policy", "events"), [("volatile-ttl", 1), ("allkeys-lfu", 1), ("noeviction", 0), (None, 0)])
+def test_only_evicting_policies_write_an_event(policy: str | None, events: int) -> None:
+    db = Mock()
+    record_eviction(db, Mock(config_get=lambda *_: {"maxmemory-policy": policy} if policy else {}, info=lambda _: {}))
+
+    assert db.unit.call_count == events

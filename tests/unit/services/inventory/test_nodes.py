@@ -1,45 +1,13 @@
-"""Unusual samples, GPU declarations and probe failures."""
+"""Unusual samples and GPU declarations."""
 
-import errno
-import os
-import threading
-from decimal import Decimal
-from functools import partial
-from unittest.mock import MagicMock, Mock
+from unittest.mock import MagicMock
 
 import pytest
 
-from fleet.agent import sampler
 from fleet.config import ConfigError
-from fleet.measure import Paths, Reservations, ThisMachine, read_gpu_file
+from fleet.measure import read_gpu_file
 from fleet.model.gpu_inventory import GpuDevice, GpuInventory, GpuRequest, MigInstance, free_units
 from fleet.services.inventory.nodes import SampleBody
-from fleet.time_limit import TimeLimit
-
-
-def test_probe_recovers_after_its_thread_could_not_start(monkeypatch):
-    probe = partial(TimeLimit(60).run, lambda: "read")
-    with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
-        with pytest.raises(RuntimeError):
-            probe()
-
-    assert probe() == "read"
-
-
-def test_failed_write_probes_report_reason_and_path(tmp_path, monkeypatch):
-    monkeypatch.setattr(sampler, "PROBE_TIMEOUT_SECONDS", 60)
-    monkeypatch.setattr("fleet.storage.mounted_folder.ANSWER_SECONDS", 60)
-    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
-    full, absent = str(tmp_path), str(tmp_path / "absent")
-    reservations = Reservations(Decimal(0), 0, Decimal(0))
-    node = sampler.RealNode("n1", ThisMachine(), Mock(), Paths(full, absent), reservations, is_hypervisor=False)
-
-    assert node.measure("n1").unwritable == {
-        full: f"No space left on device ({full})",
-        absent: f"No such file or directory ({absent})",
-    }
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_sample_accepts_line_end_of_command_output():

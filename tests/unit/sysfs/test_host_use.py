@@ -1,36 +1,12 @@
-"""The readers of a host's hardware, on stand-in trees."""
+"""Which devices the host uses itself."""
 
 import pytest
 
 from fleet.sysfs.host_use import has_ipv4_address, read_host_uses
-from fleet.sysfs.pci import read_bus
-from fleet.sysfs.topology import Cell, CellPages, read_cells, read_pages
 from tests.support.sysfs_tree import SysfsTree
 
 DISK = "0000:3b:00.0"
 CARD = "0000:18:00.0"
-
-
-def test_cells_have_gaps_and_only_online_threads(tmp_path):
-    tree = SysfsTree(tmp_path, {0: [(0, 1)], 2: [(8, 9), (12, 13)], 10: []}, cell_memory_mb=64)
-    tree.write("sys/devices/system/cpu/online", "0-1,8-9,12")
-    assert read_cells(tmp_path) == (Cell(0, 64, ((0, 1),)), Cell(2, 64, ((8, 9), (12,))), Cell(10, 64, ()))
-
-
-def test_kernel_without_numa_has_one_cell(tmp_path):
-    tree = SysfsTree(tmp_path, {0: [(0,), (1,)]}, cell_memory_mb=64, numa=False)
-    tree.pages(0, 2, 10, used=12, surplus=2)
-    tree.device(DISK)
-    assert read_cells(tmp_path) == (Cell(0, 64, ((0,), (1,))),)
-    assert read_pages(tmp_path)[0] == CellPages(cell=0, size_kb=2048, total=10, used=12)
-    assert read_bus(tmp_path)[DISK].cell is None
-
-
-def test_virtual_functions_keep_the_order_of_their_card(tmp_path):
-    functions = SysfsTree(tmp_path).card(CARD, 12, cell=1)
-    bus = read_bus(tmp_path)
-    assert list(bus[CARD].virtual_functions) == functions
-    assert {(bus[address].card, bus[address].cell) for address in functions} == {(CARD, 1)}
 
 
 @pytest.mark.parametrize("multipath", [False, True])
