@@ -5,11 +5,17 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from tests.numbered import proof_of
 from tests.selection import MARK
-from tests.tidy.tree import python_files, refuse, text_of
+from tests.tidy.tree import ROOT, python_files, refuse, text_of
 
 GROUPED = (Path("tests/ledger"), Path("tests/faults"))
+MIRRORED = {
+    "tests/unit": ("src/fleet", "."),  # the top level has `daemons` and `tools`
+    "tests/hypervisor": ("src/fleet/hypervisor", "src/fleet"),
+}
 MAY_NAME_TEST_FILE = re.compile(r"(?<!def )\btest_")  # spares parsing the other files
 NUMBERED = re.compile(r"test_(?:[a-z]+_)?[bv]\d+_")
 
@@ -46,6 +52,32 @@ def test_ledger_and_fault_tests_are_in_a_subject_folder() -> None:
         for path in python_files()
         if path.parent in GROUPED and path.name.startswith("test_")
     )
+
+
+def has_subject(test_file: Path, source: Path) -> bool:
+    """Whether the relative path `test_file` names a module or a package under `source`."""
+    package = source / test_file.parent
+    if not package.is_dir():
+        return False
+    subjects = {module.stem for module in package.glob("*.py")} | {test_file.parent.name}
+    return any(f"{test_file.stem}_".startswith(f"test_{subject}_") for subject in subjects)
+
+
+def test_unit_and_hypervisor_tests_mirror_the_source() -> None:
+    refuse(
+        f"{path}: name it PACKAGE/test_MODULE.py or PACKAGE/test_MODULE_ASPECT.py, after a module in {sources[0]}"
+        for folder, sources in MIRRORED.items()
+        for path in python_files()
+        if path.is_relative_to(folder) and path.name.startswith("test_")
+        if not any(has_subject(path.relative_to(folder), ROOT / source) for source in sources)
+    )
+
+
+@pytest.mark.parametrize(
+    "test_file", ["test_api_batcher.py", "cli/test_batcher.py", "api/test_batchers.py", "gone/test_gone.py"]
+)
+def test_misplaced_file_has_no_subject(test_file: str) -> None:
+    assert not has_subject(Path(test_file), ROOT / "src/fleet")
 
 
 def test_only_listed_vectors_have_a_number_in_their_name() -> None:
