@@ -16,7 +16,7 @@ pytestmark = pytest.mark.system
 
 hosts = libvirt_rig.hosts
 uris = libvirt_rig.uris
-SCRIPT = Path(__file__).parents[2] / "deploy/ansible/roles/sf_hypervisor/files/sf-shutdown-seconds"
+SCRIPT = Path(__file__).parents[3] / "deploy/ansible/roles/sf_hypervisor/files/sf-shutdown-seconds"
 
 
 def test_only_the_timeouts_of_running_guests_count(uris, tmp_path):
