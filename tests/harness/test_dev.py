@@ -80,3 +80,21 @@ def test_interrupted_install_does_not_count_as_complete(dev: ModuleType) -> None
     wanted = dev.wanted_stamp()
 
     assert not dev.is_ready({"place": wanted["place"]}, wanted, dev.RUN)
+
+
+def test_each_pin_keeps_its_marker_and_its_hashes(dev: ModuleType) -> None:
+    requirements = "a==1 ; os_name=='nt' \\\n    --hash=1 \\\n    --hash=2\nb==2 \\\n    --hash=3\n"
+
+    pins = [pin.split() for pin in dev.pins_of(requirements)]
+
+    assert pins == [["a==1", ";", "os_name=='nt'", "--hash=1", "--hash=2"], ["b==2", "--hash=3"]]
+
+
+def test_check_that_fails_without_output_fails_the_command(
+    dev: ModuleType, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(dev, "CHECKS", [("bad", ["/bin/false"]), ("good", ["/bin/true"])])
+
+    assert dev.check() == 1
+    assert capsys.readouterr().out.endswith("1 of 2 checks failed: bad\n")
