@@ -99,6 +99,7 @@ def test_grace_period_expires(db: Database) -> None:
     assert set(secrets_of(db)) == {"new", "newer"}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("former_seconds", "new_seconds"), [(50, None), (None, 50), (50, 60), (60, 50)])
 def test_old_secret_outlives_neither_its_own_nor_new_expiry(
     db: Database, former_seconds: int | None, new_seconds: int | None

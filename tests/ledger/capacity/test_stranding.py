@@ -268,6 +268,7 @@ class TestLargeFleet:
 
         assert refused(create(ctx, cpus=3, placement={"node": "y"})).stage == "failure_reserve"
 
+    @pytest.mark.matrix
     @pytest.mark.parametrize(("unseen", "proofs"), [(5, 1), (6, 2)])
     def test_proof_by_the_bound_holds_for_a_window_of_growths(self, db, ctx, monkeypatch, unseen, proofs):
         prove = survival.Proven.added_to

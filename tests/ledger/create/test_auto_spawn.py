@@ -153,6 +153,7 @@ def test_request_is_cancelled_if_room_appears_first(db: Database) -> None:
     assert advance(ctx) == ["cancelled"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("delivered", [True, False])
 def test_provider_is_not_called_again_after_a_crash(db: Database, tmp_path: Path, delivered: bool) -> None:
     ctx = full(db)
@@ -170,6 +171,7 @@ def test_provider_is_not_called_again_after_a_crash(db: Database, tmp_path: Path
         assert advance(ctx) == ["failed"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("command", ["false", "echo small"])
 def test_failure_pauses_the_pool_until_it_is_cleared(db: Database, command: str) -> None:
     ctx = full(db, command)

@@ -85,6 +85,7 @@ def test_planned_charge_changes_view_as_admission_changes_ledger(db):
     assert ctx.views.peek().frame.ledger.tolist() == expected.tolist()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("count", [1, 3])
 def test_own_charges_count_once_before_and_after_next_read(db, monkeypatch, count):
     monkeypatch.setattr(view_cache, "QUICK_SECONDS", 3600.0)
@@ -228,6 +229,7 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
     assert batches == [["a"], ["b", "c"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("failing", "message", "node"),
     [

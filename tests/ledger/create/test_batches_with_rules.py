@@ -102,6 +102,7 @@ def test_enforced_create_respects_the_rules_of_earlier_and_committed_instances(d
     assert_all_replay(ctx, results)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("within", "node"), [(None, "a"), ("rack", "b")])
 def test_create_that_breaks_a_rule_of_an_earlier_one_warns_and_records_it_on_both(db, within, node):
     ctx, _ = fleet(db)
@@ -134,6 +135,7 @@ def relabel_beside(ctx):
     return lambda: node_registry.update(ctx.database, "c", {"labels": {"rack": "r1"}})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("prepare", [create_beside, tag_beside, move_beside, relabel_beside])
 def test_change_after_the_decision_costs_only_the_create_whose_rule_it_breaks(db, prepare):
     ctx, _ = fleet(db)
@@ -204,6 +206,7 @@ def test_round_trips_do_not_grow_with_the_batch(maria, injector, within):
     assert round_trips("pq") == round_trips("rstuvwxyz") <= (10 if within else 6)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", gpu_setup.KINDS)
 def test_each_create_sees_the_gpus_of_the_earlier_ones_and_replays(db, kind):
     ctx = placement_setup.context(db, scheduler_target_load="0", placement_strategy="binpack")
@@ -252,6 +255,7 @@ def test_costly_rules_continue_alone_and_leave_other_tenants_their_batch(db, mon
     assert isinstance(results[0](), Created)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_in_any_of", [False, True])
 def test_create_whose_watcher_looks_at_a_large_group_continues_alone(db, monkeypatch, is_in_any_of):
     ctx, _ = fleet(db)
@@ -271,6 +275,7 @@ def test_batch_does_not_wait_for_a_long_read_of_neighbours(db):
         assert nodes_of(batch(ctx, apart("db"), {}, {})) == [None, "a", "a"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_tight", [False, True])
 def test_tight_survival_proof_does_not_outlive_a_tagged_create_that_is_left_out(db, is_tight):
     ctx, ids = fleet(db)

@@ -270,6 +270,7 @@ def test_resize_of_a_disk_without_a_file_is_undone(site):
     assert (instance.data_disks, instance.unconfirmed_disks) == ((DATA, ARCHIVE), ())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("step", "unconfirmed"), [("", ()), (CHANGING_STEP, ("logs",))])
 def test_change_that_keeps_killing_its_worker_ends(site, step, unconfirmed):
     added = site.call("POST", "/disks", **asdict(LOGS))

@@ -110,6 +110,7 @@ def test_admission_survives_conflict_at_every_step(
         assert_once(maria, wanted, outcome)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("make", ASKS)
 @pytest.mark.parametrize("after", [False, True])
 def test_admission_is_read_back_by_key_after_disconnect_at_any_step(
@@ -158,6 +159,7 @@ def test_growth_in_place_survives_conflict_at_every_step(
         assert_grown(maria, wanted)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("make", GROWN)
 @pytest.mark.parametrize("after", [False, True])
 def test_growth_is_read_back_by_size_after_disconnect_at_any_step(

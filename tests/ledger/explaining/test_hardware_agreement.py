@@ -119,6 +119,7 @@ def test_quota_on_threads_suggests_fewer_vcpus(db):
     assert refusal.remedies[0].advice == "Ask for 2 vCPUs instead of 3."
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("claimant", "fits"), [("others", 2), (NAMESPACE, 3)])
 def test_unclaimed_memory_must_cover_the_lost_overcommit(db, claimant, fits):
     ctx = placement_setup.context(db, ram_overcommit_ratio="3")

@@ -88,6 +88,7 @@ def test_oversized_fork_is_refused_and_forced_fork_is_recorded(db: Database, ctx
     fleet_setup.assert_exact(db, over_limit={"a"})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("scheduling", ["cordoned", "draining"])
 def test_fork_on_ineligible_node_is_refused_unless_forced(db: Database, ctx: Context, scheduling: str) -> None:
     placement_setup.node(db, ctx, "a")

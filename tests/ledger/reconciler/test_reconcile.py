@@ -55,6 +55,7 @@ def publish(db: Database, node_id: int) -> None:
     fleet_setup.publish(db, "n", cpus=70)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("meanwhile", [create, create_on_claim, delete, publish])
 @pytest.mark.parametrize("drift", [True, False])
 def test_commit_between_read_and_write_of_pass_survives(

@@ -137,6 +137,7 @@ def test_near_miss_of_a_built_in_name_points_to_its_option(ctx):
     assert "did you mean --gpus" in refused(create(ctx, custom_resources={"gpu": 1})).detail
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("amount", [0, None, 1])
 def test_resize_refuses_a_misspelled_name(ctx, amount):
     node(ctx, "n1", licence=1)

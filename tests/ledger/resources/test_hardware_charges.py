@@ -65,6 +65,7 @@ def choose_anew(db, wanted):
     return fleet_setup.applied(db, Plan(charge=replace(wanted.resized(), chooses_anew=True), guards=wanted.guards))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("body", "used", "lost"),
     [

@@ -65,6 +65,7 @@ def assert_both_have_an_event(db, cause, watcher):
     assert event_of(db, watcher, BROKEN)["instance"] == cause
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE, Reason.RESIZE])
 def test_move_avoids_the_rack_of_a_watcher_and_replays(db, reason):
     ctx = fleet_of(db, "abcd")

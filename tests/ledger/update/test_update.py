@@ -208,6 +208,7 @@ def destination(db, ctx, uuid):
     return ctx.views.peek().frame.nodes.name_of(holds(db, uuid)["incoming"][0])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("pin", ["b", "c"])
 def test_broken_pin_is_listed_until_a_migration_goes_there(db, ctx, pin):
     uuid = running(ctx, on("a")).uuid
@@ -226,6 +227,7 @@ def test_broken_pin_is_listed_until_a_migration_goes_there(db, ctx, pin):
     assert broken_constraints(db, ctx.configuration()) == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("pin", ["b", "c"])
 def test_broken_pin_that_arrives_during_the_decision_gets_the_move(db, ctx, pin):
     uuid = unpinned(ctx, "a")
