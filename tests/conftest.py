@@ -17,6 +17,7 @@ from types import FrameType
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.layers import LayerTimes
 from tests.matrices import left_to_soak
@@ -42,6 +43,14 @@ settings.load_profile("fleet")
 
 EMPTIED = 1
 """The number of the database of the shared Redis that is emptied before each test."""
+
+SHARED_MARIADB_OPTIONS = (
+    "--innodb-doublewrite=0",
+    "--innodb-file-per-table=0",
+    "--innodb-purge-threads=1",
+    "--innodb-sync-spin-loops=0",
+)
+"""Options that save processor time in the shared MariaDB, which no test crashes. They do not change its row locks."""
 
 PROCESSES_MAX = 8
 """Each process starts its own servers."""
@@ -82,6 +91,10 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FileOrder(number, config.workerinput["workercount"]), "file-order")
     if MARK in config.option.markexpr:
         config.pluginmanager.register(VectorCount(Path(__file__).parent), "vector-count")
+    if not SOAK and not config.option.system:
+        # Hypothesis parses all imported modules of fleet for constants to try. That takes seconds in each process, and
+        # makes a test's examples depend on what other tests have imported. No setting turns it off.
+        providers.is_local_module_file = lambda _path: False
     gc.set_threshold(20_000)  # as in the daemons
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # its idle threads spin in each process that imports NumPy
     # Without bytecode every daemon that a test starts compiles its libraries again.
@@ -156,7 +169,7 @@ def paused_collector() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def mariadb() -> Iterator[MariaDBServer]:
     """One MariaDB for the whole run: use ``mariadb_url`` for a database, and ``own_mariadb`` to break a server."""
-    with MariaDBServer(required(MARIADB)) as server:
+    with MariaDBServer(required(MARIADB), options=() if SOAK else SHARED_MARIADB_OPTIONS) as server:
         yield server
 
 

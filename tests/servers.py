@@ -318,6 +318,10 @@ class MariaDBServer(Server):
         """The data folder."""
         return self.folder / "data"
 
+    @property
+    def socket(self) -> Path:
+        return self.folder / "socket"
+
     def _prepare(self) -> None:
         if not self.data.exists():
             shutil.copytree(_mariadb_template(self.program), self.data)
@@ -331,7 +335,7 @@ class MariaDBServer(Server):
             f"--lc-messages-dir={self.program.folder / 'share/mysql'}",
             f"--datadir={self.data}",
             f"--tmpdir={self.folder}",
-            f"--socket={self.folder / 'socket'}",
+            f"--socket={self.socket}",
             f"--pid-file={self.folder / 'pid'}",
             f"--bind-address={HOST}",
             f"--port={port}",

@@ -66,6 +66,7 @@ class Served:
         self.config = folder / "config"
         self.log = folder / "api.log"
         self.process: ForkedDaemon | None = None
+        self._set_up_token: str | None = None
         self.config.write_text(
             f"DATABASE_URL={database_url}\nREDIS_URL={redis_url}\nADMIN_KEY_FILE={self.key_file}\n"
             f"API_PORT={self.port}\nAPI_WORKERS={workers}\nAUTH_SECRET={SECRET}\nNODE_NAME=control\n"
@@ -131,12 +132,22 @@ class Served:
     def admin(self) -> As:
         return As.login(self.url, "system", self.admin_key)
 
+    def _set_up(self, method: str, path: str, body: Any) -> httpx.Response:
+        """Call as the admin. The token is kept while it is valid, because a login costs more than most calls."""
+        if self._set_up_token is not None:
+            with As.with_token(self.client(), self._set_up_token) as admin:
+                answer = admin.call(method, path, body)
+            if answer.status_code != 401:
+                return answer
+        with self.admin() as admin:
+            self._set_up_token = admin.token
+            return admin.call(method, path, body)
+
     def namespace(self, name: str) -> As:
         """A new namespace, and a caller with a key of it."""
-        with self.admin() as admin:
-            assert admin.post("/auth/namespaces", {"name": name}).status_code == 201
-            made = admin.post(f"/auth/namespaces/{name}/keys", {"name": "first"})
-            assert made.status_code == 201, made.text
+        assert self._set_up("POST", "/auth/namespaces", {"name": name}).status_code == 201
+        made = self._set_up("POST", f"/auth/namespaces/{name}/keys", {"name": "first"})
+        assert made.status_code == 201, made.text
         return As.login(self.url, name, made.json()["key"])
 
     def node(
@@ -148,13 +159,12 @@ class Served:
         expected load. A test that needs isolation gives its nodes a unique label and requests it.
         """
         declared = {"name": name, "backend": "simulated", **({"labels": labels} if labels else {})}
-        with self.admin() as admin:
-            assert admin.post("/nodes", declared).status_code in {200, 201}
-            if worker is not None:  # before the sample: else the API may cache the node as usable without it
-                with closing(Database(self.database_url)) as db:
-                    assert node_registry.report_worker(db, name, worker)
-            answer = admin.put(f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
-            assert answer.status_code == 200, answer.text
+        assert self._set_up("POST", "/nodes", declared).status_code in {200, 201}
+        if worker is not None:  # before the sample: else the API may cache the node as usable without it
+            with closing(Database(self.database_url)) as db:
+                assert node_registry.report_worker(db, name, worker)
+        answer = self._set_up("PUT", f"/nodes/{name}/metrics", {"metrics": {**METRICS, **metrics}})
+        assert answer.status_code == 200, answer.text
 
 
 @dataclass

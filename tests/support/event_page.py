@@ -1,6 +1,7 @@
 """The tables of docs/reference/events.md, which the tests compare with what the product writes."""
 
 import re
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,7 +17,12 @@ class Message(NamedTuple):
     keys: list[str]
 
     def matches(self, message):
-        return re.fullmatch(re.sub(r"<[a-z_]+>", r"\\S+", re.escape(self.text)), message) is not None
+        return _pattern_of(self.text).fullmatch(message) is not None
+
+
+@cache
+def _pattern_of(text):
+    return re.compile(re.sub(r"<[a-z_]+>", r"\\S+", re.escape(text)))
 
 
 class NestedKeys(NamedTuple):

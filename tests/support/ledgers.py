@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from sqlalchemy import make_url
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.schema import metadata
@@ -23,6 +24,7 @@ EMPTY = f"""
     {" ".join(f"DELETE FROM {name};" for name in metadata.tables if name not in KEPT)}
     UPDATE cluster_capacity SET {", ".join(f"{name} = 0" for name in AMOUNTS)};
 """
+EMPTY_MARIADB = f"BEGIN NOT ATOMIC START TRANSACTION; {EMPTY} COMMIT; END"
 
 
 @pytest.fixture(scope="session")
@@ -51,10 +53,10 @@ def sqlite_ledger_url(sqlite_template: Path, tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def mariadb_ledger_url(mariadb_ledger: str) -> str:
+def mariadb_ledger_url(mariadb: MariaDBServer, mariadb_ledger: str) -> str:
     """A migrated, empty ledger on MariaDB."""
-    with closing(Database(mariadb_ledger)) as database:
-        empty(database)
+    with mariadb.connect(make_url(mariadb_ledger).database) as connection:
+        connection.query(EMPTY_MARIADB)
     return mariadb_ledger
 
 
@@ -64,7 +66,7 @@ def empty(database: Database) -> None:
         if database.is_sqlite:
             cursor.executescript(f"BEGIN IMMEDIATE; {EMPTY} COMMIT")
         else:
-            cursor.execute(f"BEGIN NOT ATOMIC {EMPTY} COMMIT; END")
+            cursor.execute(EMPTY_MARIADB)
 
 
 @pytest.fixture(scope="session")
@@ -88,7 +90,9 @@ def db_url(request: pytest.FixtureRequest, open_ledgers: dict[str, Database]) ->
     """A migrated, empty ledger, once on each backend."""
     url: str = request.getfixturevalue(f"{request.param}_ledger")
     if url not in open_ledgers:
-        open_ledgers[url] = Database(url)
+        # A round trip costs less on a Unix socket. Connections that a test opens itself use TCP.
+        query = f"?unix_socket={request.getfixturevalue('mariadb').socket}" if request.param == "mariadb" else ""
+        open_ledgers[url] = Database(url + query)
     empty(open_ledgers[url])
     return url
 

@@ -8,11 +8,15 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final
 
+from sqlalchemy import Connection
+
 from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.db.statements import Batch, Insert, Sql
 from fleet.ledger.records import cluster_config, namespaces, operations
+from fleet.model.cluster_config import cluster_key, parse_cluster_value
+from fleet.model.config_value import format_value
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
 from fleet.services.operations.create import Created, create_instance, redirect
@@ -25,13 +29,28 @@ ROOM: Final = {"cpus": 1000, "cpu_max_per_instance": 1000, "cpu_load_1": 0.0, "m
 SMALL: Final[Mapping[str, Any]] = MappingProxyType({})
 Outcome = Created | Refusal
 
+ANY_NODE = Sql("SELECT id FROM nodes LIMIT 1")
+PRESET = Insert("REPLACE INTO config (name, value, updated_at, updated_by) VALUES (:name, :value, {now}, '')")
+
 
 def context(db: Database, **config: str) -> Context:
     """A process on this ledger whose ratios are 1 unless `config` says otherwise."""
-    for key, value in {**PLAIN, **{name.upper(): value for name, value in config.items()}}.items():
-        cluster_config.store(db, key, value)
+    values = {**PLAIN, **{name.upper(): value for name, value in config.items()}}
+    if ANY_NODE.first(db):
+        for key, value in values.items():
+            cluster_config.store(db, key, value)
+    else:
+        db.unit(lambda conn: _preset(conn, values))
     namespaces.ensure(db, fleet_setup.NAMESPACE)
     return process(db)
+
+
+def _preset(conn: Connection, values: Mapping[str, str]) -> None:
+    """Store settings in one round trip. Without nodes, there are no limits to compute again."""
+    batch = Batch(conn)
+    for key, value in values.items():
+        PRESET.into(batch, name=cluster_key(key).name, value=format_value(parse_cluster_value(key, value)))
+    batch.send()
 
 
 def process(db: Database) -> Context:
@@ -39,11 +58,20 @@ def process(db: Database) -> Context:
     return bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
 
 
-def node(db: Database, ctx: Context, name: str, labels: Mapping[str, str] | None = None, **figures: Any) -> int:
+def node(
+    db: Database,
+    ctx: Context,
+    name: str,
+    labels: Mapping[str, str] | None = None,
+    *,
+    max_instances: int | None = None,
+    **figures: Any,
+) -> int:
     """A node with more room than any test takes."""
-    node_id = fleet_setup.node(db, name, config=ctx.configuration(), **{**ROOM, **figures})
-    if labels:
-        node_registry.update(db, name, {"labels": dict(labels)})
+    namespaces.ensure(db, fleet_setup.NAMESPACE)
+    declared = {"labels": dict(labels)} if labels else {}
+    node_id = fleet_setup.register(db, name, max_instances=max_instances, **declared)
+    fleet_setup.publish(db, name, config=ctx.configuration(), **{**ROOM, **figures})
     return node_id
 
 
