@@ -288,6 +288,17 @@ def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
     assert_refused(world, "retry a.create; run n1 a.create", "node n2 has the guest's domain")
 
 
+def test_a_late_create_asks_no_node_of_a_large_fleet(world, monkeypatch):
+    asked = []
+    monkeypatch.setattr("fleet.services.recovery.safeguard.LATE_CREATE_NODES_MAX", 1)
+    monkeypatch.setattr("fleet.services.operations.domain_search.ask_domain", lambda *args: asked.append(args[2]))
+    do(world, "node n1; create a; create b; node n2; wait 31; run n1 a.create")
+    assert asked == ["n2"]
+    do(world, "node n3; run n1 b.create")
+    assert asked == ["n2"]
+    assert instance(world, "b").state == "running"
+
+
 def test_an_overdue_fork_is_not_undone_after_its_success(world):
     do(world, f"{LOCAL}; fork a b")
     lose(world, "run n1 b.fork; wait 100000")

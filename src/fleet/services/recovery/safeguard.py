@@ -38,6 +38,7 @@ from fleet.services.recovery import domain_comparison
 from fleet.storage.markers import marker_key
 
 SILENCE_SECONDS: Final = 15.0
+LATE_CREATE_NODES_MAX: Final = 32  # in a backlog every create is late, and asking a large fleet would lengthen it
 REFUSED: Final = "outdated work refused"
 _KEPT: Final = "as after a restore of the database, so its disks stay"
 _REPEAT: Final = "check the instance, and repeat the request if you still want it"
@@ -135,9 +136,11 @@ def _possible_hosts(
     if shared_pools:
         return nodes_sharing(operation.db, node_id, shared_pools)
     others = [node for node in observed_domains.nodes(operation.db) if node.node_id != node_id]
-    # A comparison skips an instance with an open create, and may not have seen the loss of a real guest yet.
-    if operation.leased.kind is OperationKind.CREATE or (instance is not None and instance.guest):
-        return [node for node in others if node.backend not in WITHOUT_DRIVER]
+    hypervisors = [node for node in others if node.backend not in WITHOUT_DRIVER]
+    if operation.leased.kind is OperationKind.CREATE and len(hypervisors) <= LATE_CREATE_NODES_MAX:
+        return hypervisors  # a comparison skips an instance with an open create
+    if instance is not None and instance.guest:
+        return hypervisors  # no comparison may have seen the loss of this real guest yet
     return [node for node in others if operation.instance_uuid in node.reported]
 
 
