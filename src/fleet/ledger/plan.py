@@ -214,6 +214,12 @@ class Plan:
     events: tuple[Event, ...] = ()
     fault: str = ""  # the name of the point just before COMMIT, for fault tests
 
+    @property
+    def growth(self) -> Growth:
+        """The charge of a plan that is known to grow."""
+        assert isinstance(self.charge, Growth)
+        return self.charge
+
 
 @dataclass(frozen=True, slots=True)
 class Written:

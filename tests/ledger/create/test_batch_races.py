@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from fleet.ledger.capacity.one_admission import Admission
+from fleet.ledger.capacity import supply_guard
 from fleet.ledger.nodes import node_registry
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.create import Created
@@ -113,7 +113,7 @@ def test_each_slice_or_counted_gpu_is_taken_exactly_once(maria, racers, kind):
 
 def test_batches_that_trust_their_view_take_a_gpu_twice(maria, racers, monkeypatch):
     body = add_nodes(maria)
-    monkeypatch.setattr(Admission, "take_supplies", lambda *_args: None)
+    monkeypatch.setattr(supply_guard, "take", lambda *_args: supply_guard.NO_SUPPLIES)
 
     (winners,) = race(racers, body)
 

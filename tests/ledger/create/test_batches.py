@@ -233,7 +233,7 @@ def test_new_creates_form_next_batch_and_overtake_stalled_batch(monkeypatch):
 @pytest.mark.parametrize(
     ("failing", "message", "node"),
     [
-        ("base.snapshots.ViewCache.view", "schedule could not read the capacity counters", None),
+        ("base.view_cache.ViewCache.view", "schedule could not read the capacity counters", None),
         ("scheduling.admit.apply", "instance placement write failed", "a"),
     ],
 )

@@ -6,18 +6,21 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
     1. nodes, by id       guard: every dimension, demand, state, scheduling, sample age; then the placement rules,
                           the instance's own and those of its neighbours
     2. storages, by name  guard: the shared disk counter
-    3. supplies           guard: GPUs, hardware and custom resources (`holdings.py`); shared counters are locked by name
+    3. supplies           guard: GPUs, hardware and custom resources (`supply_guard.py`); shared counters by name
     4. idempotency key; then the namespace, for a unique name; then the addresses that the request names
     5. charges, instances, operations
     6. claims, by uuid    guard: only under hard enforcement; then their quotas
     7. the cluster        guard: unclaimed capacity; last, because all transactions compete for it
 
+Each step returns a value (`one_admission.py`).
+
 A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and supplies add some. A
 batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -28,13 +31,16 @@ from fleet.ledger.capacity import (
     cluster,
     failure_reserve,
     locked_memory,
+    locked_rules,
     moves,
+    payer,
     quota_guard,
     resize_charge,
     storages,
+    supply_guard,
 )
 from fleet.ledger.capacity.holdings import LockedStocks
-from fleet.ledger.capacity.one_admission import Admission
+from fleet.ledger.capacity.one_admission import Admission, NodeCharged, Payment
 from fleet.ledger.capacity.release import LOCK_CLUSTER, Credits
 from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
@@ -52,11 +58,13 @@ from fleet.ledger.plan import (
     Rollback,
 )
 from fleet.ledger.records import addresses, events, idempotency, instance_names, instances, watches
-from fleet.model.admission import Admitted, Busy, Stage
+from fleet.model.admission import Admitted, Busy, Refused, Stage
 from fleet.model.hardware import options_of
 from fleet.model.lifecycle import Origin
+from fleet.model.neighbour_rules import Break
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
+from fleet.model.supply import Need
 from fleet.placement.walk import FINAL_WAIT_SECONDS
 
 UNGUARDED = "instance placed without capacity guard"
@@ -132,165 +140,190 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     A batch leaves out a plan that fails steps 1 to 3. Every other refusal raises `GuardRefused`, `ChargeConflict` or
     `Rollback`, and the caller must roll back.
     """
-    admissions = [Admission(plan) for plan in plans]
-    if len(admissions) == 1:
-        _grow_one(conn, admissions[0])
-        admitted = admissions
-    else:
-        admitted = _grow_batch(conn, admissions)
-    quota_guard.check(conn, admitted)
-    if any(admission.lost_for_good.memory_mb for admission in admitted):
-        _check_lowered_total(conn, admitted)
-    if any(admission.keeps_reserve for admission in admitted):  # only under SURVIVE=node
-        failure_reserve.check(conn, admitted, left_out=set(admissions) - set(admitted))
-    return {index: admission.result for index, admission in enumerate(admissions) if admission in admitted}
+    paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans)
+    over_quota = quota_guard.check(conn, paid)
+    if any(admission.supplied.lost_for_good.memory_mb for admission in paid):
+        _check_lowered_total(conn, paid)
+    outcomes = {
+        admission.growth.instance_uuid: admission.outcome(payment, over_quota.get(admission, ()))
+        for admission, payment in paid.items()
+    }
+    if any(admission.keeps_reserve for admission in paid):  # only under SURVIVE=node
+        left_out = [plan.growth for plan in plans if plan.growth.instance_uuid not in outcomes]
+        failure_reserve.check(conn, paid, left_out)
+    uuids = (plan.growth.instance_uuid for plan in plans)
+    return {index: outcomes[uuid] for index, uuid in enumerate(uuids) if uuid in outcomes}
 
 
-def _grow_one(conn: Connection, admission: Admission) -> None:
-    growth = admission.growth
+def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
+    growth = plan.growth
     refunds = Credits(conn, growth.instance_uuid)
 
     # Step 1. A redirect also credits the node that it leaves.
     source = growth.from_node_id if isinstance(growth, RedirectCharge) else growth.node_id
-    for node_id in sorted({source, growth.node_id}):
-        if node_id == growth.node_id:
-            _charge_one_node(conn, admission)
-        else:
-            _credit_source(conn, growth.instance_uuid, source, refunds)
-    if admission.has_rules_to_check:
-        change = admission.as_change(conn)
-        if refusal := admission.check_rules(RuleScope(conn, [change]), change):
-            raise Rollback(refusal)
+    if source < growth.node_id:
+        _credit_source(conn, growth.instance_uuid, source, refunds)
+    node = _charge_one_node(conn, plan)
+    if source > growth.node_id:
+        _credit_source(conn, growth.instance_uuid, source, refunds)
+    breaks = _check_rules(conn, node) if node.has_rules_to_check else ()
 
     # Step 2. A guarded growth on a node with local disks changes no storage and no total.
-    if admission.guards is None or admission.on_shared_storage or refunds.totals.storages:
-        node = node_rows.lock(conn, growth.node_id)
-        refunds.totals.add_use(node, growth.added)
+    if plan.guards is None or node.on_shared_storage or refunds.totals.storages:
+        row = node_rows.lock(conn, growth.node_id)
+        refunds.totals.add_use(row, growth.added)
         storages.lock(conn, refunds.totals.storages)
-        if admission.guards is not None and node and node["storage"] and storages.check(conn, node, growth).exceeded:
+        if plan.guards is not None and row and row["storage"] and storages.check(conn, row, growth).exceeded:
             raise GuardRefused(Stage.NODE)
 
-    # Step 3
-    admission.read_charge(conn)
-    if refused := admission.take_supplies(conn, _stocks_for(conn, [admission]), refunds.totals):
-        raise Rollback(refused)
+    # Step 3. A move does not lock its source, so `moves.begin` compares the charge again.
+    primary = [] if isinstance(growth, AddCharge) else charges.of_instance(conn, growth.instance_uuid, "primary")
+    before = next(iter(primary), None)
+    stocks = LockedStocks(conn, _needs_of([node]), before.holdings if before else ())
+    supplied = supply_guard.take(conn, plan, before, stocks, refunds.totals)
+    if isinstance(supplied, Refused):
+        raise Rollback(supplied)
+    admission = Admission(node=node, breaks=breaks, supplied=supplied, before=before)
 
     # Step 4
-    if admission.plan.key is not None:
-        idempotency.keep(conn, *admission.plan.key)
-    new = admission.plan.instance
+    if plan.key is not None:
+        idempotency.keep(conn, *plan.key)
+    new = plan.instance
     if new is not None and new.request.unique_name:
         instance_names.reserve(conn, new.namespace, new.request.name)
     if new is not None and new.request.fixed_addresses and new.origin is Origin.CREATED:
         addresses.reserve(conn, new.uuid, addresses.named_by(new.request))
 
     # Steps 5 to 7
-    if isinstance(growth, AddCharge):
-        try:
-            _write_creates(Batch(conn), [admission])
-        except DBAPIError as error:
-            if classify(error) is Trouble.DUPLICATE and charges.of_instance(conn, growth.instance_uuid):
-                raise ChargeConflict from error
-            raise
-    else:
-        _change_charge(conn, admission, refunds)
+    payment = (
+        _add_charge(conn, admission) if isinstance(growth, AddCharge) else _change_charge(conn, admission, refunds)
+    )
     refunds.finish()
-    if admission.result.unguarded and admission.guards is not None:
+    if plan.guards is not None and not node.has_row:
         payload = {"node": node_rows.name_of(conn, growth.node_id)}
         events.record(conn, "instance", growth.instance_uuid, UNGUARDED, payload, "warning")
+    return {admission: payment}
 
 
-def _grow_batch(conn: Connection, admissions: Sequence[Admission]) -> list[Admission]:
-    """Return the creates that are admitted. Each is judged with the earlier ones that have passed."""
+def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Payment]:
+    """Return the creates that are admitted. Each is judged with the earlier creates that have passed."""
     # Steps 1 and 3. There is no step 2, because the guard matches no node with shared storage.
-    charged = _charge_nodes(conn, NODE_GUARD_WAITING, admissions)
+    charged = [node for node in _charge_nodes(conn, NODE_GUARD_WAITING, plans) if node.has_row]
     changes = {}
-    if any(admission.has_rules_to_check for admission in charged):
-        changes = {admission: admission.as_change(conn) for admission in charged}
+    if any(node.has_rules_to_check for node in charged):
+        changes = {
+            node: locked_rules.change_of(conn, node.plan, may_be_watched=node.may_be_watched) for node in charged
+        }
     rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
-    stocks = _stocks_for(conn, charged, defers=True)
-    admitted = []
+    stocks = LockedStocks(conn, _needs_of(charged), defers=True)
     totals = TotalsChange()
-    refunds = Batch(conn)
-    for admission in charged:
-        change = changes.get(admission)
-        breaks_rule = change is not None and admission.check_rules(rule_scope, change) is not None
-        if breaks_rule or admission.take_supplies(conn, stocks, totals) is not None:
-            growth = admission.growth
-            NODE_FORCED.into(refunds, admission.node_values(), **(-growth.added).as_dict(), demand=-growth.demand)
+    admitted = []
+    for node in charged:
+        verdict = locked_rules.judge(rule_scope, changes[node], node.plan.growth.arrival) if changes else ()
+        if not isinstance(verdict, tuple):
             continue
-        admitted.append(admission)
-        if change is not None:
-            rule_scope.add(change)
+        supplied = supply_guard.take(conn, node.plan, None, stocks, totals)
+        if isinstance(supplied, Refused):
+            continue
+        admitted.append(Admission(node=node, breaks=verdict, supplied=supplied))
+        if changes:
+            rule_scope.add(changes[node])
     stocks.flush()
-    refunds.send()
+    passed = {admission.node for admission in admitted}
+    _refund_nodes(conn, [node.plan for node in charged if node not in passed])
 
     # Steps 4 to 7
     batch = Batch(conn)
     for admission in admitted:
         if admission.plan.key is not None:
             idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
-    _write_creates(batch, admitted, claims_to_lock={admission.claim for admission in admitted if admission.claim})
+    paid = _write_creates(batch, admitted, claims_to_lock={node.claim for node in passed if node.claim})
     totals.apply(conn)
-    return admitted
+    return paid
 
 
-def _charge_nodes(conn: Connection, statement: Sql, admissions: Sequence[Admission]) -> list[Admission]:
-    """Run a node statement for each admission, and return those that match.
+def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> list[NodeCharged]:
+    """Run a node statement for each plan. The same round trip reads the payers, and whether the tags have watchers."""
+    growths = [plan.growth for plan in plans]
+    # The sort is stable: of two plans for one node, the earlier plan gets the capacity.
+    lock_order = sorted(range(len(plans)), key=lambda index: growths[index].node_id)
+    namespaces = {growth.namespace for growth in growths if isinstance(growth, AddCharge)}
+    tags: dict[str, set[str]] = {}
+    for growth in growths:
+        if growth.arrival is not None:
+            own = watches.digests(growth.namespace, dict(growth.arrival.tags))
+            tags.setdefault(growth.namespace, set()).update(own)
 
-    The same round trip reads the payers, and whether the tags have watchers.
-    """
-    # The sort is stable: of two plans for one node, the earlier one gets the capacity.
-    by_node = sorted(admissions, key=lambda admission: admission.growth.node_id)
-    namespaces = {admission.growth.namespace for admission in admissions if isinstance(admission.growth, AddCharge)}
     batch = Batch(conn)
-    for admission in by_node:
-        statement.into(batch, admission.node_values())
+    for index in lock_order:
+        statement.into(batch, _node_values(plans[index]))
     for namespace in namespaces:
         PAYER.into(batch, namespace=namespace)
-    tags: dict[str, set[str]] = {}
-    for growth in (admission.growth for admission in admissions):
-        if growth.arrival is not None:
-            tags.setdefault(growth.namespace, set()).update(
-                watches.digests(growth.namespace, dict(growth.arrival.tags))
-            )
     for namespace, digests in tags.items():
         watches.MAY_BE_WATCHED.into(batch, namespace=namespace, digests=digests)
     results = iter(batch.send())
-    matched = {admission for admission in by_node if next(results).matched == 1}
+    matched = {index for index in lock_order if next(results).matched == 1}
     claims = {namespace: row[0] for namespace in namespaces if (row := next(results).row)}
     watched = {namespace for namespace in tags if any(next(results).row or ())}
-    for admission in admissions:
-        admission.claim = claims.get(admission.growth.namespace)
-        if admission in matched and admission.growth.namespace not in watched:  # only a match holds the node's lock
-            admission.may_be_watched = False
-    return [admission for admission in admissions if admission in matched]
+    return [
+        NodeCharged(
+            plan=plans[index],
+            claim=claims.get(growth.namespace),
+            # Only a match holds the node's lock, which keeps new watchers away.
+            may_be_watched=growth.arrival is not None and (growth.namespace in watched or index not in matched),
+            has_row=index in matched,
+        )
+        for index, growth in enumerate(growths)
+    ]
 
 
-def _charge_one_node(conn: Connection, admission: Admission) -> None:
-    guards = admission.guards
-    node_id = admission.growth.node_id
+def _charge_one_node(conn: Connection, plan: Plan) -> NodeCharged:
+    guards = plan.guards
+    node_id = plan.growth.node_id
     if guards is None:
-        if not _charge_nodes(conn, NODE_FORCED, [admission]):
-            # The first sample may have created the capacity row before we got this lock.
-            HOLD_NODE.first(conn, node_id=node_id)
-            matched = NODE_FORCED.run(conn, admission.node_values()).rowcount
-            admission.result = Admitted(node_id, unguarded=not matched)
-        return
+        (node,) = _charge_nodes(conn, NODE_FORCED, [plan])
+        if node.has_row:
+            return node
+        # The first sample may have created the capacity row before we got this lock.
+        HOLD_NODE.first(conn, node_id=node_id)
+        matched = NODE_FORCED.run(conn, _node_values(plan)).rowcount
+        return replace(node, has_row=matched == 1)
     guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
     try:
-        if _charge_nodes(conn, guard, [admission]):
-            return
-        if guard.run(conn, admission.node_values(), shared=1).rowcount == 1:
-            admission.on_shared_storage = True
-            return
+        (node,) = _charge_nodes(conn, guard, [plan])
+        if not node.has_row and guard.run(conn, _node_values(plan), shared=1).rowcount == 1:
+            return replace(node, has_row=True, on_shared_storage=True)
     except DBAPIError as error:
         if error_number(error) in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
             raise Rollback(Busy(node_id)) from error
         raise
-    if not (guards.admit_unsized and HOLD_UNSIZED.first(conn, node_id=node_id)):
-        raise GuardRefused(Stage.NODE)
-    admission.result = Admitted(node_id, unguarded=True)
+    if node.has_row or (guards.admit_unsized and HOLD_UNSIZED.first(conn, node_id=node_id)):
+        return node
+    raise GuardRefused(Stage.NODE)
+
+
+def _node_values(plan: Plan) -> dict[str, Any]:
+    growth = plan.growth
+    guards = plan.guards
+    return {
+        **growth.added.as_dict(),
+        "node_id": growth.node_id,
+        "sleepy": growth.sleepy,
+        "demand": growth.demand,
+        "schedulings": growth.schedulings,
+        "unchecked": growth.unchecked_up_to,
+        "shared": 0,  # matches no node with shared storage, so nothing can bypass the storage's guard
+        "target_load": guards and guards.target_load,
+        "sample_age_max_us": guards and guards.sample_age_max_seconds * 1_000_000,
+    }
+
+
+def _refund_nodes(conn: Connection, plans: Sequence[Plan]) -> None:
+    """Undo step 1 for the creates that a batch leaves out."""
+    batch = Batch(conn)
+    for plan in plans:
+        NODE_FORCED.into(batch, _node_values(plan), **(-plan.growth.added).as_dict(), demand=-plan.growth.demand)
+    batch.send()
 
 
 def _credit_source(conn: Connection, instance_uuid: str, node_id: int, refunds: Credits) -> None:
@@ -302,45 +335,67 @@ def _credit_source(conn: Connection, instance_uuid: str, node_id: int, refunds: 
     locked_memory.restore_limit(conn, node_id, held[0].holdings, refunds.totals)
 
 
-def _stocks_for(conn: Connection, admissions: Sequence[Admission], *, defers: bool = False) -> LockedStocks:
-    """Read what step 3 takes from. The nodes are locked."""
-    needs = [(admission.growth.node_id, need) for admission in admissions for need in admission.growth.needs]
-    held = [holding for admission in admissions for holding in admission.held]
-    return LockedStocks(conn, needs, held, defers=defers)
+def _check_rules(conn: Connection, node: NodeCharged) -> tuple[Break, ...]:
+    """Raise `Rollback` if the instance may not come to its node. Return the constraints of others that it breaks."""
+    change = locked_rules.change_of(conn, node.plan, may_be_watched=node.may_be_watched)
+    verdict = locked_rules.judge(RuleScope(conn, [change]), change, node.plan.growth.arrival)
+    if not isinstance(verdict, tuple):
+        raise Rollback(verdict)
+    return verdict
 
 
-def _write_creates(batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()) -> None:
+def _needs_of(charged: Sequence[NodeCharged]) -> list[tuple[int, Need]]:
+    return [(node.plan.growth.node_id, need) for node in charged for need in node.plan.growth.needs]
+
+
+def _add_charge(conn: Connection, admission: Admission) -> Payment:
+    """Steps 5 to 7 for the first charge of an instance."""
+    try:
+        return _write_creates(Batch(conn), [admission])[admission]
+    except DBAPIError as error:
+        if classify(error) is Trouble.DUPLICATE and charges.of_instance(conn, admission.growth.instance_uuid):
+            raise ChargeConflict from error
+        raise
+
+
+def _write_creates(
+    batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()
+) -> dict[Admission, Payment]:
     """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time.
 
     That charges the claims after the cluster. To keep the lock order, several creates must lock their claims first.
     """
-    claimed = [admission for admission in admitted if admission.claim is not None]
-    unclaimed = [admission for admission in admitted if admission.claim is None]
+    unclaimed = [admission for admission in admitted if admission.node.claim is None]
     for admission in admitted:
-        CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.claim, holder=None)
-    required = plan_rows.into(batch, *(admission.plan for admission in admitted))
+        CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.node.claim, holder=None)
+    required = plan_rows.into(batch, *(admission.plan_with_events() for admission in admitted))
     for claim in sorted(claims_to_lock):
         LOCK_CLAIM.into(batch, uuid=claim)
     if unclaimed:
         total = sum((admission.growth.added for admission in unclaimed), Amounts())
         unchecked = min(admission.growth.unchecked_up_to for admission in unclaimed)
-        unclaimed[0].cluster_statement.into(batch, total.as_dict(), unchecked=unchecked)
+        payer.cluster_statement(unclaimed[0]).into(batch, total.as_dict(), unchecked=unchecked)
     results = batch.send()
     plan_rows.check(required, results)
     if unclaimed and results[-1].matched != 1:
         raise GuardRefused(Stage.CLUSTER)
-    for admission in claimed:
-        admission.charge_payer(batch.connection)
+    return {
+        admission: payer.charge(batch.connection, admission, admission.node.claim)
+        if admission.node.claim
+        else Payment()
+        for admission in admitted
+    }
 
 
-def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> None:
+def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> Payment:
     """Steps 5 to 7 for an instance that has a charge. Its payer stays, and pays only the increase."""
     growth = admission.growth
+    holdings = admission.supplied.holdings
     match growth:
         case RedirectCharge():
             if MOVE_CHARGE.run(conn, admission.charge_values(), source=growth.from_node_id).rowcount != 1:
                 raise ChargeConflict
-            admission.claim = admission.before.payer if admission.before else None
+            claim = admission.before.payer if admission.before else None
         case ReserveCharge():
             move = admission.plan.operation
             holder = move.uuid if move else None
@@ -350,28 +405,27 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
                 if classify(error) is Trouble.DUPLICATE:
                     raise ChargeConflict from error
                 raise
-            admission.claim = moves.begin(conn, growth, admission.held).payer
+            claim = moves.begin(conn, growth, admission.held).payer
         case _:
             assert isinstance(growth, ResizeCharge)
-            before = resize_charge.rewrite(conn, growth, admission.holdings, refunds)
-            admission.claim = before.payer
-            admission.result = replace(admission.result, payer=before.payer)
+            claim = resize_charge.rewrite(conn, growth, holdings, refunds).payer
     changes_exclusive = admission.exclusive != admission.exclusive_before
     if changes_exclusive:
         charges.SET_EXCLUSIVE.run(conn, admission.exclusive.as_dict(), instance_uuid=growth.instance_uuid)
-    plan_rows.write(Batch(conn), admission.plan)
+    plan_rows.write(Batch(conn), admission.plan_with_events())
     if isinstance(growth, ResizeCharge) and growth.sets_resources:
-        instances.set_options(conn, growth.instance_uuid, options_of(admission.holdings))
+        instances.set_options(conn, growth.instance_uuid, options_of(holdings))
+    payment = Payment(claim)
     if growth.paid != Amounts() or changes_exclusive:
-        admission.charge_payer(conn)
-    refunds.to_payer(admission.claim, growth.shrunk)
+        payment = payer.charge(conn, admission, claim)
+    refunds.to_payer(payment.claim, growth.shrunk)
+    return payment
 
 
-def _check_lowered_total(conn: Connection, admitted: Sequence[Admission]) -> None:
+def _check_lowered_total(conn: Connection, paid: Mapping[Admission, Payment]) -> None:
     """Locked memory has lowered the cluster's total, also under a claim. That must not eat into what claims reserve."""
     headroom_mb = cluster.unclaimed(cluster.require(LOCK_CLUSTER.first(conn))).left["memory_mb"]
-    returning_mb = sum(admission.lost.memory_mb - admission.lost_for_good.memory_mb for admission in admitted)
+    lost = sum((admission.supplied.lost_for_good for admission in paid), Amounts())
+    returning_mb = sum(admission.supplied.lost.memory_mb for admission in paid) - lost.memory_mb
     if headroom_mb is not None and headroom_mb + returning_mb < 0:
-        lost = sum((admission.lost_for_good for admission in admitted), Amounts())
-        paid = sum((admission.growth.paid for admission in admitted if admission.claim is None), Amounts())
-        raise GuardRefused(Stage.CLUSTER, requested=paid + lost)
+        raise GuardRefused(Stage.CLUSTER, requested=payer.paid_by_cluster(paid) + lost)

@@ -4,15 +4,15 @@ The condition spans all nodes, so no single row can guard it. A transaction writ
 and then sums the nodes. Of two concurrent growths, the second to get the lock sees both.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import cluster, survival_proof
-from fleet.ledger.capacity.one_admission import Admission
+from fleet.ledger.capacity import cluster, payer, survival_proof
+from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.db.statements import Record, Source, Sql, each
-from fleet.ledger.plan import Outdated, Rollback
+from fleet.ledger.plan import Growth, Outdated, Rollback
 from fleet.model.admission import Refused, Stage
 from fleet.model.capacity import reserve_headroom
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, DimensionFigure
@@ -56,32 +56,32 @@ def read(source: Source, sample_age_max_seconds: int) -> Reserve:
     return Reserve(headroom, {name: row[f"used_{name}"] for name in DIMENSIONS}, bool(row["shared"]))
 
 
-def check(conn: Connection, admitted: Sequence[Admission], left_out: Collection[Admission]) -> None:
+def check(conn: Connection, admitted: Mapping[Admission, Payment], left_out: Collection[Growth]) -> None:
     """Raise `Rollback` unless the written growths pass both guards of `SURVIVE=node`: the sum, then the proof."""
-    guards = next(admission.guards for admission in admitted if admission.keeps_reserve)
+    guards = next(admission.plan.guards for admission in admitted if admission.keeps_reserve)
     assert guards is not None
-    _check_sum(conn, admitted, guards.sample_age_max_seconds, shared_disk=admitted[0].on_shared_storage)
+    _check_sum(conn, admitted, guards.sample_age_max_seconds, shared_disk=next(iter(admitted)).node.on_shared_storage)
     if guards.proof is None:
         return
     # The proof may have found room for a guest beside the tags of a plan that is left out.
-    if guards.proof.is_tight and any(admission.growth.arrival for admission in left_out):
+    if guards.proof.is_tight and any(growth.arrival for growth in left_out):
         raise Rollback(Outdated("batch"))
     survival_proof.check(conn, guards.proof, len(admitted))
 
 
 def _check_sum(
-    conn: Connection, admitted: Sequence[Admission], sample_age_max_seconds: int, *, shared_disk: bool
+    conn: Connection, admitted: Mapping[Admission, Payment], sample_age_max_seconds: int, *, shared_disk: bool
 ) -> None:
     """A limit that falls takes headroom just as use does."""
-    lost = sum((admission.lost_for_good for admission in admitted), Amounts())
+    lost = sum((admission.supplied.lost_for_good for admission in admitted), Amounts())
     paid = sum((admission.growth.paid for admission in admitted), lost)
     if paid == Amounts():
         return
     LOCK.run(conn)
     reserve = read(conn, sample_age_max_seconds)
-    node_id = admitted[0].growth.node_id
+    node_id = next(iter(admitted)).growth.node_id
     # A resize that moves is charged on two nodes now, but only its increase lasts.
-    taken = sum((admission.growth.added + admission.lost.floored() for admission in admitted), Amounts())
+    taken = sum((admission.growth.added + admission.supplied.lost.floored() for admission in admitted), Amounts())
     twice = (taken - paid).as_dict()
     left = {name: n + twice[name] for name, n in reserve.headroom.items() if name != "disk_gb" or not shared_disk}
     if over := exceeded(left, {name: reserve.used[name] - twice[name] for name in left}, paid):
@@ -89,7 +89,7 @@ def _check_sum(
     # Claims cannot use the reserve either, so the other namespaces must leave room for both.
     row = cluster.require(cluster.READ.first(conn))
     left = {name: amount + twice[name] for name, amount in reserve.beside_claims(row).items()}
-    unclaimed = sum((admission.growth.paid for admission in admitted if admission.claim is None), lost)
+    unclaimed = payer.paid_by_cluster(admitted) + lost
     if over := exceeded(left, cluster.unclaimed(row).used, unclaimed):
         raise Rollback(Refused(node_id, Stage.CLUSTER, over, idle=cluster.by_dimension(row, "claims_unused")))
 

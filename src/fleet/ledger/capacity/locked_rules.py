@@ -3,7 +3,7 @@
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity.rule_scope import Change, RuleScope
-from fleet.ledger.plan import AddCharge, Arrival, Growth, Plan, Rollback
+from fleet.ledger.plan import AddCharge, Arrival, Plan, Rollback
 from fleet.ledger.records import watches
 from fleet.model.admission import Busy, RuleBroken
 from fleet.model.neighbour_rules import Break
@@ -14,8 +14,7 @@ Refusal = Busy | RuleBroken
 
 def change_of(conn: Connection, plan: Plan, *, may_be_watched: bool) -> Change:
     """Return the instance of a growth as it will be."""
-    growth = plan.charge
-    assert isinstance(growth, Growth)
+    growth = plan.growth
     arrival = growth.arrival or Arrival(name="", tags=(), with_rules=True, may_break=True)
     is_placed = not isinstance(growth, AddCharge)
     return Change(

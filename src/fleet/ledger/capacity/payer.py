@@ -1,8 +1,11 @@
 """Charges the payer of a growth: the namespace's claim, or else the cluster's unclaimed capacity."""
 
+from collections.abc import Mapping
+
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import cluster
+from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.claims import claim_charges
 from fleet.ledger.db.statements import Sql, each
@@ -21,45 +24,44 @@ CLUSTER_FORCED = Sql(f"{_CHARGE} WHERE id = 1")
 CLEAR_PAYER = Sql("UPDATE charges SET payer = NULL WHERE instance_uuid = :instance_uuid AND role = 'primary'")
 
 
-def charge(
-    conn: Connection,
-    growth: Growth,
-    claim: str | None,
-    cluster_statement: Sql,
-    *,
-    hard: bool,
-    exclusive_before: Amounts,
-    exclusive: Amounts,
-) -> tuple[str | None, tuple[DimensionFigure, ...]]:
-    """Return the claim that paid, if any, and the dimensions in which it is now over its limit.
+def cluster_statement(admission: Admission) -> Sql:
+    return CLUSTER_GUARD if admission.node.is_guarded else CLUSTER_FORCED
 
-    If the claim has ended, the cluster takes over the whole charge. Raises `GuardRefused`.
-    """
+
+def paid_by_cluster(paid: Mapping[Admission, Payment]) -> Amounts:
+    return sum((admission.growth.paid for admission, payment in paid.items() if payment.claim is None), Amounts())
+
+
+def charge(conn: Connection, admission: Admission, claim: str | None) -> Payment:
+    """If the claim has ended, the cluster takes over the whole charge. Raises `GuardRefused`."""
+    growth = admission.growth
     paid = growth.paid
     unchecked = growth.payer_unchecked_up_to
     taken_over = None
     if claim is not None:
-        change = exclusive - exclusive_before
+        change = admission.exclusive - admission.exclusive_before
         net = (paid + change - growth.shrunk).floored()  # vCPUs that only become dedicated add nothing
-        if row := claim_charges.charge(conn, claim, paid, change, net=net, unchecked=unchecked if hard else None):
+        hard_above = unchecked if admission.is_claim_hard else None
+        row = claim_charges.charge(conn, claim, paid, change, net=net, unchecked=hard_above)
+        if row is not None:
             figures = cluster.headroom(row, less=paid + change).figures(net)
             over = tuple(figure for figure in figures if figure.exceeded)
             if over:
                 record_overage(conn, growth, over)
             claim_charges.update_overage(conn, row, before=-paid)
-            return claim, over
+            return Payment(claim, over)
         refunds = Credits(conn, growth.instance_uuid)
-        if growth.held is not None and refunds.to_claim(claim, growth.held, exclusive_before):
+        if growth.held is not None and refunds.to_claim(claim, growth.held, admission.exclusive_before):
             taken_over = growth.held
         refunds.finish()
         CLEAR_PAYER.run(conn, instance_uuid=growth.instance_uuid)
-    matched = cluster_statement.run(conn, paid.as_dict(), unchecked=unchecked).rowcount
-    if not matched and cluster_statement is CLUSTER_GUARD:
+    matched = cluster_statement(admission).run(conn, paid.as_dict(), unchecked=unchecked).rowcount
+    if not matched and admission.node.is_guarded:
         raise GuardRefused(Stage.CLUSTER)
     if taken_over is not None:
         # No guard: this capacity is part of `claimed_*` until the ended claim is folded.
         CLUSTER_FORCED.run(conn, taken_over.as_dict())
-    return None, ()
+    return Payment()
 
 
 def record_overage(conn: Connection, growth: Growth, over: tuple[DimensionFigure, ...]) -> None:

@@ -1,46 +1,52 @@
 """The guard of quotas (`claims/quotas.py`). It runs after the charges are written."""
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import payer
-from fleet.ledger.capacity.one_admission import Admission
+from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.claims import claim_charges, claim_views, quotas
 from fleet.ledger.plan import AddCharge, Rollback
 from fleet.model.admission import Refused, Stage
+from fleet.model.resources import DimensionFigure
+
+Exceeded = dict[Admission, tuple[DimensionFigure, ...]]
 
 
-def check(conn: Connection, admitted: Sequence[Admission]) -> None:
-    """Raise `Rollback` if a growth exceeds a hard quota. Over an advisory one, record events."""
+def check(conn: Connection, paid: Mapping[Admission, Payment]) -> Exceeded:
+    """Raise `Rollback` if a growth exceeds a hard quota. Record and return the exceeded advisory quotas."""
     by_claim = defaultdict(list)
-    for admission in admitted:
-        if admission.holdings and admission.added_resources:
+    for admission, payment in paid.items():
+        if admission.supplied.holdings and admission.added_resources:
             # An older charge may name a payer that has ended, but a quota limits the whole namespace.
             is_new = isinstance(admission.growth, AddCharge)
-            claim = admission.claim if is_new else claim_views.active(conn, admission.growth.namespace)
+            claim = payment.claim if is_new else claim_views.active(conn, admission.growth.namespace)
             if claim is not None:
                 by_claim[claim].append(admission)
+    exceeded: Exceeded = {}
     for claim in sorted(by_claim):
-        _check_claim(conn, claim, by_claim[claim])
+        exceeded |= _check_claim(conn, claim, by_claim[claim])
+    return exceeded
 
 
-def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -> None:
+def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -> Exceeded:
     claim = claim_charges.LOCK.first(conn, uuid=uuid)
     if claim is None or not claim["covers"]:
-        return
+        return {}
     added = sum((admission.added_resources for admission in admissions), Counter[str]())
     limits = {name: limit for name, limit in quotas.limits_of(claim).items() if name in added}
     used = Counter(quotas.use(conn, claim["namespace"], limits)) - added
+    exceeded = {}
     for admission in admissions:
         figures = quotas.figures(limits, used, admission.added_resources)
         used += admission.added_resources
         over = tuple(figure for figure in figures if figure.exceeded)
         if not over:
             continue
-        if admission.guards is not None and admission.guards.claim_hard:
+        if admission.is_claim_hard:
             raise Rollback(Refused(admission.growth.node_id, Stage.CLAIM, figures))
         payer.record_overage(conn, admission.growth, over)
-        admission.result = replace(admission.result, over_claim=admission.result.over_claim + over)
+        exceeded[admission] = over
+    return exceeded

@@ -14,9 +14,8 @@ NODE = Sql("SELECT c.*, {now} - c.sample_at AS age_us FROM scheduler_node_capaci
 
 
 def explain(db: Database, plan: Plan, refused: GuardRefused) -> Refused:
-    growth = plan.charge
+    growth = plan.growth
     stage = refused.stage
-    assert isinstance(growth, Growth)
     if stage is Stage.NODE:
         assert plan.guards is not None
         with db.read() as conn:
