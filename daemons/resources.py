@@ -30,7 +30,7 @@ from fleet.measure.pools import PoolMeter
 from fleet.model.gpu_report import backend_problem
 from fleet.services.base.calls import NodeScope, ping
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
-from fleet.storage.directory.folders import PoolFolders
+from fleet.storage.pools import Pools
 
 
 def options(parser: argparse.ArgumentParser) -> None:
@@ -77,7 +77,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         fleet = SimulatedFleet(nodes, lambda node: drivers(node.name))
         return SimulatedNodes(fleet, drivers, given.simulated, settings.blobs_path)
     check_access(settings)
-    pools = PoolMeter(PoolFolders.of(settings), ThisMachine(), settings.node_share)
+    pools = PoolMeter(Pools.of(settings), settings.node_share)
     driver = drivers_of(settings)(settings.node_name)
     return RealNode(
         settings.node_name,

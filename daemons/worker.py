@@ -26,6 +26,7 @@ from fleet.agent.storage import WorkerStorage
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
+from fleet.model.disks import DEFAULT_POOL
 from fleet.queue.connection import connect, ping
 from fleet.queue.console import ConsoleChannel
 from fleet.queue.jobs import Inbox
@@ -38,8 +39,7 @@ from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
-from fleet.storage.directory.folders import PoolFolders
-from fleet.storage.mounted_folder import MountedFolder
+from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import TimeLimit
 
@@ -122,7 +122,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
             require_storage=storage.require_online if storage else lambda: None,
-            require_pool=PoolFolders.of(settings).require_online if node else lambda _pool: None,
+            require_pool=Pools.of(settings).require_online if node else lambda _pool: None,
             fault=bootstrap.faults(daemon.environ),
         )
         threads = _watch_own_node(worker, loop) if node else _watch_many_nodes(worker, loop, given)
@@ -146,8 +146,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
 
 def _watch_storage(settings: Settings, driver: Hypervisor, stop: Event) -> WorkerStorage:
     """Thaw the guests now, or as soon as the storage answers."""
-    folder = MountedFolder(settings.instances_path, shared_as=settings.node_storage, notes=settings.blobs_path)
-    storage = WorkerStorage(folder, driver)
+    storage = WorkerStorage(Pools.of(settings)[DEFAULT_POOL], driver)
     with suppress(TimeoutError):
         if TimeLimit(THAW_SECONDS).run(storage.is_online):
             return storage

@@ -20,11 +20,12 @@ from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.boot.guest_files import seed
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.host import Host, read_host
-from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml
 from fleet.model.network import parse_networks
 from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.volume import Volume
 from tests.libvirt_node import NETWORKS
 
 MEMORY_MB = 16
@@ -40,7 +41,9 @@ def definition(folder: Path, image: Path, host: Host) -> str:
     content = seed(uuid=spec.uuid, name=spec.name, ssh_keys=(), user_data="", mac_addresses=())
     (own / "seed.iso").write_bytes(content)
     files = GuestFiles(
-        disks=(DiskFile(path=own / "disk.qcow2", base=image),), seed=own / "seed.iso", console=own / "console.log"
+        disks=(DefinedDisk(volume=Volume.of_file(own / "disk.qcow2", base=image)),),
+        seed=own / "seed.iso",
+        console=own / "console.log",
     )
     return domain_xml(spec, host, files, parse_networks(NETWORKS))
 

@@ -17,6 +17,8 @@ from fleet.hypervisor.libvirt.xml.elements import remove
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.network import parse_networks
 from fleet.storage.directory.disk_files import all_disk_files
+from fleet.storage.home import GuestHome
+from fleet.storage.pools import volumes_in
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.guests import IMAGE, host_packages
 from tests.benchmarks.snapshots import MIB, seconds_of
@@ -78,8 +80,8 @@ def _direct(libvirt: Any, source: LibvirtNode, destination: LibvirtNode, data_mb
     spec = DomainSpec(uuid=str(uuid4()), name="direct", data_disks=DATA_DISKS, **SIZE)
     image = CachedFiles(disk=source.host.state / "boot-sector.raw")
     here, there = (node.host.state / "direct" for node in (source, destination))
-    files = write_guest_files({DEFAULT_POOL: here}, spec, image)
-    write_guest_files({DEFAULT_POOL: there}, spec, image)
+    files = write_guest_files(GuestHome(here), {DEFAULT_POOL: volumes_in(here)}, spec, image)
+    write_guest_files(GuestHome(there), {DEFAULT_POOL: volumes_in(there)}, spec, image)
     _fill(source, here, data_mb)
     connection = libvirt.open(source.host.uri)
     definition = ET.fromstring(domain_xml(spec, read_host(connection), files, parse_networks(NETWORKS)))

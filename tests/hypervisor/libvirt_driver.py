@@ -16,7 +16,8 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.network import parse_networks
 from fleet.model.pool_setting import PoolLocation
-from fleet.storage.directory.folders import PoolFolders, PoolMarker
+from fleet.storage.directory.folders import PoolMarker
+from fleet.storage.pools import Pools
 from tests.hypervisor.conftest import TinyImage
 
 LIBRARIES = ("nl-", "ssh", "yajl", "tirpc", "numa", "virt")
@@ -49,7 +50,7 @@ def open_driver(
     default = PoolLocation(str((shared or folder) / "guests"), "nfs" if shared else "")
     return LibvirtHypervisor(
         uri,
-        pools=PoolFolders({DEFAULT_POOL: default, **pools}, notes=str(folder)),
+        pools=Pools({DEFAULT_POOL: default, **pools}, notes=str(folder)),
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,

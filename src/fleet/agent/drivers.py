@@ -15,7 +15,7 @@ from fleet.measure.facts import Reservations
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.network import parse_networks
 from fleet.services.base.calls import ControlPlane, node_ids
-from fleet.storage.directory.folders import PoolFolders
+from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger, logged_errors
 
 SIMULATED: Final = "simulated"
@@ -56,7 +56,7 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
     try:
         driver = LibvirtHypervisor(
             settings.libvirt_uri,
-            pools=PoolFolders.of(settings),
+            pools=Pools.of(settings),
             networks=parse_networks(settings.node_networks),
             images=image_cache_of(settings),
             migration_uri=migration_uri_of(settings),

@@ -20,8 +20,7 @@ from fleet.model.domain import Domain
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.findings import Finding, Verdict
 from fleet.model.gpu_report import HELD_BY
-from fleet.storage.directory.checks import check_pools, check_storage
-from fleet.storage.directory.folders import PoolFolders
+from fleet.storage.pools import Pools
 
 LIBVIRT_SECONDS = 90.0  # a libvirtd that has just started examines QEMU first
 SYSTEMCTL_SECONDS = 30.0
@@ -46,8 +45,9 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     file = Path(settings.gpu_inventory_file) if settings.gpu_inventory_file else None
     gpus = MachineGpus(this_driver(), file)
     yield from check_gpus(gpus.read)
-    yield from check_storage(Path(settings.instances_path), host, is_shared=bool(settings.node_storage))
-    yield from check_pools(PoolFolders.of(settings), host)
+    pools = Pools.of(settings)
+    for name in pools.names:
+        yield from pools[name].check(host.qemu_user if host else None, has_libvirt=host is not None)
     yield from check_hardware(settings, _domains(settings) if host else None, _gpu_addresses(gpus))
 
 

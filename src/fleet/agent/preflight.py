@@ -20,7 +20,6 @@ from fleet.hypervisor.images.cache import missing_bytes
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.measure.facts import Machine
 from fleet.measure.memory import memory_fields
-from fleet.measure.pools import space_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.network import parse_networks
@@ -36,7 +35,7 @@ from fleet.services.operations.preflight import (
     check_space,
     disk_shortage,
 )
-from fleet.storage.directory.folders import PoolFolders, PoolMarker
+from fleet.storage.pools import Pools
 
 MEASURE_SECONDS: Final = 0.1
 
@@ -98,7 +97,7 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     download_bytes = missing_bytes(images, spec.needed_image) if spec.needed_image else 0
     if unfit := check_space(_space(settings, machine, downloads=download_bytes > 0), job, download_bytes):
         return unfit
-    if unfit := _check_pools(settings, machine, spec):
+    if unfit := _check_pools(settings, spec):
         return unfit
     missing_gpus = [uuid for uuid, address in spec.gpu_addresses.items() if not passthrough.is_present(address)]
     if missing_gpus:
@@ -109,11 +108,10 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     return None if networks is None else check_networks(networks, spec)
 
 
-def _check_pools(settings: Settings, machine: Machine, spec: DomainSpec) -> Unfit | None:
+def _check_pools(settings: Settings, spec: DomainSpec) -> Unfit | None:
     for pool, needed_gb in gb_by_pool(spec.data_disks).items():
         if pool != DEFAULT_POOL:
-            folder = PoolFolders.of(settings).path_of(pool)
-            free_gb = space_of(folder, PoolMarker.read(folder), machine).available_bytes // GIB
+            free_gb = Pools.of(settings)[pool].space().free_bytes // GIB
             if figures := disk_shortage(needed_gb, free_gb, math.ceil(settings.node_disk_reservation_gb)):
                 return Unfit("below_disk_reservation", {"pool": pool, **figures})
     return None

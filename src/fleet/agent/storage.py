@@ -5,7 +5,7 @@ from typing import Final
 
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.driver_errors import StorageOffline
-from fleet.storage.mounted_folder import MountedFolder
+from fleet.storage.pool import Pool
 from fleet.telemetry import get_logger, logged_errors
 
 RETRY_SECONDS: Final = 5.0
@@ -16,15 +16,15 @@ _log = get_logger(__name__)
 class WorkerStorage:
     """What a killed worker has left is on the storage. It is removed when that first answers, before any operation."""
 
-    def __init__(self, folder: MountedFolder, driver: Hypervisor) -> None:
-        self._folder = folder
+    def __init__(self, default_pool: Pool, driver: Hypervisor) -> None:
+        self._pool = default_pool
         self._driver = driver
         self._thawing = threading.Lock()
         self._has_thawed = False
 
     def require_online(self) -> None:
         """Raises StorageOffline."""
-        self._folder.require_online()
+        self._pool.require_online()
         with self._thawing:
             if not self._has_thawed:
                 with logged_errors(_log, "guests.not_thawed"):

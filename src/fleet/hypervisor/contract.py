@@ -152,7 +152,7 @@ class DiskSource:
 
     disks: Mapping[str, IncomingFile]  # by name
     variables: IncomingFile | None = None
-    before_swap: Callable[[], None] = lambda: None  # runs when all drafts are ready; if it raises, nothing changes
+    before_swap: Callable[[], None] = lambda: None  # runs when all disks are ready; if it raises, nothing changes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -473,7 +473,7 @@ class Hypervisor(Protocol):
         """Return the UEFI variables of a guest that is about to migrate, packed. Empty: there is nothing to send."""
         return b""
 
-    def take_in_variables(self, uuid: str, packed: bytes) -> None:
+    def take_in_variables(self, uuid: str, packed: bytes, root_pool: str = DEFAULT_POOL) -> None:
         """After `receive`, store what the source has handed out."""
         return
 

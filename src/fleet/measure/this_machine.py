@@ -10,11 +10,9 @@ from pathlib import Path
 import psutil
 
 from fleet.measure.facts import CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
-from fleet.model.units import MIB
 from fleet.sysfs.mounts import device_of
 
 CPUS_MAX = 65_536
-GUEST_FOLDER = "????????-????-????-????-????????????"
 
 
 @dataclass
@@ -89,19 +87,6 @@ class ThisMachine:
         if not physical:
             raise LookupError("the system shows no physical disk")
         return {name: counters[name].busy_time for name in physical}
-
-
-def guests_occupied_mb(folder: str) -> int:
-    """Return the space that all guests' files in a folder occupy, whichever node runs them."""
-    blocks = 0
-    # Not `glob`, which may take a storage that fails for an empty one.
-    guests = [path for path in Path(folder).iterdir() if path.match(GUEST_FOLDER)]
-    for guest in guests:
-        with suppress(FileNotFoundError, NotADirectoryError):  # the guest was deleted meanwhile, or it is none
-            for file in guest.iterdir():
-                with suppress(FileNotFoundError):
-                    blocks += file.stat().st_blocks
-    return blocks * 512 // MIB
 
 
 def parse_cpu_list(text: str) -> list[int]:

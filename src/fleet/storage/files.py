@@ -5,8 +5,18 @@ A storage that fails raises OSError, so that no unreadable disk counts as absent
 """
 
 import os
+import shutil
+import stat
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+from fleet.model.driver_errors import refused
+from fleet.model.units import MIB
+
+_FOLDER_MODE: Final = 0o711  # QEMU runs as another user
 
 
 def is_present(path: Path) -> bool:
@@ -48,3 +58,27 @@ def sync_folder(path: Path) -> None:
         os.fsync(folder)
     finally:
         os.close(folder)
+
+
+def make_folder(folder: Path) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    if stat.S_IMODE(folder.stat().st_mode) != _FOLDER_MODE:
+        folder.chmod(_FOLDER_MODE)
+
+
+def write_once(path: Path, write: Callable[[Path], object]) -> None:
+    """Create a file atomically, unless it exists."""
+    if not is_present(path):
+        temporary = path.with_name(f"{uuid4()}.new")
+        temporary.touch()
+        write(temporary)
+        with suppress(FileExistsError):
+            os.link(temporary, path)
+        temporary.unlink()
+
+
+def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: str) -> None:
+    """Refuse a file that would use the reserved disk space. The folder may be missing, or closed to this user."""
+    visible = next(path for path in (folder, *folder.parents) if os.access(path, os.F_OK))
+    if shutil.disk_usage(visible).free - reserved_bytes < size_bytes:
+        raise refused(f"the node's disk has no room for {content} ({-(-size_bytes // MIB)} MiB)")

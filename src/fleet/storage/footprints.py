@@ -5,9 +5,15 @@ import os
 import stat
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
+from fleet.model.driver_errors import refused
 from fleet.model.leftovers import Footprint
+from fleet.model.units import MIB
 from fleet.storage.files import files_in
+
+CHANGED: Final = "its files have changed since they were listed"
+GUEST_FOLDER: Final = "????????-????-????-????-????????????"
 
 
 def files_below(path: Path) -> dict[Path, os.stat_result]:
@@ -35,3 +41,21 @@ def footprint_of(path: Path) -> Footprint:
         changed_at_us=changed_at_ns // 1000,
         stamp=hashlib.sha256(repr(versions).encode()).hexdigest(),
     )
+
+
+def guests_occupied_mb(folder: str) -> int:
+    """Return the space that all guests' files in a folder occupy, whichever node runs them."""
+    blocks = 0
+    # Not `glob`, which may take a storage that fails for an empty one.
+    guests = [path for path in Path(folder).iterdir() if path.match(GUEST_FOLDER)]
+    for guest in guests:
+        with suppress(FileNotFoundError, NotADirectoryError):  # the guest was deleted meanwhile, or it is none
+            for file in guest.iterdir():
+                with suppress(FileNotFoundError):
+                    blocks += file.stat().st_blocks
+    return blocks * 512 // MIB
+
+
+def require_unchanged(path: Path, stamp: str) -> None:
+    if footprint_of(path).stamp != stamp:
+        raise refused(CHANGED)

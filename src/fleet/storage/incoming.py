@@ -24,14 +24,14 @@ class IncomingFile:
     unpacked_bytes: int = 0  # 0: unknown, or it is not compressed
 
 
-def receive_file(source: IncomingFile, temporary: Path, progress: Progress, cancelled: Cancelled) -> None:
-    """Write `temporary` durably, and refuse it unless it has the size and the SHA-256 of `source`."""
+def receive_file(source: IncomingFile, path: Path, progress: Progress, cancelled: Cancelled) -> None:
+    """Write `path` durably, and refuse it unless it has the size and the SHA-256 of `source`."""
     problem = "the snapshot cannot be written"
     digest = hashlib.sha256()
     received = 0
     next_report = 0.0
     with file_errors(problem):
-        file = temporary.open("wb")
+        file = path.open("wb")
     with file:
         for chunk in source.chunks():  # an OSError of the network is not one of the disk
             if time.monotonic() >= next_report:
@@ -53,11 +53,11 @@ def receive_file(source: IncomingFile, temporary: Path, progress: Progress, canc
             os.fsync(file.fileno())
 
 
-def check_disk(temporary: Path, disk_gb: int) -> int:
-    """Refuse anything but a complete qcow2 of at most `disk_gb` that names no other file. Return its disk's bytes."""
-    with file_errors("the snapshot cannot be read"), temporary.open("rb") as file:
+def check_disk(path: Path, disk_gb: int) -> None:
+    """Refuse anything but a complete qcow2 of at most `disk_gb` that names no other file."""
+    with file_errors("the snapshot cannot be read"), path.open("rb") as file:
         try:
-            facts = read_facts(file, "the snapshot", temporary.stat().st_size)
+            facts = read_facts(file, "the snapshot", path.stat().st_size)
         except BadImage as error:
             problem, _, _remedy_for_images = str(error).partition(";")
             raise unfit_request(problem) from error
@@ -65,4 +65,3 @@ def check_disk(temporary: Path, disk_gb: int) -> int:
         raise unfit_request("the snapshot is not a qcow2 file")
     if facts.min_disk_gb > disk_gb:
         raise unfit_request(f"a disk of {disk_gb} GiB is too small for the snapshot, which has {facts.min_disk_gb} GiB")
-    return facts.disk_bytes

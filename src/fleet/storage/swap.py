@@ -1,29 +1,24 @@
-"""Replacing several files of a guest, all or none, although they lie on several file systems.
+"""Replacing several disks of a guest, all or none, although they lie in several pools.
 
-A swap has a staging folder of one name in each of the guest's folders. It holds the new files under their final names,
-and a copy of the intent. Renaming the first of these copies commits the swap. No file is replaced before all copies are
-renamed, so a node that reaches only some of the pools can decide from those. It leaves a receipt there, and a node that
-reaches the other pools follows that decision. `hypervisor/libvirt/disks/restore.py` has the steps.
+A swap has a `Staging` of one name in each pool. It holds the new parts, and a copy of the intent. Renaming the first of
+these copies commits the swap. No part is replaced before all copies are renamed, so a node that reaches only some of
+the pools can decide from those. It leaves a receipt there, and a node that reaches the other pools follows that
+decision. `hypervisor/libvirt/disks/restore.py` has the steps.
 """
 
 import json
-import os
-import shutil
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum
-from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json
-from fleet.storage.files import files_in, is_present, rename_durably, sync_folder
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
+from fleet.storage.pool import GuestVolumes, Staging
 
-STAGING_PREFIX: Final = "restore-"
 _PREPARED: Final = "prepared.json"
 _COMMITTED: Final = "committed.json"
 
-Modified = Mapping[str, int | None]  # by file name, when it was last written, in ns; None: it did not exist
+Versions = Mapping[str, int | None]  # each part's `Staging.current_version` when the swap began
 
 
 class Outcome(StrEnum):
@@ -35,8 +30,14 @@ class Outcome(StrEnum):
 class Intent:
     disks: tuple[Disk, ...]
     definition: str | None  # of a new domain on these disks; None: there is no domain to change
-    replaced: Mapping[str, Modified]  # by pool
-    obsolete: Modified  # the files to remove from the default pool
+    replaced: Mapping[str, Versions]  # by pool
+    obsolete: Versions  # the parts to remove from the root disk's pool
+
+
+class _Part(NamedTuple):
+    staging: Staging
+    name: str
+    version: int | None  # in the intent
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,48 +45,44 @@ class DiskSwap:
     """Its methods raise OSError. All but `stage` and `commit` can be repeated."""
 
     name: str
-    folders: Mapping[str, Path]  # the guest's, by pool
+    volumes: Mapping[str, GuestVolumes]  # by pool
 
-    def stage(self, intent: Intent, drafts: Mapping[Path, Path]) -> None:
-        """`drafts` are durable files, by the path that each will get."""
+    def versions(self, pool: str, parts: Iterable[str]) -> Versions:
+        return {part: self._staging(pool).current_version(part) for part in parts}
+
+    def stage(self, intent: Intent, locations: Mapping[str, Mapping[str, str]]) -> None:
+        """`locations` says where the new parts are, by pool and part. They must be durable."""
         for staging in self._default_first():
-            staging.mkdir()
-            sync_folder(staging.parent)
-            sync_folder(staging.parent.parent)  # the guest's folder may be new too
-            record = staging / "intent.new"
-            with record.open("x") as file:
-                json.dump(asdict(intent), file)
-                file.flush()
-                os.fsync(file)
-            rename_durably(record, staging / _PREPARED)
-        for path, temporary in drafts.items():
-            rename_durably(temporary, self._staged(path))
+            staging.begin(_PREPARED, json.dumps(asdict(intent)).encode())
+        for pool, parts in locations.items():
+            for part, location in parts.items():
+                self._staging(pool).add(part, location)
 
     def commit(self) -> None:
         """It fails if another worker has removed a part of the swap while this one stalled."""
         for staging in reversed(self._default_first()):  # the order of `remove`, so that it fails at once
-            rename_durably(staging / _PREPARED, staging / _COMMITTED)
+            staging.rename_record(_PREPARED, _COMMITTED)
 
     def finish_commit(self) -> None:
-        for record in self._present(_PREPARED):
-            rename_durably(record, record.with_name(_COMMITTED))
+        for staging in self._having(_PREPARED):
+            staging.rename_record(_PREPARED, _COMMITTED)
 
     def is_committed(self) -> bool:
         if self._has_receipt(Outcome.ABANDONED):
             return False
-        return self._has_receipt(Outcome.COMPLETED) or bool(self._present(_COMMITTED))
+        return self._has_receipt(Outcome.COMPLETED) or bool(self._having(_COMMITTED))
 
     def leave_receipt(self, outcome: Outcome) -> None:
-        for folder in self._reached().values():
-            (folder / self._receipt(outcome)).touch()
-            sync_folder(folder)
+        for staging in self._reached().values():
+            staging.leave_receipt(outcome)
 
     def intent(self) -> Intent | None:
         """None: the swap has only just begun, or is nearly removed."""
-        records = self._present(_PREPARED) or self._present(_COMMITTED)
-        if not records:
+        copies = (staging.read_record(name) for name in (_PREPARED, _COMMITTED) for staging in self._default_first())
+        content = next((copy for copy in copies if copy is not None), None)
+        if content is None:
             return None
-        fields = json.loads(records[0].read_bytes())
+        fields = json.loads(content)
         return Intent(
             disks=disks_from_json(fields["disks"]),
             definition=fields["definition"],
@@ -93,75 +90,64 @@ class DiskSwap:
             obsolete=fields["obsolete"],
         )
 
-    def replace_files(self, intent: Intent) -> None:
-        for path in self._targets(intent):
-            if is_present(self._staged(path)):
-                rename_durably(self._staged(path), path)
+    def replace_parts(self, intent: Intent) -> None:
+        for part in self._targets(intent):
+            part.staging.install(part.name)
 
     def remove_obsolete(self, intent: Intent) -> None:
-        for path in self._obsolete(intent):
-            path.unlink(missing_ok=True)
-            sync_folder(path.parent)
+        for part in self._obsolete(intent):
+            part.staging.delete_current(part.name)
 
     def remove(self) -> None:
-        """The commit goes first: with it, a staged file that is missing would pass for one that is in place."""
-        for record in self._present(_COMMITTED):
-            rename_durably(record, record.with_name(_PREPARED))
+        """The commit goes first: with it, a staged part that is missing would pass for installed."""
+        for staging in self._having(_COMMITTED):
+            staging.rename_record(_COMMITTED, _PREPARED)
         for staging in reversed(self._default_first()):
-            with suppress(FileNotFoundError):
-                shutil.rmtree(staging)
-            with suppress(OSError):  # it is empty only if the guest has no disk in this pool
-                staging.parent.rmdir()
+            staging.remove()
 
     def has_replaced_any(self, intent: Intent) -> bool:
-        return not all(is_present(self._staged(path)) for path in self._targets(intent))
+        return not all(part.staging.has(part.name) for part in self._targets(intent))
 
-    def old_files(self, intent: Intent) -> dict[Path, int | None]:
-        """Return the files that the swap has yet to destroy, each with its time in the intent."""
-        waiting = {path: time for path, time in self._targets(intent).items() if is_present(self._staged(path))}
-        return {path: time for path, time in (waiting | self._obsolete(intent)).items() if is_present(path)}
+    def would_lose_data(self, intent: Intent, *, has_memory: bool) -> bool:
+        """Whether a part that the swap has yet to destroy was written since, or belongs to a guest with memory."""
+        waiting = [part for part in self._targets(intent) if part.staging.has(part.name)]
+        for part in (*waiting, *self._obsolete(intent)):
+            version = part.staging.current_version(part.name)
+            if version is not None and (has_memory or version != part.version):
+                return True
+        return False
 
     def _has_receipt(self, outcome: Outcome) -> bool:
-        return any(files_in(folder, self._receipt(outcome)) for folder in self.folders.values())
+        return any(staging.has_receipt(outcome) for staging in self._default_first())
 
-    def _receipt(self, outcome: Outcome) -> str:
-        return f".{self.name}.{outcome}"
+    def _targets(self, intent: Intent) -> list[_Part]:
+        return [
+            _Part(staging, name, version)
+            for pool, staging in self._reached().items()
+            for name, version in intent.replaced[pool].items()
+        ]
 
-    def _targets(self, intent: Intent) -> dict[Path, int | None]:
-        return {
-            folder / name: time
-            for pool, folder in self._reached().items()
-            for name, time in intent.replaced[pool].items()
-        }
+    def _obsolete(self, intent: Intent) -> list[_Part]:
+        root = next((disk for disk in intent.disks if disk.name == ROOT), None)
+        if root is None or root.pool not in self._reached():
+            return []
+        return [_Part(self._staging(root.pool), name, version) for name, version in intent.obsolete.items()]
 
-    def _obsolete(self, intent: Intent) -> dict[Path, int | None]:
-        folder = self._reached().get(DEFAULT_POOL)
-        return {} if folder is None else {folder / name: time for name, time in intent.obsolete.items()}
-
-    def _reached(self) -> dict[str, Path]:
+    def _reached(self) -> dict[str, Staging]:
         """On another node, a pool of the same name may be another storage."""
-        return {pool: folder for pool, folder in self.folders.items() if is_present(folder / self.name)}
+        return {pool: self._staging(pool) for pool in self.volumes if self._staging(pool).exists()}
 
-    def _staged(self, path: Path) -> Path:
-        return path.parent / self.name / path.name
+    def _having(self, record: str) -> list[Staging]:
+        return [staging for staging in map(self._staging, self.volumes) if staging.read_record(record) is not None]
 
-    def _present(self, record: str) -> list[Path]:
-        # Listing makes an NFS client ask its server; the look-up of one name may be answered from its cache.
-        return [path for folder in self.folders.values() for path in files_in(folder / self.name, record)]
+    def _default_first(self) -> list[Staging]:
+        """That staging leads to the others, also in a pool that the domain does not use yet."""
+        return [self._staging(pool) for pool in sorted(self.volumes, key=lambda pool: (pool != DEFAULT_POOL, pool))]
 
-    def _default_first(self) -> list[Path]:
-        """That staging folder leads to the others, also in a pool that the domain does not use yet."""
-        pools = sorted(self.folders, key=lambda pool: (pool != DEFAULT_POOL, pool))
-        return [self.folders[pool] / self.name for pool in pools]
+    def _staging(self, pool: str) -> Staging:
+        return self.volumes[pool].staging(self.name)
 
 
-def swaps_in(folders: Mapping[str, Path]) -> list[DiskSwap]:
-    names = {staging.name for folder in folders.values() for staging in files_in(folder, f"{STAGING_PREFIX}*")}
-    return [DiskSwap(name, folders) for name in sorted(names)]
-
-
-def modified_ns(path: Path) -> int | None:
-    try:
-        return path.stat().st_mtime_ns
-    except FileNotFoundError:
-        return None
+def swaps_in(volumes: Mapping[str, GuestVolumes]) -> list[DiskSwap]:
+    names = {name for in_pool in volumes.values() for name in in_pool.staging_names()}
+    return [DiskSwap(name, volumes) for name in sorted(names)]

@@ -1,10 +1,9 @@
 """The folders in a guest's folders that hold a snapshot on its way from or to the node.
 
-Each disk has its drafts in its own pool. The folder in the default pool is made first and removed last. It names the
+Each disk has its files in its own pool. The folder in the default pool is made first and removed last. It names the
 other pools, so a clean-up never asks a pool that has nothing to do with the guest.
 """
 
-import hashlib
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress
@@ -17,6 +16,7 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import file_errors
 from fleet.storage.files import files_in
 from fleet.storage.guests import GuestStorage
+from fleet.storage.markers import marker_key
 
 _PREFIX: Final = "snapshot-"
 _POOL_SUFFIX: Final = ".pool"
@@ -24,22 +24,22 @@ _POOL_SUFFIX: Final = ".pool"
 
 @dataclass(frozen=True, slots=True)
 class TransitFolders:
-    folders: GuestStorage
+    storage: GuestStorage
     uuid: str
 
     def folder(self, pool: str = DEFAULT_POOL) -> Path:
         """Each node has its own, so a host that returns to shared storage does not clean up another's work."""
-        return self.folders.of(self.uuid, pool) / (_PREFIX + node_key(self.folders.node))
+        return self.storage.volumes(self.uuid, pool).folder / (_PREFIX + marker_key(self.storage.node))
 
     def begin(self, pools: Iterable[str]) -> None:
-        """Make the folders. The guest is on this node now, so the drafts of other nodes are of no use."""
-        for pool, guest_folder in self.folders.online(self.uuid, [DEFAULT_POOL, *pools]).items():
+        """Make the folders. The guest is on this node now, so the files of other nodes are of no use."""
+        for pool, volumes in self.storage.online(self.uuid, [DEFAULT_POOL, *pools]).items():
             if pool != DEFAULT_POOL:
                 self._note_of(pool).touch()
-            for old in files_in(guest_folder, f"{_PREFIX}*"):
+            for old in files_in(volumes.folder, f"{_PREFIX}*"):
                 shutil.rmtree(old)
             self.folder(pool).mkdir(parents=True)
-            for passage in (guest_folder, self.folder(pool)):
+            for passage in (volumes.folder, self.folder(pool)):
                 passage.chmod(0o711)  # QEMU runs as another user
 
     def new_file(self, suffix: str, pool: str = DEFAULT_POOL) -> Path:
@@ -49,12 +49,12 @@ class TransitFolders:
         return path
 
     def offline_pools(self) -> set[str]:
-        return {pool for pool in self._further_pools() if not self.folders.pools.is_online(pool)}
+        return {pool for pool in self._further_pools() if not self.storage.pools.is_online(pool)}
 
     def remove(self) -> None:
-        """The drafts in an offline pool stay for a later call."""
+        """The files in an offline pool stay for a later call."""
         offline = self.offline_pools()
-        with file_errors("the drafts of a snapshot cannot be removed", transient=True):
+        with file_errors("the temporary files of a snapshot cannot be removed", transient=True):
             for pool in self._further_pools() - offline:
                 with suppress(FileNotFoundError):
                     shutil.rmtree(self.folder(pool))
@@ -68,12 +68,8 @@ class TransitFolders:
                     shutil.rmtree(self.folder())
 
     def _further_pools(self) -> set[str]:
-        with file_errors("the drafts of a snapshot cannot be read", transient=True):
+        with file_errors("the temporary files of a snapshot cannot be read", transient=True):
             return {note.stem for note in files_in(self.folder(), f"*{_POOL_SUFFIX}")}
 
     def _note_of(self, pool: str) -> Path:
         return self.folder() / (pool + _POOL_SUFFIX)
-
-
-def node_key(node: str) -> str:
-    return hashlib.sha256(node.encode()).hexdigest()[:16]

@@ -251,7 +251,7 @@ def test_libvirt_is_not_sent_to_disks_whose_storage_hangs(
     driver.create(SPEC)
     storage_answers = threading.Event()
     monkeypatch.setattr(os, "statvfs", lambda _path: storage_answers.wait())
-    monkeypatch.setattr(driver, "_file_limit", TimeLimit(0.05))
+    monkeypatch.setattr(driver._reads, "_limit", TimeLimit(0.05))
 
     try:
         with pytest.raises(HypervisorError, match=r"the storage at .* does not answer"):

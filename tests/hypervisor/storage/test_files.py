@@ -9,6 +9,7 @@ import pytest
 from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk
 from fleet.model.driver_errors import HypervisorError
 from fleet.storage.files import files_in, is_present
+from fleet.storage.pools import volumes_in
 from tests.hypervisor.host_pair import GUEST
 
 
@@ -23,4 +24,4 @@ def test_failing_storage_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyP
         with pytest.raises(OSError, match="Stale"):
             is_present(tmp_path)
         with pytest.raises(HypervisorError, match="Stale"):
-            for_present_disk(tmp_path, GUEST)
+            for_present_disk(volumes_in(tmp_path), GUEST)

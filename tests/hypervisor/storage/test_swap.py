@@ -88,12 +88,12 @@ class RestoringNode:
     def fail_after_commit(self, *, replaces_root: bool = True) -> None:
         def fail(swap: DiskSwap, _intent: object) -> None:
             if replaces_root:
-                folder = swap.folders["default"]
+                folder = swap.volumes["default"].folder
                 (folder / swap.name / "disk.own.qcow2").rename(folder / "disk.own.qcow2")
             raise OSError(errno.EIO, "broken")
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(DiskSwap, "replace_files", fail)
+            patch.setattr(DiskSwap, "replace_parts", fail)
             with pytest.raises(HypervisorError) as caught:
                 self.restore()
         assert (caught.value.fault, caught.value.transient) == (Fault.UNFINISHED, True)
@@ -224,7 +224,7 @@ def test_stalled_worker_replaces_nothing_once_a_part_is_cleaned_up(
     site: RestoringNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def stall(swap: DiskSwap) -> None:
-        shutil.rmtree(swap.folders["fast"] / swap.name)  # the first that `remove` takes
+        shutil.rmtree(swap.volumes["fast"].folder / swap.name)  # the first that `remove` takes
         commit(swap)
 
     commit = DiskSwap.commit

@@ -11,11 +11,12 @@ import pytest
 from fleet.agent import host_check
 from fleet.cli.app import run
 from fleet.hypervisor.libvirt.boot import firmware
-from fleet.hypervisor.libvirt.host import Host, QemuUser
+from fleet.hypervisor.libvirt.host import Host
 from fleet.measure.facts import GpuReading
 from fleet.model.findings import Verdict
 from fleet.model.gpu_report import HELD_BY, CardHolder, ReportedUnit
 from fleet.storage.directory import checks as storage_check
+from fleet.storage.pool import QemuUser
 from tests.support.pci_bus import AUDIO, GPU, add_device
 
 EMULATING = Host(version="", domain_type="qemu", arch="x86_64", max_vcpus=8)
@@ -92,7 +93,7 @@ def test_each_gpu_gets_a_finding(tmp_path, monkeypatch):
 
 
 def failures(folder, qemu=THIS_USER):
-    findings = storage_check.check_storage(folder, replace(EMULATING, qemu_user=qemu), is_shared=True)
+    findings = storage_check.check_storage(folder, qemu, is_shared=True)
     return [f"{finding.found}; {finding.remedy}" for finding in findings if finding.verdict is Verdict.FAILED]
 
 
@@ -132,7 +133,7 @@ def test_squashed_root_fails(tmp_path, monkeypatch):
 
 def test_folder_that_qemu_cannot_enter_fails(tmp_path):
     tmp_path.chmod(0o700)
-    first, *_ = storage_check.check_storage(tmp_path, replace(EMULATING, qemu_user=STRANGER), is_shared=False)
+    first, *_ = storage_check.check_storage(tmp_path, STRANGER, is_shared=False)
     assert (first.verdict, first.found.startswith("QEMU cannot pass through")) == (Verdict.FAILED, True)
 
 
@@ -140,7 +141,7 @@ def test_folder_that_qemu_cannot_enter_fails(tmp_path):
     ("host", "why"), [(None, "it needs libvirt"), (EMULATING, "libvirt names no separate user for QEMU")]
 )
 def test_skipped_ownership_has_its_true_reason(tmp_path, host, why):
-    first, *_ = storage_check.check_storage(tmp_path, host, is_shared=False)
+    first, *_ = storage_check.check_storage(tmp_path, None, is_shared=False, has_libvirt=host is not None)
     assert (first.verdict, first.found) == (Verdict.SKIPPED, why)
 
 

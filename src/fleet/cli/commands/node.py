@@ -226,15 +226,16 @@ def mark_pool(
     config: Config = None,
 ) -> None:
     """Mark the mounted folder of a storage pool, which puts it online. Run it as root on the node; it needs no API."""
-    from fleet.storage.directory import marking
+    from fleet.storage.pool import NotMarked
+    from fleet.storage.pools import Pools
 
     settings = settings_of(config)
     pools = settings.node_storage_pools
     if pool not in pools:
         raise Misused(f"{pool} is not in NODE_STORAGE_POOLS of {settings.path}, which has {', '.join(pools) or 'none'}")
     try:
-        is_changed = marking.mark_pool(settings, pool, any_file_system=any_file_system, again=again)
-    except marking.NotMarked as refusal:
+        is_changed = Pools.of(settings)[pool].prepare(any_file_system=any_file_system, again=again)
+    except NotMarked as refusal:
         print_error(str(refusal))
         raise Exit(REFUSED) from None
     if cli.output.is_human:

@@ -31,10 +31,10 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from fleet.hypervisor.libvirt.host import TEST, Host, read_host
+from fleet.hypervisor.libvirt.lock_conflict import lock_conflict
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, never
-from fleet.storage.directory.locks import lock_conflict
 from fleet.time_limit import in_thread
 
 T = TypeVar("T")
@@ -199,6 +199,9 @@ class LibvirtConnection:
             return in_thread("libvirt-call", run).result(seconds)
         except TimeoutError:
             raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not answer within {seconds:g} s") from None
+
+    def has_domain(self, uuid: str) -> bool:
+        return self.on_domain(uuid, lambda _domain: True) is not None
 
     def on_domain(
         self,

@@ -1,33 +1,45 @@
-"""The part of the libvirt driver that creates a guest."""
+"""The part of the libvirt driver that creates a guest, or prepares its arrival."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from fleet.hypervisor.contract import DomainSpec
+from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.boot import firmware
-from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, write_guest_files
-from fleet.hypervisor.libvirt.connection import Lane
-from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
+from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, write_disks, write_guest_files
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.access import DiskAccess
+from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
+from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.host import Host, has_network
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
+from fleet.storage.guests import GuestStorage
+from fleet.storage.pool import GuestVolumes
 
 
-class GuestCreation(GuestLeftovers):
-    """A base of `LibvirtHypervisor`, which sets these attributes."""
-
+@dataclass(kw_only=True, eq=False)
+class GuestCreation:
+    link: LibvirtConnection
+    storage: GuestStorage
+    access: DiskAccess
+    confinement: Confinement
+    hardware: GuestHardware
+    data_disks: DataDisks
+    images: ImageCache
+    firmware_descriptors: Sequence[Path]
     networks: Sequence[NodeNetwork]
-    _hardware: GuestHardware
 
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         if spec.gpu_profile:
@@ -42,12 +54,12 @@ class GuestCreation(GuestLeftovers):
         def check(connection: Any) -> Host | None:
             if self._already_created(connection, spec):
                 return None
-            host = self._link.host(connection)
+            host = self.link.host(connection)
             spec.require_vcpus(host.max_vcpus)
             if obstacle := passthrough.first_obstacle(spec):
                 raise refused(str(obstacle))
             if spec.starts:
-                self._hardware.require(connection, spec)
+                self.hardware.require(connection, spec)
             for name in names:
                 network = networks.get(name)
                 if network is None or not has_network(connection, network):
@@ -57,48 +69,66 @@ class GuestCreation(GuestLeftovers):
                     raise unfit_request(f"{name} is a `user` network on this node, which allows no fixed addresses")
             return host
 
-        host = self._link.call(check, START_SECONDS)
+        host = self.link.call(check, START_SECONDS)
         if host is not None:
             self._create_new(spec, host, [networks[name] for name in names], progress)
         for disk in spec.disks_with_data:
             if disk.name in spec.unconfirmed_disks:
-                self.grow_disk(spec.uuid, disk.name, disk.size_gb)
+                self.data_disks.grow_disk(spec.uuid, disk.name, disk.size_gb)
+
+    def receive(
+        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
+    ) -> None:
+        if self.link.has_domain(spec.uuid):
+            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
+        with self.images.holding(spec.needed_image, progress) as image:
+            confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
+            unshared = self.storage.begin_receive(spec.uuid, spec.pools, confirmed, shared_pools)
+            if DEFAULT_POOL in unshared:
+                write_guest_files(self.storage.home(spec.uuid), unshared, spec, image)
+            else:
+                write_disks(unshared, spec, image)
+            host = self.link.call(self.link.host, START_SECONDS)
+            folder = self.storage.variables_folder(spec.uuid, spec.disks)
+            firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors)
 
     def _create_new(self, spec: DomainSpec, host: Host, attached: Sequence[NodeNetwork], progress: Progress) -> None:
-        folders = self._folders.online(spec.uuid, spec.pools)
-        folder = folders[DEFAULT_POOL]
-        self._finish_restore(spec.uuid, spec.pools)
-        self._folders.require_data(spec)
-        spec = for_present_disk(folder, spec)
+        volumes = self.storage.online(spec.uuid, spec.pools)
+        root = volumes[spec.disks[0].pool]
+        home = self.storage.home(spec.uuid)
+        self.access.finish_restore(spec.uuid, spec.pools)
+        _require_data(volumes, spec)
+        spec = for_present_disk(root, spec)
         with self.images.holding(spec.needed_image, progress) as image:
-            self._folders.begin_create(spec.uuid, spec.pools)
-            shared = self._shared_cpus(spec.hardware.cell)
+            self.storage.begin_create(spec.uuid, spec.pools)
+            shared = self.confinement.read_shared_cpus(spec.hardware.cell)
             xml = ""
             try:
-                files = write_guest_files(folders, spec, image)
-                files = replace(files, uefi=firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors))
+                files = write_guest_files(home, volumes, spec, image)
+                files = replace(files, uefi=firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
-                xml = self._folders.keep_owners(xml, spec.uuid, spec.pools, host)
-                self._link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
-                self._link.changed(spec.uuid)  # libvirt's event arrives a moment later
+                xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
+                self.link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
+                self.link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
                 if xml and error.fault is Fault.REFUSED:
                     error.by_request = starts_plain_guest(
-                        self._link, host, spec, attached, folder, self.firmware_descriptors, shared=shared
+                        self.link, host, spec, attached, home, self.firmware_descriptors, shared=shared
                     )
                 with suppress(HypervisorError):  # without an answer, the domain may exist and need its files
-                    if not self._exists(spec.uuid):
-                        self._folders.undo_create(spec)
+                    if not self.link.has_domain(spec.uuid):
+                        with_data = {disk.pool for disk in spec.disks_with_data}
+                        self.storage.undo_create(spec.uuid, set(spec.pools) - with_data)
                 raise
-        self._confinement.follow(spec.hardware)
+        self.confinement.follow(spec.hardware)
 
     def _already_created(self, connection: Any, spec: DomainSpec) -> bool:
-        domain = self._link.find(connection, spec.uuid)
+        domain = self.link.find(connection, spec.uuid)
         if domain is None:
             return False
-        spec.require_match(self._link.definition(domain).domain)
+        spec.require_match(self.link.definition(domain).domain)
         if not domain.isPersistent():
-            connection.defineXML(domain.XMLDesc(self._link.libvirt.VIR_DOMAIN_XML_INACTIVE))
+            connection.defineXML(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE))
         return True
 
     def _start_new(self, connection: Any, spec: DomainSpec, xml: str) -> None:
@@ -108,14 +138,24 @@ class GuestCreation(GuestLeftovers):
             return
         try:
             domain = connection.createXML(xml)
-        except self._link.libvirt.libvirtError:
+        except self.link.libvirt.libvirtError:
             if self._already_created(connection, spec):  # another process was faster
                 return
             raise
         try:
             connection.defineXML(xml)
-        except self._link.libvirt.libvirtError:
+        except self.link.libvirt.libvirtError:
             domain.destroy()
             raise
         if spec.hardware.groups:
-            self._hardware.record_ports(domain)
+            self.hardware.record_ports(domain)
+
+
+def _require_data(volumes: Mapping[str, GuestVolumes], spec: DomainSpec) -> None:
+    """A blank volume must never stand in for a disk that held data."""
+    for disk in spec.disks_with_data:
+        in_pool = volumes[disk.pool]
+        with file_errors("the guest's folder cannot be used"):
+            if disk.name not in spec.unconfirmed_disks and not in_pool.find(disk.name):
+                problem = f"disk {disk.name} of {spec.name} is not in {in_pool.folder}"
+                raise refused(f"{problem}; check what is mounted there")

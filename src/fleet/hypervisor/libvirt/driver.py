@@ -4,34 +4,41 @@ All state is in libvirt, so any process can continue the work of another. A doma
 so. Foreign domains are listed and can be adopted; every other call refuses them.
 """
 
-import os
-import shutil
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
     Abilities,
     ConsolePart,
+    DiskCopyOut,
+    DiskSource,
     DomainSpec,
     Grace,
     GuestInfo,
+    Hypervisor,
     MigrationSpec,
     SerialPort,
+    SizeCheck,
+    any_size,
 )
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
 from fleet.hypervisor.libvirt.boot import firmware, travelling_variables
-from fleet.hypervisor.libvirt.boot.guest_files import SEED_FILE, write_disks, write_guest_files
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
+from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.creation import GuestCreation
 from fleet.hypervisor.libvirt.disks import owners
-from fleet.hypervisor.libvirt.disks.sizes import read_disk_sizes
+from fleet.hypervisor.libvirt.disks.access import DiskAccess
+from fleet.hypervisor.libvirt.disks.copies import GuestCopies
+from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
+from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
+from fleet.hypervisor.libvirt.disks.snapshot import sockets_folder
 from fleet.hypervisor.libvirt.domain_list import read_domains
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
@@ -45,31 +52,29 @@ from fleet.hypervisor.libvirt.metadata import write_record
 from fleet.hypervisor.libvirt.migration import OutgoingMigration
 from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
+from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
+from fleet.model.leftovers import PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.sizes import GuestSizes, Size
-from fleet.storage.directory.aside import bases_of_aside_disks
-from fleet.storage.directory.folders import PoolFolders
+from fleet.model.units import MIB
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
-from fleet.storage.mounted_folder import ANSWER_SECONDS
-from fleet.time_limit import TimeLimit
-
-T = TypeVar("T")
+from fleet.storage.pools import Pools
 
 
 @dataclass(eq=False)
-class LibvirtHypervisor(GuestCreation):
+class LibvirtHypervisor(Hypervisor):
     uri: str
-    pools: PoolFolders
+    pools: Pools
     networks: Sequence[NodeNetwork]
     images: ImageCache
     migration_uri: str = ""  # where other hosts reach this one; empty: no migrations
@@ -77,23 +82,49 @@ class LibvirtHypervisor(GuestCreation):
     dedicated_cpus: frozenset[int] = frozenset()
 
     def __post_init__(self) -> None:
-        self.folder = self.pools.path_of(DEFAULT_POOL)
+        self.folder = self.pools[DEFAULT_POOL].folder
         self.images.in_use = self._files_to_keep
         self._listed: tuple[int, frozenset[str]] | None = None
         self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
-        self._folders = GuestStorage(self.pools, self.migration_uri)
+        self._storage = GuestStorage(self.pools, self.migration_uri)
         self._cpu_features = CpuFeatures(self._link)
         self._confinement = Confinement(self._link, self.dedicated_cpus)
         self._hardware = GuestHardware(self._link, self._confinement)
-        self._file_limit = TimeLimit(ANSWER_SECONDS)
-        self._pool_limit = TimeLimit(ANSWER_SECONDS)  # a further pool that hangs must not block the default one
+        self._reads = BoundedReads(self._link, self.folder)
+        self._sizes = SizeReader(self._link, self._storage, self._reads)
+        self._access = DiskAccess(self._link, self._storage)
+        self._data_disks = DataDisks(
+            link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
+        )
+        self._leftovers = GuestLeftovers(link=self._link, storage=self._storage, access=self._access)
+        self._copies = GuestCopies(
+            link=self._link,
+            storage=self._storage,
+            access=self._access,
+            confinement=self._confinement,
+            sizes=self._sizes,
+            images=self.images,
+            firmware_descriptors=self.firmware_descriptors,
+            sockets=sockets_folder(self.uri, self.images.folder.parent),
+        )
+        self._creation = GuestCreation(
+            link=self._link,
+            storage=self._storage,
+            access=self._access,
+            confinement=self._confinement,
+            hardware=self._hardware,
+            data_disks=self._data_disks,
+            images=self.images,
+            firmware_descriptors=self.firmware_descriptors,
+            networks=self.networks,
+        )
 
     def domains(self) -> Sequence[Domain]:
         listed = self._link.call(partial(read_domains, self._link, needs_pins=bool(self.dedicated_cpus)))
         with suppress(HypervisorError):  # while the storage hangs, only the use of the disks is unknown
-            return self._read_files(lambda: [self._with_disk_use(domain, disks) for domain, disks in listed])
+            return self._reads.run(lambda: [self._with_disk_use(domain, disks) for domain, disks in listed])
         return [domain for domain, _ in listed]
 
     def _with_disk_use(self, domain: Domain, disks: Sequence[str]) -> Domain:
@@ -101,11 +132,11 @@ class LibvirtHypervisor(GuestCreation):
         if domain.adopted:
             blocks = sum(adoption.local_disks(self.folder, disks).values())
         elif domain.owned:
-            folder = self._folders.of(domain.uuid)
-            cut_log(folder)
+            home = self._storage.home(domain.uuid)
+            cut_log(home.folder)
             with suppress(OSError):
-                blocks = sum(entry.stat().st_blocks for entry in os.scandir(folder))
-        return replace(domain, disk_occupied_mb=None if blocks is None else blocks * 512 // 1024**2)
+                blocks = home.occupied_blocks()
+        return replace(domain, disk_occupied_mb=None if blocks is None else blocks * 512 // MIB)
 
     def domain_set(self) -> frozenset[str]:
         """The result is cached until the next event."""
@@ -126,7 +157,7 @@ class LibvirtHypervisor(GuestCreation):
                 uri=self.migration_uri,
                 guests=str(self.folder),
                 images=str(self.images.folder),
-                pools={pool: str(self.pools.path_of(pool)) for pool in self.pools.further},
+                pools={pool: str(self.pools[pool].folder) for pool in self.pools.further},
                 networks=networks,
                 shared_cpus=self._confinement.shared_cpus(connection).cpus,
                 unshared_cells=self._confinement.unshared_cells(connection),
@@ -168,9 +199,9 @@ class LibvirtHypervisor(GuestCreation):
         return {path for definition in self._link.call(self._link.definitions) for path in definition.files}
 
     def _files_to_keep(self) -> Collection[Path] | None:
-        """An overlay that was set aside cannot be read without its image. None: that image is unknown."""
+        """None: they are unknown."""
         of_domains = self.files_in_use()  # read first: a disk is set aside after its domain is gone
-        bases = self._read_files(partial(bases_of_aside_disks, self.folder))
+        bases = self._leftovers.needed_images()
         return None if bases is None else {*of_domains, *bases}
 
     def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
@@ -188,7 +219,7 @@ class LibvirtHypervisor(GuestCreation):
         managed_save.save(self._link, uuid, folder, self.images.reservation_bytes, progress, cancelled)
 
     def start(self, uuid: str) -> None:
-        self._finish_restore(uuid)
+        self._access.finish_restore(uuid)
         power.start(self._link, uuid, self._prepare_start)
 
     def assign(self, spec: DomainSpec) -> None:
@@ -222,12 +253,12 @@ class LibvirtHypervisor(GuestCreation):
             power.reboot_in_place(self._link, uuid, cancelled, grace)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
-        self._finish_restore(uuid)
+        self._access.finish_restore(uuid)
         self.sizes(uuid)  # refuses a missing domain
 
         def change(domain: Any) -> None:
-            self._prepare_files(domain)
-            resizing.resize(self._link, self._confinement, domain, target, cancelled)
+            self._access.prepare(domain)
+            resizing.resize(self._link, self._confinement, self._storage, domain, target, cancelled)
 
         try:
             self._link.on_domain(uuid, change, START_SECONDS, lane=Lane.JOB, cancelled=cancelled)
@@ -235,21 +266,16 @@ class LibvirtHypervisor(GuestCreation):
             self._link.changed(uuid)
 
     def sizes(self, uuid: str) -> GuestSizes:
-        self._require_answer()
-        sizes = self._link.on_domain(uuid, partial(resizing.read_sizes, self._link), lane=self._lane_to_read(uuid))
-        if sizes is None:
-            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        return sizes
+        return self._sizes.of_guest(uuid)
 
     def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
-        self._require_answer()
-        return read_disk_sizes(self._link, self._folders, self._pool_limit)
+        return self._sizes.of_all_disks()
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
-        marks = {"name": name, "namespace": namespace}
+        names = {"name": name, "namespace": namespace}
 
         def mark(connection: Any) -> None:
-            adoption.mark(self._libvirt, connection.lookupByUUIDString(uuid), self.folder, marks)
+            adoption.mark(self._libvirt, connection.lookupByUUIDString(uuid), self.folder, names)
 
         self._link.call(mark, lane=Lane.GUEST, uuid=uuid)
         self._link.changed(uuid)
@@ -259,8 +285,23 @@ class LibvirtHypervisor(GuestCreation):
         return None if definition is None else definition.domain.record
 
     def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
-        for pool in self._folders.shared(uuid, pools):
-            self._read_files(self._folders.marks(uuid, pool).add_domain)
+        for pool in self._storage.shared(uuid, pools):
+            self._reads.run(self._storage.markers(uuid, pool).add_domain)
+
+    def foreign_markers(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
+        by_pool = {pool: self._storage.markers(uuid, pool) for pool in self._storage.shared(uuid, pools)}
+        return {pool: markers.foreign_keys() for pool, markers in by_pool.items() if markers.has_disk()}
+
+    def require_unlocked(self, uuid: str, pools: Collection[str]) -> None:
+        self._storage.require_unlocked(uuid, pools)
+
+    def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
+        self._storage.online(uuid, [pool])
+        return self._storage.markers(uuid, pool).is_own_copy()
+
+    def disown_copy(self, uuid: str, pool: str) -> None:
+        if self.has_own_copy(uuid, pool) and not self._storage.pools.is_shared(pool):
+            self._storage.markers(uuid, pool).disown()
 
     def write_record(self, uuid: str, record: DomainRecord) -> None:
         # A resize rewrites the same metadata, and a save or a migration copies it. Their lane has one call per domain.
@@ -287,7 +328,7 @@ class LibvirtHypervisor(GuestCreation):
                     destroy(lib, domain)
                 if domain.isPersistent():
                     if keep_disks:
-                        self._note_kept_disks(domain)
+                        self._leftovers.note_kept_disks(domain)
                     keep_tpm = adoption.spare_tpm(lib, domain) if keep_disks else 0
                     # The UEFI variables of fleet's own guests go with their folder.
                     drops_variables = not keep_disks and self._link.definition(domain).domain.adopted
@@ -295,37 +336,30 @@ class LibvirtHypervisor(GuestCreation):
                     domain.undefineFlags(self._link.qemu_flags(flags | keep_tpm | nvram))
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
-        folders = {} if keep_disks else self._folders.online(uuid, pools)
+        by_pool = {} if keep_disks else self._storage.online(uuid, pools)
         self._link.call(remove, DESTROY_SECONDS)
         self._host_names.pop(uuid, None)
         self._link.changed(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
-            self.discard_copy(uuid)
-            self._abandon_fork(uuid, folders.keys())
-            self._folders.require_unlocked(uuid, folders)
-            for folder in folders.values():
-                with suppress(FileNotFoundError):
-                    shutil.rmtree(folder)
+            self._copies.discard_copy(uuid)
+            self._copies.abandon_fork(uuid, by_pool.keys())
+            self._storage.require_unlocked(uuid, by_pool)
+            for volumes in by_pool.values():
+                volumes.delete_all()
         self._confinement.follow()
 
-    def receive(
-        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
-    ) -> None:
-        if self._exists(spec.uuid):
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
-        with self.images.holding(spec.needed_image, progress) as image:
-            unshared = self._folders.begin_receive(spec, shared_pools)
-            write = write_guest_files if DEFAULT_POOL in unshared else write_disks
-            write(unshared, spec, image)
-            firmware.prepare_uefi(self._folders.of(spec.uuid), spec, self._host(), self.firmware_descriptors)
-
     def hand_out_variables(self, uuid: str) -> bytes:
-        return self._read_files(partial(travelling_variables.hand_out, self._folders.of(uuid)))
+        definition = self._link.on_domain(uuid, self._link.definition)
+        if definition is None:
+            return b""
+        root, *_ = definition.domain.disks
+        volumes = self._storage.online(uuid, [root.pool])[root.pool]
+        return self._reads.run(partial(travelling_variables.hand_out, volumes.folder))
 
-    def take_in_variables(self, uuid: str, packed: bytes) -> None:
+    def take_in_variables(self, uuid: str, packed: bytes, root_pool: str = DEFAULT_POOL) -> None:
         if packed:
             uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
-            travelling_variables.take_in(self._folders.of(uuid), packed, uefi)
+            travelling_variables.take_in(self._storage.volumes(uuid, root_pool).folder, packed, uefi)
 
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
@@ -334,7 +368,7 @@ class LibvirtHypervisor(GuestCreation):
             for pool in read_definition(xml).domain.pools:
                 if pool not in remote_pools:
                     raise refused(f"the other node has no pool {pool}")
-                folder = self._folders.of(spec.uuid, pool)
+                folder = self._storage.volumes(spec.uuid, pool).folder
                 folders[folder] = str(Path(remote_pools[pool], folder.name))
                 if pool not in spec.shared_pools:
                     xml = owners.without_labels(xml, folder)
@@ -343,12 +377,12 @@ class LibvirtHypervisor(GuestCreation):
             return firmware.with_code(moved, spec.uefi_code)
 
         if not spec.is_offline:
-            self._finish_restore(spec.uuid)
+            self._access.finish_restore(spec.uuid)
         OutgoingMigration(
             link=self._link,
             spec=spec,
-            folders=self._folders,
-            prepare=self._prepare_files,
+            storage=self._storage,
+            prepare=self._access.prepare,
             rewrite=rewrite,
             confinement=self._confinement,
         ).run()
@@ -371,53 +405,103 @@ class LibvirtHypervisor(GuestCreation):
             )
 
         if uuid not in self._host_names:
-            self._require_answer()
-        return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._lane_to_read(uuid)) or GuestInfo()
+            self._reads.require_answer()
+        return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._reads.lane(uuid)) or GuestInfo()
 
     def user_data(self, uuid: str) -> str | None:
-        self._require_answer()
+        self._reads.require_answer()
         seed = self._link.on_domain(uuid, self._read_seed, GUEST_SECONDS)
         return None if seed is None else seed.user_data
 
     def _read_seed(self, domain: Any) -> SeedContent | None:
-        return read_seed(self._libvirt, domain, self._folders.of(domain.UUIDString()) / SEED_FILE)
+        return read_seed(self._libvirt, domain, self._storage.home(domain.UUIDString()).seed)
 
     def console(self, uuid: str, offset: int, limit: int) -> ConsolePart:
-        if not self._read_files(partial(is_present, self._folders.of(uuid))):
+        if not self._reads.run(partial(is_present, self._storage.home(uuid).folder)):
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
-        return self._read_files(partial(read_log, self._folders.of(uuid), offset, limit))
+        return self._reads.run(partial(read_log, self._storage.home(uuid).folder, offset, limit))
 
     def open_serial_port(self, uuid: str) -> SerialPort:
         return LibvirtSerialPort(self._link, uuid)
 
     def keep_console(self, uuid: str, part: ConsolePart) -> None:
-        put_before(self._folders.of(uuid), part)
+        put_before(self._storage.home(uuid).folder, part)
 
-    def _read_files(self, action: Callable[[], T]) -> T:
-        """For the calls between operations, which go on while the storage hangs. An operation waits for it first."""
-        with file_errors("the guest's files cannot be read", transient=True):
-            try:
-                return self._file_limit.run(action)
-            except TimeoutError as error:
-                raise HypervisorError(Fault.TIMED_OUT, f"the storage at {self.folder} does not answer") from error
+    def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
+        self._creation.create(spec, progress)
 
-    def _require_answer(self) -> None:
-        """Call this before libvirt reads a guest's file. A blocked call would keep one of libvirtd's few threads."""
+    def receive(
+        self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
+    ) -> None:
+        self._creation.receive(spec, progress, shared_pools=shared_pools)
 
-        def ask() -> None:
-            with suppress(FileNotFoundError):  # the first guest makes the folder
-                os.statvfs(self.folder)
+    def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
+        self._copies.copy_disk(source, spec, progress, cancelled)
 
-        self._read_files(ask)
+    def copy_out(
+        self,
+        uuid: str,
+        progress: Progress,
+        cancelled: Cancelled,
+        check_size: SizeCheck = any_size,
+        *,
+        names: Sequence[str] = (ROOT,),
+    ) -> DiskCopyOut:
+        return self._copies.copy_out(uuid, progress, cancelled, check_size, names=names)
 
-    def _lane_to_read(self, uuid: str) -> Lane:
-        """A forced stop ends with such reads, so a guest that is off must not wait behind slow ones."""
-        is_active = self._link.on_domain(uuid, lambda domain: domain.isActive(), GUEST_SECONDS)
-        return Lane.GUEST if is_active else Lane.QUICK
+    def discard_copy(self, uuid: str) -> None:
+        self._copies.discard_copy(uuid)
+
+    def thaw_guests(self) -> None:
+        self._copies.thaw_guests()
+
+    def install_disk(
+        self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
+    ) -> None:
+        self._copies.install_disk(spec, source, progress, cancelled, replaces=replaces)
+
+    def add_disk(self, uuid: str, disk: Disk) -> bool:
+        return self._data_disks.add_disk(uuid, disk)
+
+    def grow_disk(self, uuid: str, name: str, size_gb: int) -> None:
+        self._data_disks.grow_disk(uuid, name, size_gb)
+
+    def release_disk(self, uuid: str, name: str, cancelled: Cancelled = never) -> None:
+        self._data_disks.release_disk(uuid, name, cancelled)
+
+    def delete_disk(self, uuid: str, disk: Disk) -> None:
+        self._data_disks.delete_disk(uuid, disk)
+
+    def attach_disks(self, uuid: str) -> tuple[str, ...]:
+        return self._data_disks.attach_disks(uuid)
+
+    def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
+        return self._data_disks.stored_data_disks(uuid, pools)
+
+    def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
+        return self._leftovers.set_aside(uuid, suffix, pool)
+
+    def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:
+        return self._leftovers.set_aside_disks(uuid, disks, suffix)
+
+    def put_back_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> None:
+        self._leftovers.put_back_disks(uuid, disks, suffix)
+
+    def set_aside_dropped(self, uuid: str, disk: Disk, suffix: str) -> str | None:
+        return self._leftovers.set_aside_dropped(uuid, disk, suffix)
+
+    def pool_entries(self, pool: str, start: str = "") -> PoolPage:
+        return self._leftovers.entries(self.pools[pool], start)
+
+    def entry_user(self, pool: str, name: str) -> str | None:
+        return self._leftovers.entry_user(self.pools[pool], name)
+
+    def purge_entry(self, pool: str, name: str, stamp: str, leftover_id: str) -> bool:
+        return self._leftovers.purge_entry(self.pools[pool], name, stamp, leftover_id)
 
     def _prepare_start(self, domain: Any) -> None:
         self._hardware.prepare_start(domain)
-        self._prepare_files(domain)
+        self._access.prepare(domain)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)

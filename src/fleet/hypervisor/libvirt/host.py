@@ -3,11 +3,12 @@
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from xml.etree import ElementTree as ET
 
 from fleet.model.driver_errors import refused
 from fleet.model.network import NetworkKind, NodeNetwork
+from fleet.storage.pool import QemuUser
 
 # Free page reporting needs these versions.
 LIBVIRT_MIN: Final = 6_009_000
@@ -24,11 +25,6 @@ TEST: Final = "test"  # the domain type of libvirt's test driver
 AARCH64: Final = "aarch64"
 _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller, whatever libvirt reports
 _MACHINES: Final = {"x86_64": "q35", AARCH64: "virt"}
-
-
-class QemuUser(NamedTuple):
-    uid: int
-    gid: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from fleet.hypervisor.libvirt.boot.guest_files import require_room
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.domain_states import pause_reason
 from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
 from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.idleness import Activity
 from fleet.model.progress import Progress, ProgressReport
+from fleet.storage.files import require_room
 from fleet.time_limit import in_thread
 
 SAVE_SECONDS: Final = 3600.0

@@ -29,11 +29,10 @@ from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.pki import TLS
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.hardware import Assignment
 from fleet.model.progress import ProgressReport
-from fleet.storage.directory.disk_files import files_of, is_blank
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import in_thread
 
@@ -55,7 +54,7 @@ MEMORY_CONNECTIONS_SINCE_QEMU: Final = 5_002_000  # an older QEMU cannot encrypt
 class OutgoingMigration:
     link: LibvirtConnection
     spec: MigrationSpec
-    folders: GuestStorage
+    storage: GuestStorage
     prepare: Callable[[Any], None]  # gets the domain before QEMU works on its files
     rewrite: Callable[[str], str]  # adapts the paths and networks of a definition to the destination
     confinement: Confinement
@@ -149,8 +148,8 @@ class OutgoingMigration:
         stored = read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
         self._require_files_defined(stored)
         for pool in stored.domain.pools:
-            marks = self.folders.marks(self.spec.uuid, pool)
-            marks.sending(self.spec.endpoint.uri, shared=pool in self.spec.shared_pools)
+            markers = self.storage.markers(self.spec.uuid, pool)
+            markers.sending(self.spec.endpoint.uri, shared=pool in self.spec.shared_pools)
         state = domain.state()[0]
         if state == lib.VIR_DOMAIN_PMSUSPENDED:  # QEMU cannot move a guest that is suspended to memory
             domain.pMWakeup()
@@ -160,8 +159,9 @@ class OutgoingMigration:
             domain.destroy()
         if not domain.isActive() and self.spec.running:
             raise refused("the guest has just stopped")
-        if DEFAULT_POOL not in self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
-            require_sent(self.folders.of(self.spec.uuid))
+        disks = stored.domain.disks
+        if disks[0].pool not in self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+            require_sent(self.storage.variables_folder(self.spec.uuid, disks))
         if not domain.isActive():
             # This definition holds only until the guest stops again.
             carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
@@ -232,10 +232,10 @@ class OutgoingMigration:
     def _require_files_defined(self, stored: ParsedDomain) -> None:
         """Only the disks of the definition are copied, but the clean-up deletes whole folders."""
         unshared = {*self.spec.pools, *stored.domain.pools} - self.spec.shared_pools
-        for pool, folder in self.folders.online(self.spec.uuid, unshared).items():
-            defined = {disk.path.name for disk in stored.disks if disk.pool == pool}
+        for pool, volumes in self.storage.online(self.spec.uuid, unshared).items():
+            defined = {disk.volume.basename for disk in stored.disks if disk.pool == pool}
             with file_errors("the guest's folder cannot be used"):
-                present = {path.name for path in files_of(folder, "*")}
+                present = {volume.basename for name in volumes.names() - {ROOT} for volume in volumes.find(name)}
             if undefined := sorted(present - defined):
                 raise refused(
                     f"{undefined[0]} in pool {pool} would not be copied, because the guest's definition lacks it; "
@@ -244,10 +244,11 @@ class OutgoingMigration:
 
     def _require_all_data(self, domain: Any, live_xml: str) -> None:
         """QEMU copies only the disks that it has. For any other, the destination has a blank file."""
-        for file in disk_changes.detached_files(self.link.libvirt, domain, live_xml):
-            with file_errors(f"disk {file.name} cannot be read"):
-                if file.pool not in self.spec.shared_pools and not is_blank(file.path):
-                    raise lacks_disk(file.name)
+        for disk in disk_changes.detached_disks(self.link.libvirt, domain, live_xml):
+            volumes = self.storage.volumes(self.spec.uuid, disk.pool)
+            with file_errors(f"disk {disk.name} cannot be read"):
+                if disk.pool not in self.spec.shared_pools and not volumes.is_blank(disk.volume):
+                    raise lacks_disk(disk.name)
 
     def _for_destination(self, xml: str, hardware: Assignment) -> str:
         endpoint = self.spec.endpoint

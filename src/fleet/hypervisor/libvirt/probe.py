@@ -20,9 +20,10 @@ from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.network import NodeNetwork
+from fleet.storage.home import GuestHome
+from fleet.storage.pools import volumes_in
 
 PROBE_PREFIX: Final = "fleet-probe-"  # such domains are not listed
 MEMORY_MB: Final = 64
@@ -34,12 +35,12 @@ def starts_plain_guest(
     host: Host,
     failed: DomainSpec,
     networks: Sequence[NodeNetwork],
-    guest_folder: Path,
+    home: GuestHome,
     descriptors: Sequence[Path],
     *,
     shared: SharedCpus,
 ) -> bool:
-    """The probe's files are in the failed guest's folder, so a delete removes what a crash leaves."""
+    """The probe's files are in the failed guest's home, so a delete removes what a crash leaves."""
     plain = replace(
         failed,
         uuid=str(uuid4()),
@@ -55,14 +56,16 @@ def starts_plain_guest(
         user_data="",
         request={},
     )
-    folder = guest_folder / "probe"
+    folder = home.folder / "probe"
     flags = link.qemu_flags(link.libvirt.VIR_DOMAIN_START_PAUSED | link.libvirt.VIR_DOMAIN_START_AUTODESTROY)
 
     def start_and_destroy(connection: Any) -> None:
         connection.createXML(ET.tostring(domain, encoding="unicode"), flags).destroy()
 
     try:
-        files = write_guest_files({DEFAULT_POOL: folder}, plain, CachedFiles())
+        files = write_guest_files(
+            GuestHome(folder), dict.fromkeys(plain.pools, volumes_in(folder)), plain, CachedFiles()
+        )
         files = replace(files, uefi=prepare_uefi(folder, plain, host, descriptors))
         domain = ET.fromstring(domain_xml(plain, host, files, networks, shared))  # noqa: S314 - fleet wrote it
         domain[:] = [part for part in domain if part.tag not in {"name", "metadata"}]

@@ -23,6 +23,7 @@ from fleet.hypervisor.libvirt.xml.hardware import gpus_in, put_hardware
 from fleet.model.disks import ROOT
 from fleet.model.progress import Cancelled, never
 from fleet.model.sizes import GuestSizes, Size, live_size
+from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger
 
 GUEST_SECONDS: Final = 5.0  # for each answer of the guest; libvirt waits as long for a vCPU
@@ -47,14 +48,19 @@ def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
 
 
 def resize(
-    link: LibvirtConnection, confinement: Confinement, domain: Any, target: Size, cancelled: Cancelled = never
+    link: LibvirtConnection,
+    confinement: Confinement,
+    storage: GuestStorage,
+    domain: Any,
+    target: Size,
+    cancelled: Cancelled = never,
 ) -> None:
     lib = link.libvirt
     connection = domain.connect()
     disk_changes.require_awake(domain)
     defined = link.definition(domain).domain
     require_threads(defined, target.cpus)
-    disk_gb = disk_changes.grow(lib, domain, ROOT, target.disk_gb, confinement.shared_cpus(connection))
+    disk_gb = disk_changes.grow(lib, domain, ROOT, target.disk_gb, confinement.shared_cpus(connection), storage)
     definition = ET.fromstring(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
     set_next_size(definition, target._replace(disk_gb=disk_gb), defined.request, link.host(connection))
     shared = confinement.shared_cpus(connection, defined.hardware.cell)

@@ -8,8 +8,8 @@ from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
-from fleet.storage.directory.unpacking import unpacked_bytes
 from fleet.storage.formats.image_file import BadImage, read_facts
+from fleet.storage.formats.qcow2 import unpacked_bytes
 from fleet.time_limit import TimeLimit
 
 _LIMIT: Final = TimeLimit(2.0)  # a store that hangs must not hold up a node's call

@@ -4,18 +4,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from fleet.hypervisor.libvirt.boot.firmware import VARIABLES
 from fleet.model.disks import ROOT
 from fleet.model.leftovers import ENTRY_NAME
 from fleet.storage.directory.disk_files import OVERLAY, files_of
-from fleet.storage.files import files_in, is_present, rename_durably
+from fleet.storage.files import files_in, is_present, make_folder, rename_durably
 from fleet.storage.formats.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
+from fleet.storage.home import VARIABLES
+from fleet.storage.pool import Aside
 
 
 @dataclass(frozen=True, slots=True)
-class AsideFolder:
-    """The methods raise OSError, and can be repeated after a kill."""
-
+class AsideFolder(Aside):
     guest_folder: Path
     suffix: str
 
@@ -45,9 +44,15 @@ class AsideFolder:
                     replacement.unlink(missing_ok=True)
             self._receipt(name).unlink(missing_ok=True)
         for file in originals:
+            make_folder(self.guest_folder)  # the undoing of its replacement may have removed it
             rename_durably(file, self.guest_folder / file.name)
         with suppress(OSError):  # it is gone, or has other disks
             self.path.rmdir()
+
+    def location(self, name: str | None = None) -> str | None:
+        if name is None:
+            return str(self.path) if is_present(self.path) else None
+        return min(map(str, files_of(self.path, name)), default=None)
 
     def _receipt(self, name: str) -> Path:
         """While this file exists, whatever the guest's folder has of the disk is a replacement."""

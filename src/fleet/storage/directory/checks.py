@@ -12,11 +12,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor.libvirt.host import Host, QemuUser
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.findings import Finding, Verdict
-from fleet.storage.directory.folders import PoolFolders
 from fleet.storage.mounted_folder import ANSWER_SECONDS
+from fleet.storage.pool import Pool, QemuUser
 from fleet.sysfs.mounts import mount_of
 from fleet.time_limit import TimeLimit
 
@@ -27,8 +26,9 @@ _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
 _ACL: Final = "system.posix_acl_access"
 
 
-def check_storage(folder: Path, host: Host | None, *, is_shared: bool) -> Iterator[Finding]:
-    """`host` is None if libvirt could not be reached."""
+def check_storage(
+    folder: Path, qemu: QemuUser | None, *, is_shared: bool, has_libvirt: bool = True
+) -> Iterator[Finding]:
     try:
         TimeLimit(ANSWER_SECONDS).run(lambda: os.statvfs(folder))
     except TimeoutError as error:
@@ -38,37 +38,35 @@ def check_storage(folder: Path, host: Host | None, *, is_shared: bool) -> Iterat
         remedy = "mount or create INSTANCES_PATH, and run this as root"
         yield Finding("ownership", Verdict.FAILED, f"{folder}: {error.strerror}", remedy)
         return
-    if host is None:
+    if not has_libvirt:
         yield Finding("ownership", Verdict.SKIPPED, "it needs libvirt")
-    elif host.qemu_user is None:
+    elif qemu is None:
         yield Finding("ownership", Verdict.SKIPPED, "libvirt names no separate user for QEMU")
     else:
-        yield _check_passage(folder, host.qemu_user)
+        yield _check_passage(folder, qemu)
         if is_shared:
-            yield _check_root(folder, host.qemu_user)
-            yield _check_worker(folder, host.qemu_user)
+            yield _check_root(folder, qemu)
+            yield _check_worker(folder, qemu)
     if is_shared:
         yield _check_locks(folder)
     else:
         yield Finding("locking", Verdict.SKIPPED, "NODE_STORAGE is empty, so the disks are local")
 
 
-def check_pools(pools: PoolFolders, host: Host | None) -> Iterator[Finding]:
-    for name in pools.further:
-        try:
-            pools.require_online(name)
-        except StorageOffline as offline:
-            remedy = "see docs/operator/storage.md; the pool is offline until then"
-            yield Finding("pool", Verdict.FAILED, str(offline), remedy)
-            continue
-        folder = pools.path_of(name)
-        if os.statvfs(folder).f_flag & os.ST_RDONLY:
-            yield Finding("pool", Verdict.FAILED, f"pool {name} at {folder} is read-only", "mount it writable")
-            continue
-        yield Finding("pool", Verdict.OK, f"pool {name} at {folder} is online")
-        for finding in check_storage(folder, host, is_shared=pools.is_shared(name)):
-            if finding.verdict is not Verdict.SKIPPED:
-                yield finding._replace(found=f"pool {name}: {finding.found}")
+def check_further_pool(pool: Pool, qemu: QemuUser | None) -> Iterator[Finding]:
+    try:
+        pool.require_online()
+    except StorageOffline as offline:
+        remedy = "see docs/operator/storage.md; the pool is offline until then"
+        yield Finding("pool", Verdict.FAILED, str(offline), remedy)
+        return
+    if os.statvfs(pool.folder).f_flag & os.ST_RDONLY:
+        yield Finding("pool", Verdict.FAILED, f"pool {pool.name} at {pool.folder} is read-only", "mount it writable")
+        return
+    yield Finding("pool", Verdict.OK, f"pool {pool.name} at {pool.folder} is online")
+    for finding in check_storage(pool.folder, qemu, is_shared=bool(pool.storage)):
+        if finding.verdict is not Verdict.SKIPPED:
+            yield finding._replace(found=f"pool {pool.name}: {finding.found}")
 
 
 def _check_passage(folder: Path, qemu: QemuUser) -> Finding:

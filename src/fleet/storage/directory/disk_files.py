@@ -4,16 +4,12 @@ A data disk is always a qcow2 file without a base, so a restore or a move never 
 """
 
 import os
-import stat
-from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from uuid import uuid4
 
 from fleet.model.disks import ROOT
 from fleet.model.units import GIB
-from fleet.storage.files import files_in, is_present, sync_folder
+from fleet.storage.files import files_in, make_folder, sync_folder, write_once
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.qcow2 import QCOW2_HEADER, QCOW2_MAGIC, Qcow2Header
 
@@ -22,7 +18,6 @@ OVERLAY: Final = "disk.qcow2"
 _EMPTY_DISK: Final = "disk.raw"
 IMAGE_DISKS: Final = (OVERLAY, _EMPTY_DISK)
 _BLANK_BYTES: Final = 4 << Qcow2Header().cluster_bits  # the tables of a disk up to 4 TiB; any write appends to them
-_FOLDER_MODE: Final = 0o711  # QEMU runs as another user
 
 
 def data_path(folder: Path, name: str) -> Path:
@@ -50,16 +45,6 @@ def all_disk_files(folder: Path) -> list[Path]:
     return [*files_of(folder, ROOT), *files_of(folder, "*")]
 
 
-def data_disk_names(folder: Path) -> list[str]:
-    return sorted(map(disk_name_of, files_of(folder, "*")))
-
-
-def make_folder(folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    if stat.S_IMODE(folder.stat().st_mode) != _FOLDER_MODE:
-        folder.chmod(_FOLDER_MODE)
-
-
 def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
     """A file of an earlier attempt stays, because its guest may be running."""
     make_folder(path.parent)
@@ -75,7 +60,7 @@ def write_blank(path: Path, size_gb: int, base: Path | None = None) -> None:
 def is_blank(path: Path) -> bool:
     """Whether a disk that is not in use has never been written."""
     if path.name == _EMPTY_DISK:
-        return False
+        return path.stat().st_blocks == 0
     try:
         with path.open("rb") as file:
             header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
@@ -85,18 +70,6 @@ def is_blank(path: Path) -> bool:
         return path.stat().st_size == _BLANK_BYTES
 
 
-def holds_data(path: Path) -> bool:
-    """Unlike `is_blank`, this also judges a raw disk, by the blocks that it occupies."""
-    return path.stat().st_blocks > 0 if path.name == _EMPTY_DISK else not is_blank(path)
-
-
-def virtual_bytes(path: Path) -> int:
-    """Return the size that a guest sees. Not for a raw disk, whose first bytes a guest controls."""
-    with path.open("rb") as file:
-        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-    return header.disk_bytes if header.magic == QCOW2_MAGIC else path.stat().st_size
-
-
 def allows_direct_io(path: Path) -> bool:
     """tmpfs may not. A disk that was in use may belong to QEMU or root, and then tells nothing."""
     try:
@@ -104,14 +77,3 @@ def allows_direct_io(path: Path) -> bool:
     except OSError as error:
         return isinstance(error, PermissionError)
     return True
-
-
-def write_once(path: Path, write: Callable[[Path], object]) -> None:
-    """Create a file atomically, unless it exists."""
-    if not is_present(path):
-        temporary = path.with_name(f"{uuid4()}.new")
-        temporary.touch()
-        write(temporary)
-        with suppress(FileExistsError):
-            os.link(temporary, path)
-        temporary.unlink()

@@ -1,6 +1,6 @@
 """Listing and purging what fleet has put into a storage pool. The functions raise OSError.
 
-A purge deletes nothing under a name that a guest can use. A migration or a create on shared storage writes a mark into
+A purge deletes nothing under a name that a guest can use. A migration or a create on shared storage puts a marker into
 its folder first, which changes the stamp. So either step 2 notices that operation, or the operation gets a new folder.
 
 | step                                         | after a kill                                             |
@@ -15,16 +15,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from fleet.hypervisor import kept_disks
 from fleet.model.driver_errors import refused
 from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage, is_note
+from fleet.storage import kept_disks
 from fleet.storage.directory.disk_files import all_disk_files, disk_name_of, files_of
 from fleet.storage.files import files_in, is_present, rename_durably
-from fleet.storage.footprints import footprint_of
-from fleet.storage.swap import STAGING_PREFIX
+from fleet.storage.footprints import CHANGED, footprint_of, require_unchanged
+from fleet.storage.pool import STAGING_PREFIX
 
 PAGE_FOLDERS: Final = 100
-CHANGED: Final = "its files have changed since they were listed"
 
 
 def read_page(pool: Path, start: str) -> PoolPage:
@@ -49,11 +48,6 @@ def read_page(pool: Path, start: str) -> PoolPage:
             with suppress(FileNotFoundError):  # it was removed just now
                 entries.append(PoolEntry(str(path.relative_to(pool)), disks, footprint_of(path)))
     return PoolPage(str(pool), tuple(entries), names[PAGE_FOLDERS] if len(names) > PAGE_FOLDERS else None)
-
-
-def require_unchanged(path: Path, stamp: str) -> None:
-    if footprint_of(path).stamp != stamp:
-        raise refused(CHANGED)
 
 
 def withdraw(pool: Path, name: str, stamp: str, leftover_id: str) -> Path:

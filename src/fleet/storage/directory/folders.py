@@ -2,7 +2,6 @@
 
 `default` follows the rules of `storage/mounted_folder.py`. A further pool is offline if
 
-- NODE_STORAGE_POOLS does not name it,
 - its folder does not answer in time, or gives an error,
 - its folder lacks its marker, as an empty mount point does, or
 - it is on the file system of `default`, or of a pool with an older marker.
@@ -23,14 +22,13 @@ from uuid import uuid4
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.input_errors import shown
-from fleet.model.machine_config import NodeKeys
 from fleet.model.pool_setting import PoolLocation
 from fleet.storage.mounted_folder import ANSWER_SECONDS, MountedFolder
+from fleet.storage.pool import NO_ANSWER
 from fleet.sysfs.mounts import device_of
 from fleet.time_limit import TimeLimit
 
 MARKER_FILE: Final = "fleet-pool.json"
-NO_ANSWER: Final = "does not answer"
 COMPARE_SECONDS: Final = 1.0  # a pool that begins to hang delays the check of another this long, once
 
 
@@ -65,32 +63,21 @@ class PoolMarker:
 class PoolFolders:
     """Any thread may use it. `notes` is a local folder, as for `MountedFolder`."""
 
-    def __init__(self, locations: Mapping[str, PoolLocation], *, notes: str, reserved_bytes: int = 0) -> None:
-        self.further = tuple(name for name in locations if name != DEFAULT_POOL)
-        self.names = (DEFAULT_POOL, *self.further)
+    def __init__(self, locations: Mapping[str, PoolLocation], *, notes: str) -> None:
+        further = tuple(name for name in locations if name != DEFAULT_POOL)
+        self.names = (DEFAULT_POOL, *further)
         self.locations = locations
-        self.reserved_bytes = reserved_bytes  # to keep free in each pool
+        self.notes = Path(notes)
         default = locations[DEFAULT_POOL]
         self._default = MountedFolder(default.path, shared_as=default.storage, notes=notes)
-        self._answer_limits = {name: TimeLimit(ANSWER_SECONDS) for name in self.further}
+        self._answer_limits = {name: TimeLimit(ANSWER_SECONDS) for name in further}
         self._compare_limits = {name: TimeLimit(COMPARE_SECONDS) for name in self.names}
 
-    @classmethod
-    def of(cls, settings: NodeKeys) -> Self:
-        return cls(
-            {DEFAULT_POOL: settings.default_pool, **settings.node_storage_pools},
-            notes=settings.blobs_path,
-            reserved_bytes=int(settings.node_disk_reservation_gb * 1024**3),
-        )
-
     def path_of(self, name: str) -> Path:
-        """Touches no file. Raises StorageOffline for a pool that is not in the setting."""
-        if name not in self.locations:
-            raise StorageOffline(f"pool {name} is not in the node's NODE_STORAGE_POOLS")
         return Path(self.locations[name].path)
 
     def is_shared(self, name: str) -> bool:
-        return name in self.locations and bool(self.locations[name].storage)
+        return bool(self.locations[name].storage)
 
     def require_online(self, name: str) -> None:
         """Raises StorageOffline. This writes nothing to the pool."""
@@ -98,13 +85,6 @@ class PoolFolders:
             self._default.require_online()
         else:
             self.valid_marker(name)
-
-    def is_online(self, name: str) -> bool:
-        try:
-            self.require_online(name)
-        except StorageOffline:
-            return False
-        return True
 
     def valid_marker(self, name: str) -> PoolMarker:
         """Return the marker of a further pool that is online. Raises StorageOffline."""

@@ -10,11 +10,12 @@ import time
 from pathlib import Path
 from typing import Final
 
-from fleet.measure.this_machine import GUEST_FOLDER
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import StorageOffline
-from fleet.model.machine_config import NodeKeys
 from fleet.storage.directory.folders import MARKER_FILE, PoolFolders, PoolMarker
+from fleet.storage.footprints import GUEST_FOLDER
 from fleet.storage.mounted_folder import network_file_system
+from fleet.storage.pool import NotMarked
 from fleet.sysfs.mounts import device_of, mount_of
 from fleet.time_limit import TimeLimit
 
@@ -23,18 +24,13 @@ FSTAB: Final = Path("/etc/fstab")
 _EXPECTED_ENTRIES: Final = (".*", "lost+found", MARKER_FILE, f"{GUEST_FOLDER}*")
 
 
-class NotMarked(Exception):
-    """Its text has the cause and the remedy."""
-
-
-def mark_pool(settings: NodeKeys, name: str, *, any_file_system: bool = False, again: bool = False) -> bool:
+def mark_pool(pools: PoolFolders, name: str, *, any_file_system: bool = False, again: bool = False) -> bool:
     """Return whether the folder was changed. Raises NotMarked."""
-    pools = PoolFolders.of(settings)
     folder = pools.path_of(name)
-    note = Path(settings.blobs_path, f"pool-{name}.marked")  # local, so it is there while the pool is not
+    note = pools.notes / f"pool-{name}.marked"  # local, so it is there while the pool is not
 
     def mark_folder() -> bool:
-        access = Path(settings.instances_path).stat()
+        access = pools.path_of(DEFAULT_POOL).stat()
         new_marker = None
         if (folder / MARKER_FILE).exists():
             pools.valid_marker(name)

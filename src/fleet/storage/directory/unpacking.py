@@ -3,30 +3,13 @@
 import os
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
 
-from fleet.hypervisor.libvirt.boot.guest_files import require_room
 from fleet.model.driver_errors import file_errors, raise_if_cancelled
 from fleet.model.progress import Cancelled, Progress, ProgressReport
-from fleet.model.units import MIB
+from fleet.storage.files import require_room
 from fleet.storage.formats import qemu_img
-from fleet.storage.formats.boot_sector import Readable
-from fleet.storage.formats.qcow2 import QCOW2_HEADER, Qcow2Header, Qcow2Tables
+from fleet.storage.formats.qcow2 import unpacked_bytes
 from fleet.storage.incoming import IncomingFile
-
-_CLUSTER_BYTES: Final = 64 * 1024  # of the files that qemu-img writes
-_DISK_BYTES_PER_TABLE_BYTE: Final = 4096  # a cluster needs 10 bytes of tables; this allows 16
-
-
-def unpacked_bytes(file: Readable, size: int) -> int:
-    """Return the room for the uncompressed copy of a checked qcow2, or 0 if it needs no such copy."""
-    file.seek(0)
-    header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
-    allocation = Qcow2Tables(file, size, header).allocation()
-    if not allocation.is_compressed:
-        return 0
-    data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
-    return data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB
 
 
 def peak_bytes(files: Iterable[IncomingFile]) -> int:
@@ -39,18 +22,18 @@ def peak_bytes(files: Iterable[IncomingFile]) -> int:
     return peak
 
 
-def unpack_disk(temporary: Path, pool: str, reserved_bytes: int, progress: Progress, cancelled: Cancelled) -> None:
-    """Replace a checked temporary with an uncompressed copy. Otherwise each small read would unpack a whole cluster."""
+def unpack_disk(packed: Path, pool: str, reserved_bytes: int, progress: Progress, cancelled: Cancelled) -> None:
+    """Replace a checked file with an uncompressed copy. Otherwise each small read would unpack a whole cluster."""
     problem = "the snapshot cannot be unpacked"
-    with file_errors(problem), temporary.open("rb") as file:
-        needed_bytes = unpacked_bytes(file, temporary.stat().st_size)
+    with file_errors(problem), packed.open("rb") as file:
+        needed_bytes = unpacked_bytes(file, packed.stat().st_size)
     if not needed_bytes:
         return
-    unpacked = temporary.with_suffix(".unpacked")
+    unpacked = packed.with_suffix(".unpacked")
 
     def require_room_for_rest() -> None:
         missing_bytes = max(0, needed_bytes - unpacked.stat().st_size)
-        require_room(temporary.parent, missing_bytes, reserved_bytes, f"the unpacked snapshot in pool {pool}")
+        require_room(packed.parent, missing_bytes, reserved_bytes, f"the unpacked snapshot in pool {pool}")
 
     def watch(percent: int) -> None:
         with file_errors(problem):
@@ -61,7 +44,7 @@ def unpack_disk(temporary: Path, pool: str, reserved_bytes: int, progress: Progr
     with file_errors(problem):
         unpacked.touch(mode=0o600)
         require_room_for_rest()
-    qemu_img.unpack(temporary, unpacked, watch)
+    qemu_img.unpack(packed, unpacked, watch)
     with file_errors(problem), unpacked.open("rb") as file:
         os.fsync(file.fileno())
-        unpacked.replace(temporary)
+        unpacked.replace(packed)

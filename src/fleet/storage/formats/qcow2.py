@@ -5,8 +5,10 @@ import struct
 import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from fleet.model.units import MIB
 from fleet.storage.formats.boot_sector import SECTOR, Readable
 
 QCOW2_MAGIC: Final = b"QFI\xfb"
@@ -22,6 +24,8 @@ _READS_AS_ZERO: Final = 1
 _COMPRESSED: Final = 1 << 62
 _L1_BYTES_MAX: Final = 32 * 1024**2  # QEMU's own limit
 _BATCH_BYTES: Final = 1024**2
+_CLUSTER_BYTES: Final = 64 * 1024  # of the files that qemu-img writes
+_DISK_BYTES_PER_TABLE_BYTE: Final = 4096  # a cluster needs 10 bytes of tables; this allows 16
 
 
 class Qcow2Header(NamedTuple):
@@ -173,3 +177,21 @@ def _from_zstd(packed: bytes, cluster_bytes: int) -> bytes | None:
     cluster = ctypes.create_string_buffer(cluster_bytes)
     written = zstd.ZSTD_decompress(cluster, ctypes.c_size_t(cluster_bytes), packed, ctypes.c_size_t(frame_bytes))
     return cluster.raw if written == cluster_bytes else b""
+
+
+def virtual_bytes(path: Path) -> int:
+    """Return the size that a guest sees. Not for a raw disk, whose first bytes a guest controls."""
+    with path.open("rb") as file:
+        header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+    return header.disk_bytes if header.magic == QCOW2_MAGIC else path.stat().st_size
+
+
+def unpacked_bytes(file: Readable, size: int) -> int:
+    """Return the room for the uncompressed copy of a checked qcow2, or 0 if it needs no such copy."""
+    file.seek(0)
+    header = Qcow2Header.parse(file.read(QCOW2_HEADER.size))
+    allocation = Qcow2Tables(file, size, header).allocation()
+    if not allocation.is_compressed:
+        return 0
+    data_bytes = min(header.disk_bytes, allocation.clusters * max(1 << header.cluster_bits, _CLUSTER_BYTES))
+    return data_bytes + header.disk_bytes // _DISK_BYTES_PER_TABLE_BYTE + MIB

@@ -10,7 +10,7 @@ from fleet import sysfs
 from fleet.config.shell_file import write_shell_file
 from fleet.model.cpu_list import cpu_list_text
 from fleet.model.pool_setting import parse_pools
-from fleet.storage.directory.folders import PoolMarker
+from fleet.storage.pools import make_pool_of_fixed_size
 from fleet.sysfs.topology import cpus_of, read_cells
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import CannotRunHosts
@@ -71,8 +71,7 @@ def one_core_settings() -> dict[str, dict[str, str]]:
 
 def make_pool(name: str, folder: Path, size_gb: int = BULK_GB) -> None:
     """A host cannot mount a file system for a pool, so the pool gets a fixed size."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    PoolMarker(name, fixed_size_gb=size_gb).write(folder)
+    make_pool_of_fixed_size(name, folder, size_gb)
 
 
 def _pool_path(folder: Path) -> Path:

@@ -19,6 +19,8 @@ from fleet.hypervisor.libvirt.boot.guest_files import host_name, seed, write_gue
 from fleet.hypervisor.libvirt.boot.network_config import seed_version
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.interfaces import interfaces_of, version_1_macs
+from fleet.storage.home import GuestHome
+from fleet.storage.pools import volumes_in
 
 UUID = "8d1c7b1e-0000-4000-8000-000000000001"
 
@@ -94,7 +96,9 @@ def test_host_name_is_made_from_name(name: str, expected: str) -> None:
 def written(folder: Path, **changes: Any) -> bytes:
     spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=16, disk_gb=1, networks=("lan", "dmz"))
     spec = replace(spec, ssh_keys=("ssh-ed25519 AAAA me",), user_data="#!/bin/sh\n", **changes)
-    return write_guest_files({DEFAULT_POOL: folder}, spec, CachedFiles()).seed.read_bytes()
+    return write_guest_files(
+        GuestHome(folder), {DEFAULT_POOL: volumes_in(folder)}, spec, CachedFiles()
+    ).seed.read_bytes()
 
 
 @pytest.mark.parametrize("names", [{}, {"name": "renamed", "host_name": "web"}])

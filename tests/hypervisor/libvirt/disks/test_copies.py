@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.libvirt.connection import import_libvirt
-from fleet.hypervisor.libvirt.disks import fork as disk_copy
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
 from fleet.hypervisor.libvirt.disks.snapshot import DiskExport
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
@@ -21,9 +20,11 @@ from fleet.model.disks import ROOT, Disk
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.progress import never, no_progress
-from fleet.storage.directory.disk_files import files_of, virtual_bytes
+from fleet.storage.directory.disk_files import files_of
 from fleet.storage.directory.folders import MARKER_FILE
+from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.formats import qemu_img
+from fleet.storage.formats.qcow2 import virtual_bytes
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver, put_tiny, remove_domains
 from tests.hypervisor.single_guest import BOOT_SECONDS_MAX, EMPTY, UUID, state
@@ -64,7 +65,7 @@ def runs(driver: LibvirtHypervisor) -> bool:
 
 
 def files(driver: LibvirtHypervisor, uuid: str) -> list[Path]:
-    return [path for disk in GUEST.disks for path in files_of(driver.pools.path_of(disk.pool) / uuid, disk.name)]
+    return [path for disk in GUEST.disks for path in files_of(driver.pools[disk.pool].folder / uuid, disk.name)]
 
 
 def before(patch: pytest.MonkeyPatch, owner: object, name: str, action) -> None:
@@ -210,7 +211,7 @@ def test_fork_respects_the_pause_and_notices_the_resume_of_an_operator(driver: L
 def test_fork_never_has_disks_of_two_attempts(driver: LibvirtHypervisor) -> None:
     def die_after(renames: int) -> None:
         with pytest.MonkeyPatch.context() as patch:
-            before(patch, disk_copy, "rename_durably", Mock(side_effect=[None] * renames + [SystemExit]))
+            before(patch, DirectoryVolumes, "finish_copy", Mock(side_effect=[None] * renames + [SystemExit]))
             patch.setattr(DiskCopy, "_discard", lambda *_: None)
             with pytest.raises(SystemExit):
                 driver.copy_disk(UUID, FORK, no_progress, never)

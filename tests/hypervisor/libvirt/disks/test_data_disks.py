@@ -14,7 +14,7 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
-from fleet.hypervisor.libvirt.disks import data_disks as guest_disks
+from fleet.hypervisor.libvirt.disks import data_disks
 from fleet.hypervisor.libvirt.xml import domain as domain_xml
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import HypervisorError, StorageOffline
@@ -64,7 +64,7 @@ def nodes(hosts: list[LibvirtHost], hosts_folder: Path, request: pytest.FixtureR
 
 
 def path_of(node: Node, disk: Disk) -> Path:
-    return data_path(node.driver.pools.path_of(disk.pool) / UUID, disk.name)
+    return data_path(node.driver.pools[disk.pool].folder / UUID, disk.name)
 
 
 def domain_on(node: Node):
@@ -138,7 +138,7 @@ def test_disk_that_is_released_late_is_attached_again(nodes: list[Node], tiny_im
     in_guest(a, LOCAL, "echo kept | dd of=$disk conv=fsync")
     hot_plug_events = "/sys/firmware/acpi/interrupts/gpe01"
     in_guest(a, LOCAL, f"echo mask >{hot_plug_events}")
-    monkeypatch.setattr(guest_disks, "RELEASE_SECONDS", 1)
+    monkeypatch.setattr(data_disks, "RELEASE_SECONDS", 1)
 
     for _ in range(2):
         with pytest.raises(HypervisorError, match="did not react"):

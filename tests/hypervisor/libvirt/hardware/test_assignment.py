@@ -13,19 +13,22 @@ from fleet.hypervisor.hardware_rules import hardware_on_arrival, require_assigna
 from fleet.hypervisor.libvirt.hardware.check import core_problems, device_problems, page_problems
 from fleet.hypervisor.libvirt.hardware.confinement import shared_cpus_of
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, NO_GPUS, SharedCpus, with_hardware
 from fleet.model.domain import MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.hardware import NO_HARDWARE, Assignment, DeviceGroup, PciDevice
+from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY
 from tests.support.sysfs_tree import SysfsTree
 
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)
 FILES = GuestFiles(
-    disks=(DiskFile(path=Path("/g/disk.raw")),), seed=Path("/g/seed.iso"), console=Path("/g/console.log")
+    disks=(DefinedDisk(volume=Volume.of_file(Path("/g/disk.raw"))),),
+    seed=Path("/g/seed.iso"),
+    console=Path("/g/console.log"),
 )
 ADDRESS = "0000:3b:00.0"
 CORES = Assignment(cell=1, cores=((4, 12), (5, 13)))

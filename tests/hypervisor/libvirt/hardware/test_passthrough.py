@@ -11,10 +11,11 @@ import pytest
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.hardware.passthrough import first_obstacle, functions_of
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.gpu_report import CardHolder
+from fleet.storage.volume import Volume
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver
 from tests.hypervisor.single_guest import EMPTY
 from tests.support.pci_bus import AUDIO, BRIDGE, GPU, NIC, USB, add_device
@@ -22,7 +23,9 @@ from tests.support.pci_bus import AUDIO, BRIDGE, GPU, NIC, USB, add_device
 CARD = "0000:3b:00.0"
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="q35", max_vcpus=8, libvirt_version=9_000_000)
 FILES = GuestFiles(
-    disks=(DiskFile(path=Path("/g/disk.raw")),), seed=Path("/g/seed.iso"), console=Path("/g/console.log")
+    disks=(DefinedDisk(volume=Volume.of_file(Path("/g/disk.raw"))),),
+    seed=Path("/g/seed.iso"),
+    console=Path("/g/console.log"),
 )
 
 

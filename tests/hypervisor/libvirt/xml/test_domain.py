@@ -10,10 +10,11 @@ import pytest
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.model.interfaces import version_1_macs
 from fleet.model.network import parse_networks
+from fleet.storage.volume import Volume
 
 SPEC = DomainSpec(
     uuid="8d1c7b1e-0000-4000-8000-000000000001", name='<b>&"web', cpus=2, memory_mb=512, disk_gb=10, namespace="team"
@@ -21,7 +22,7 @@ SPEC = DomainSpec(
 HOST = Host(version="", domain_type="kvm", arch="x86_64", machine="pc-q35-7.2", max_vcpus=8)
 FOLDER = Path("/var/lib/sf/instances/1")
 BASE = Path("/var/lib/sf/blobs/ab.qcow2")
-DISK = DiskFile(path=FOLDER / "disk.qcow2", base=BASE)
+DISK = DefinedDisk(volume=Volume.of_file(FOLDER / "disk.qcow2", base=BASE))
 FILES = GuestFiles(disks=(DISK,), seed=FOLDER / "seed.iso", console=FOLDER / "console.log")
 NETWORKS = parse_networks("lan=bridge:br0,nat=libvirt:default,out=user:127.0.0.2")
 
@@ -34,7 +35,7 @@ def test_disk_names_backing_file_and_format() -> None:
     disk, seed = element().findall("devices/disk")
 
     # AppArmor's helper reads only disks of type file with known extensions.
-    assert (disk.get("type"), disk.find("source").attrib) == ("file", {"file": str(DISK.path)})  # type: ignore[union-attr]
+    assert (disk.get("type"), disk.find("source").attrib) == ("file", {"file": DISK.volume.location})  # type: ignore[union-attr]
     assert disk.find("driver").attrib == {"name": "qemu", "type": "qcow2", "cache": "none", "discard": "unmap"}  # type: ignore[union-attr]
     assert disk.find("backingStore/source").get("file") == str(BASE)  # type: ignore[union-attr]
     assert disk.find("backingStore/format").get("type") == "qcow2"  # type: ignore[union-attr]
@@ -43,7 +44,9 @@ def test_disk_names_backing_file_and_format() -> None:
 
 
 def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
-    files = replace(FILES, disks=(DiskFile(path=FOLDER / "disk.raw"),), kernel=Path("/k"), initrd=Path("/i"))
+    files = replace(
+        FILES, disks=(DefinedDisk(volume=Volume.of_file(FOLDER / "disk.raw")),), kernel=Path("/k"), initrd=Path("/i")
+    )
 
     system = element(files=files).find("os")
 
@@ -51,7 +54,7 @@ def test_kernel_boots_with_its_initramfs_and_prints_to_console() -> None:
     assert (system.findtext("kernel"), system.findtext("initrd")) == ("/k", "/i")
     assert "console=ttyS0" in system.findtext("cmdline", "")
     assert read_definition(domain_xml(SPEC, HOST, files, [])).files == {
-        files.disks[0].path, files.seed, Path("/k"), Path("/i")
+        FOLDER / "disk.raw", files.seed, Path("/k"), Path("/i")
     }  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from fleet.model.leftovers import PoolEntry
 from fleet.storage.directory import entries as pool_entries
 from fleet.storage.files import rename_durably
 from fleet.storage.markers import Markers
+from fleet.storage.pools import volumes_in
 
 GUEST = str(UUID(int=1))
 
@@ -80,7 +81,7 @@ def test_killed_purge_keeps_its_id_and_spares_a_new_folder(pool, monkeypatch, st
 def test_migration_that_begins_after_the_last_check_keeps_its_folder(pool, monkeypatch):
     def receive_and_rename(source: Path, target: Path) -> None:
         if source.name == GUEST:
-            Markers(source, "n2").receiving(["root"], shared=True)
+            Markers(volumes_in(source), "n2").receiving(["root"], shared=True)
         rename_durably(source, target)
 
     monkeypatch.setattr(pool_entries, "rename_durably", receive_and_rename)

@@ -13,7 +13,6 @@ from uuid import uuid4
 import psutil
 import pytest
 
-from fleet.measure import ThisMachine
 from fleet.measure import pools as meter_module
 from fleet.measure.pools import PoolMeter
 from fleet.model.driver_errors import StorageOffline
@@ -22,9 +21,9 @@ from fleet.model.pool_setting import parse_pools
 from fleet.model.storage_pools import PoolSample
 from fleet.storage.directory import folders as pool_folders
 from fleet.storage.directory import marking as pool_marking
-from fleet.storage.directory.checks import check_pools
-from fleet.storage.directory.folders import MARKER_FILE, PoolFolders, PoolMarker
-from fleet.storage.directory.marking import NotMarked, mark_pool
+from fleet.storage.directory.folders import MARKER_FILE, PoolMarker
+from fleet.storage.pool import NotMarked
+from fleet.storage.pools import Pools
 from fleet.trial.embedded_hosts.machine import CLONE_NEWNS, mount
 from tests.servers import wait_until
 
@@ -64,9 +63,13 @@ def node(tmp_path, monkeypatch):
     return NodeKeys(instances_path=f"{tmp_path}/instances", blobs_path=f"{tmp_path}/blobs", node_storage_pools=pools)
 
 
+def mark_pool(node, pool, **options):
+    return Pools.of(node)[pool].prepare(**options)
+
+
 def cause(node, pool):
     with pytest.raises(StorageOffline) as raised:
-        PoolFolders.of(node).require_online(pool)
+        Pools.of(node).require_online(pool)
     return str(raised.value)
 
 
@@ -90,13 +93,14 @@ def test_pool_that_left_the_setting_is_offline(node):
 
 def test_disks_of_guests_are_own_use_and_those_set_aside_are_foreign(node, monkeypatch):
     monkeypatch.setattr(meter_module, "GIB", 2**20)
-    monkeypatch.setattr("fleet.measure.this_machine.MIB", 2**10)
+    monkeypatch.setattr("fleet.storage.directory.pool.GIB", 2**20)
+    monkeypatch.setattr("fleet.storage.footprints.MIB", 2**10)
     PoolMarker("bulk", fixed_size_gb=100).write(Path("bulk"))
     for folder, size in ((f"{uuid4()}", 3), (f"{uuid4()}.evacuated-1", 2)):
         Path("bulk", folder).mkdir()
         Path("bulk", folder, "data.logs.qcow2").write_bytes(os.urandom(size * 2**20))
 
-    pool = PoolMeter(PoolFolders.of(node), ThisMachine()).read()["bulk"]
+    pool = PoolMeter(Pools.of(node)).read()["bulk"]
 
     assert (pool.total_gb, pool.free_gb, pool.foreign_gb) == (100, 95, 2)
 
@@ -109,7 +113,9 @@ def test_pool_is_online_from_its_mark_until_it_is_unmounted(node):
     assert [mark_pool(node, "bulk"), mark_pool(node, "bulk")] == [True, False]
     found = Path("bulk").stat()
     assert (found.st_uid, found.st_gid, found.st_mode) == (7, 8, 0o40710)
-    assert [finding.verdict for finding in check_pools(PoolFolders.of(node), None)] == ["failed", "ok", "failed"]
+    pools = Pools.of(node)
+    findings = [finding for name in pools.further for finding in pools[name].check(None, has_libvirt=False)]
+    assert [finding.verdict for finding in findings] == ["failed", "ok", "failed"]
 
     shell("umount bulk")
     assert "is not mounted" in cause(node, "bulk")
@@ -148,7 +154,7 @@ def test_second_pool_on_a_file_system_leaves_the_first_online(node):
     PoolMarker("added", time.time()).write(Path("added"))
 
     assert "shares the file system of pool bulk" in cause(node, "added")
-    assert PoolFolders.of(node).is_online("bulk")
+    assert Pools.of(node).is_online("bulk")
 
 
 @with_own_mounts
@@ -159,7 +165,7 @@ def test_full_pool_stays_online_and_a_read_only_one_does_not(node):
     Path("bulk/filler").write_bytes(bytes(shutil.disk_usage("bulk").free))
     shell("mount -o remount,ro added")
 
-    pools = PoolMeter(PoolFolders.of(node), ThisMachine()).read()
+    pools = PoolMeter(Pools.of(node)).read()
 
     assert (pools["bulk"].offline, pools["bulk"].free_gb) == ("", 0)
     assert pools["added"].offline.endswith("cannot be written: Read-only file system")
@@ -173,7 +179,7 @@ def test_hanging_pool_delays_no_reading_leaves_the_others_online_and_recovers(no
     shell("mount -t tmpfs -o size=50g pool bulk; mount -t tmpfs pool added")
     mark_pool(node, "added")
     mark_pool(node, "bulk")
-    meter = PoolMeter(PoolFolders.of(node), ThisMachine())
+    meter = PoolMeter(Pools.of(node))
     meter.read()
 
     with Path("/dev/fuse").open("r+b", buffering=0) as unserved:

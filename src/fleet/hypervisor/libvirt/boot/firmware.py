@@ -1,4 +1,4 @@
-"""UEFI: the node's firmware, and the variables that each guest keeps in its folder.
+"""UEFI: the node's firmware, and the variables that each guest keeps beside its root disk.
 
 fleet chooses the firmware and copies its template itself. libvirt would create a file that the worker cannot read.
 
@@ -29,8 +29,8 @@ from fleet.hypervisor.libvirt.xml.domain import UefiFiles
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.image import Firmware
 from fleet.storage.files import is_present
+from fleet.storage.home import VARIABLES
 
-VARIABLES: Final = "nvram.fd"
 # libvirt changes a file's owner, but not its mode. Only the worker and QEMU can pass through INSTANCES_PATH.
 VARIABLES_MODE: Final = 0o644
 # Where distributions and operators describe firmware (QEMU's docs/interop/firmware.json). The later folder wins.

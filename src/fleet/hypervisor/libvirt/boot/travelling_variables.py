@@ -34,7 +34,7 @@ def hand_out(folder: Path) -> bytes:
     with file_errors("the guest's folder cannot be used"):
         for earlier in folder.glob(f"*{_SENT}"):
             earlier.unlink(missing_ok=True)
-        _mark(folder, content).touch()
+        _marker(folder, content).touch()
     return packed
 
 
@@ -52,9 +52,9 @@ def take_in(folder: Path, packed: bytes, firmware: UefiFirmware) -> None:
 
 def require_sent(folder: Path) -> None:
     content = read_variables(folder)
-    if content is not None and not _mark(folder, content).exists():
+    if content is not None and not _marker(folder, content).exists():
         raise refused("the destination lacks the guest's latest UEFI variables; migrate it again, or start it first")
 
 
-def _mark(folder: Path, content: bytes) -> Path:
+def _marker(folder: Path, content: bytes) -> Path:
     return folder / f"{hashlib.sha256(content).hexdigest()[:16]}{_SENT}"

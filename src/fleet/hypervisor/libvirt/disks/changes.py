@@ -1,9 +1,9 @@
 """Changing the disks of a libvirt domain. These functions block, so use them only inside `LibvirtConnection.call`.
 
 The stored definition says which disks a guest has. A disk comes in this order and goes in the reverse one, so after a
-kill at any point no definition names a missing file:
+kill at any point no definition names a missing volume:
 
-1. its file
+1. its volume
 2. its element and its entry in the stored definition, in one write
 3. the device in the running guest
 
@@ -12,9 +12,7 @@ The live metadata repeats the stored list, so the live definition alone shows wh
 
 from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
-from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, lacks_disk, lacks_file
@@ -22,8 +20,8 @@ from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.xml.disk_ports import has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
-    DiskFile,
-    disk_files_in,
+    DefinedDisk,
+    disks_in,
     drop_disk,
     element_of,
     list_disks,
@@ -35,24 +33,23 @@ from fleet.hypervisor.libvirt.xml.hardware import SharedCpus, carrier_xml
 from fleet.model.disks import Disk
 from fleet.model.driver_errors import file_errors, refused
 from fleet.model.units import GIB
-from fleet.storage.directory.disk_files import allows_direct_io, is_blank, write_blank
-from fleet.storage.files import is_present, rename_durably
-from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from fleet.storage.guests import GuestStorage
+from fleet.storage.pool import GuestVolumes
 
 
-def define(lib: Any, domain: Any, disk: Disk, path: Path, label: Callable[[str], str]) -> None:
-    """Write a data disk's file and add it to the stored definition. `label` adapts that to shared storage."""
+def define(lib: Any, domain: Any, disk: Disk, volumes: GuestVolumes, label: Callable[[str], str]) -> None:
+    """Create a data disk's volume and add it to the stored definition. `label` adapts that to shared storage."""
     stored = _stored(lib, domain)
-    present = _file_named(stored, disk.name)
+    present = _disk_named(stored, disk.name)
     if present is None:
         require_awake(domain)
         with file_errors(f"disk {disk.name} cannot be written"):
-            write_blank(path, disk.size_gb)
-        put_disk(stored, disk, path, direct_io=allows_direct_io(path))
+            volume = volumes.create(disk.name, disk.size_gb)
+        put_disk(stored, disk, volume)
     elif present.pool != disk.pool:
         raise refused(f"the guest has a disk {disk.name} already, in pool {present.pool}")
     else:
-        _require_file(present)
+        _require_volume(volumes, present)
     domain.connect().defineXML(label(ET.tostring(stored, encoding="unicode")))
 
 
@@ -73,17 +70,17 @@ def attach(lib: Any, domain: Any) -> tuple[str, ...]:
     """
     stored = _stored(lib, domain)
     _repeat_list(lib, domain, stored)
-    for file in detached_files(lib, domain, domain.XMLDesc(0)):
-        element = element_of(stored, file.name)
+    for defined in detached_disks(lib, domain, domain.XMLDesc(0)):
+        element = element_of(stored, defined.name)
         if element is not None and has_free_port(_live(domain)):
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
             domain.attachDeviceFlags(ET.tostring(element, encoding="unicode"), lib.VIR_DOMAIN_AFFECT_LIVE)
-    return tuple(file.name for file in detached_files(lib, domain, domain.XMLDesc(0)))
+    return tuple(defined.name for defined in detached_disks(lib, domain, domain.XMLDesc(0)))
 
 
-def detached_files(lib: Any, domain: Any, live_xml: str) -> list[DiskFile]:
+def detached_disks(lib: Any, domain: Any, live_xml: str) -> list[DefinedDisk]:
     live = ET.fromstring(live_xml)  # noqa: S314 - libvirt wrote it
-    return [file for file in disk_files_in(_stored(lib, domain)) if element_of(live, file.name) is None]
+    return [defined for defined in disks_in(_stored(lib, domain)) if element_of(live, defined.name) is None]
 
 
 def is_attached(domain: Any, name: str) -> bool:
@@ -108,20 +105,21 @@ def ask_to_release(lib: Any, domain: Any, name: str) -> str | None:
     return None
 
 
-def grow(lib: Any, domain: Any, name: str, size_gb: int, shared: SharedCpus) -> int:
-    """Grow the file, and then record its real size. Return that."""
+def grow(lib: Any, domain: Any, name: str, size_gb: int, shared: SharedCpus, storage: GuestStorage) -> int:
+    """Grow the volume, and then record its real size. Return that."""
     stored = _stored(lib, domain)
-    file = _file_named(stored, name)
-    if file is None:
+    defined = _disk_named(stored, name)
+    if defined is None:
         raise refused(f"the guest has no disk {name}")
     [listed] = [disk for disk in listed_disks(metadata_of(stored)) if disk.name == name]
     if element_of(_live(domain), name) is None and name in attach(lib, domain):
-        real_gb = _grow_without_port(file, listed.size_gb, size_gb)
+        volumes = storage.volumes(domain.UUIDString(), defined.pool)
+        real_gb = _grow_without_port(volumes, defined, listed.size_gb, size_gb)
     else:
-        real_gb = _grow_in_qemu(lib, domain, file, size_gb, shared)
+        real_gb = _grow_in_qemu(lib, domain, defined, size_gb, shared)
     stored = _stored(lib, domain)
     if listed.size_gb != real_gb:
-        put_disk(stored, replace(listed, size_gb=real_gb), file.path)
+        put_disk(stored, replace(listed, size_gb=real_gb), defined.volume)
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
     _repeat_list(lib, domain, stored)
     return real_gb
@@ -136,16 +134,16 @@ def require_awake(domain: Any) -> None:
         raise asleep()
 
 
-def _require_file(file: DiskFile) -> None:
-    """A defined disk has had a file, which may have held data. A blank one must not hide that loss."""
-    with file_errors(f"disk {file.name} cannot be read"):
-        if not is_present(file.path):
-            raise lacks_file(file.name)
+def _require_volume(volumes: GuestVolumes, disk: DefinedDisk) -> None:
+    """A defined disk has had a volume, which may have held data. A blank volume must not hide that loss."""
+    with file_errors(f"disk {disk.name} cannot be read"):
+        if not volumes.exists(disk.volume):
+            raise lacks_file(disk.name)
 
 
-def _grow_in_qemu(lib: Any, domain: Any, file: DiskFile, size_gb: int, shared: SharedCpus) -> int:
+def _grow_in_qemu(lib: Any, domain: Any, defined: DefinedDisk, size_gb: int, shared: SharedCpus) -> int:
     """A stopped guest is started paused. libvirt destroys it again if the worker dies."""
-    present_gb = whole_gb(domain.blockInfo(file.target)[0])
+    present_gb = whole_gb(domain.blockInfo(defined.target)[0])
     if present_gb >= size_gb:
         return present_gb
     require_awake(domain)
@@ -154,23 +152,21 @@ def _grow_in_qemu(lib: Any, domain: Any, file: DiskFile, size_gb: int, shared: S
         carrier = carrier_xml(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE), shared)
         domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY)
     try:
-        domain.blockResize(file.target, size_gb * GIB, lib.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
+        domain.blockResize(defined.target, size_gb * GIB, lib.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
     finally:
         if is_stopped:
             domain.destroy()
     return size_gb
 
 
-def _grow_without_port(file: DiskFile, present_gb: int, size_gb: int) -> int:
-    """The guest has never had this disk. It is made anew, because its file may belong to root."""
+def _grow_without_port(volumes: GuestVolumes, disk: DefinedDisk, present_gb: int, size_gb: int) -> int:
+    """Only a disk that the guest has never had can grow without QEMU."""
     if present_gb >= size_gb:
         return present_gb
-    with file_errors(f"disk {file.name} cannot be written"):
-        if not is_blank(file.path):
-            raise lacks_disk(file.name)
-        temporary = file.path.with_name(f"{uuid4()}.new")
-        write_empty_qcow2(temporary, size_gb * GIB, file.base)
-        rename_durably(temporary, file.path)
+    with file_errors(f"disk {disk.name} cannot be written"):
+        if not volumes.is_blank(disk.volume):
+            raise lacks_disk(disk.name)
+        volumes.grow_blank(disk.volume, size_gb)
     return size_gb
 
 
@@ -182,8 +178,8 @@ def _repeat_list(lib: Any, domain: Any, stored: ET.Element) -> None:
         metadata.write(lib, domain, live_metadata, lib.VIR_DOMAIN_AFFECT_LIVE)
 
 
-def _file_named(definition: ET.Element, name: str) -> DiskFile | None:
-    return next((file for file in disk_files_in(definition) if file.name == name), None)
+def _disk_named(definition: ET.Element, name: str) -> DefinedDisk | None:
+    return next((defined for defined in disks_in(definition) if defined.name == name), None)
 
 
 def _stored(lib: Any, domain: Any) -> ET.Element:

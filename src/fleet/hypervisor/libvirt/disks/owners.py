@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.host import Host, QemuUser
+from fleet.hypervisor.libvirt.host import Host
+from fleet.storage.pool import QemuUser
 
 NVRAM_SOURCE_SINCE_LIBVIRT: Final = 8_005_000  # before, the UEFI variables could not have a label
 _GROUP_ACCESS: Final = stat.S_IRGRP | stat.S_IWGRP

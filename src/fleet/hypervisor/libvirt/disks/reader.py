@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.xml.disks import DiskFile, disk_files_in
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disks_in
 from fleet.model.driver_errors import unfit_request
 
 READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed
@@ -20,20 +20,20 @@ _UUID_NAMESPACE: Final = UUID("7c1f0b0e-5a43-4f0c-9d55-3e6f1a8b2c47")
 
 class OpenDisks(NamedTuple):
     domain: Any  # the guest's or its reader
-    disks: Sequence[DiskFile]
+    disks: Sequence[DefinedDisk]
 
 
-def defined_disks(lib: Any, guest: Any, names: Sequence[str]) -> list[DiskFile]:
+def defined_disks(lib: Any, guest: Any, names: Sequence[str]) -> list[DefinedDisk]:
     """Return these disks from the stored definition, which also has those that a running guest lacks."""
     stored = ET.fromstring(guest.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
-    files = {file.name: file for file in disk_files_in(stored)}
-    if missing := [name for name in names if name not in files]:
+    by_name = {disk.name: disk for disk in disks_in(stored)}
+    if missing := [name for name in names if name not in by_name]:
         raise unfit_request(f"the guest's domain has no disk {', '.join(missing)}")
-    return [files[name] for name in names]
+    return [by_name[name] for name in names]
 
 
 def open_disks(
-    lib: Any, guest: Any, disks: Sequence[DiskFile], reader_name: str, cpus: str, *, title: str = ""
+    lib: Any, guest: Any, disks: Sequence[DefinedDisk], reader_name: str, cpus: str, *, title: str = ""
 ) -> list[OpenDisks]:
     """Find or start a process for each disk.
 
@@ -42,7 +42,7 @@ def open_disks(
     attached = {}
     if guest.isActive():
         live = ET.fromstring(guest.XMLDesc(0))  # noqa: S314 - libvirt wrote it
-        attached = {file.name: file for file in disk_files_in(live)}
+        attached = {disk.name: disk for disk in disks_in(live)}
     opened = []
     if in_use := [attached[disk.name] for disk in disks if disk.name in attached]:
         opened.append(OpenDisks(guest, in_use))
@@ -51,7 +51,7 @@ def open_disks(
     return opened
 
 
-def start_reader(lib: Any, guest: Any, disks: Iterable[DiskFile], name: str, cpus: str, *, title: str = "") -> Any:
+def start_reader(lib: Any, guest: Any, disks: Iterable[DefinedDisk], name: str, cpus: str, *, title: str = "") -> Any:
     """The reader ends with the connection. A `title` tells it from earlier and later ones of that name."""
     source = ET.fromstring(guest.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
     reader = ET.Element("domain", type="qemu")

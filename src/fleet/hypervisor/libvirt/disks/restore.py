@@ -8,7 +8,7 @@ worker has left, also on another node that shares the pools (`swaps.py`).
 | step | after a kill, the next call | the guest then has |
 |---|---|---|
 | receive, check, unpack and grow each new disk, in its pool | removes them, if it is a discard | the old disks |
-| stage the intent and the drafts in each pool | removes them | the old disks |
+| stage the intent and the new disks in each pool | removes them | the old disks |
 | remove the saved memory | likewise | the old disks |
 | commit the intent in the first pool, then in the others | takes the remaining steps | the new disks |
 | rename each disk, and the UEFI variables | likewise | the new disks |
@@ -26,25 +26,22 @@ from typing import Any
 
 from fleet.hypervisor.contract import DiskSource, DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
-from fleet.hypervisor.libvirt.boot.firmware import VARIABLES, prepare_uefi
-from fleet.hypervisor.libvirt.boot.guest_files import SEED_FILE, require_room
+from fleet.hypervisor.libvirt.boot.firmware import prepare_uefi
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
-from fleet.hypervisor.libvirt.guest.console_log import CONSOLE_LOG
-from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, UefiFiles, domain_xml
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport, no_progress
-from fleet.model.units import GIB
-from fleet.storage.directory.disk_files import IMAGE_DISKS, allows_direct_io, path_for
-from fleet.storage.directory.unpacking import peak_bytes, unpack_disk
-from fleet.storage.formats import qemu_img
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import VARIABLES
 from fleet.storage.incoming import check_disk, receive_file
-from fleet.storage.swap import DiskSwap, Intent, modified_ns
+from fleet.storage.pool import GuestVolumes
+from fleet.storage.swap import DiskSwap, Intent
 from fleet.storage.transit import TransitFolders
+from fleet.storage.volume import PendingVolume
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -52,14 +49,14 @@ _log = get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Received:
-    drafts: Mapping[Path, Path]  # by the path that each will get
-    uefi: UefiFiles | None  # with the final path of the variables
+    volumes: Mapping[str, PendingVolume]  # by the disk's name
+    uefi: UefiFiles | None  # with the temporary path of the variables
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskInstall:
     link: LibvirtConnection
-    folders: GuestStorage
+    storage: GuestStorage
     spec: DomainSpec
     source: DiskSource
     reserved_bytes: int
@@ -88,7 +85,7 @@ class DiskInstall:
         finally:
             self.link.changed(self.spec.uuid)
             with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=self.spec.uuid):  # the outcome stands
-                self._drafts.remove()
+                self._transit.remove()
 
     def _settle_earlier(self) -> list[DiskSwap]:
         """Return the swaps that cannot be completed, and need not be, because this one replaces all their disks."""
@@ -111,37 +108,37 @@ class DiskInstall:
         files_by_pool = defaultdict(list)
         for disk in self._disks:
             files_by_pool[disk.pool].append(self.source.disks[disk.name])
-        needed_bytes = {pool: peak_bytes(files) for pool, files in files_by_pool.items()}
         with file_errors("the snapshot cannot be written"):
-            self._drafts.begin(needed_bytes)
-            for pool, size_bytes in needed_bytes.items():
-                require_room(self._drafts.folder(pool), size_bytes, self.reserved_bytes, f"the snapshot in pool {pool}")
-            drafts = {self._path_of(disk): self._drafts.new_file(".qcow2", disk.pool) for disk in self._disks}
-        if self.source.variables is not None:
-            receive_file(self.source.variables, self._drafts.folder() / VARIABLES, no_progress, cancelled)
-        uefi = None
-        if ROOT in self.source.disks:
-            host = self.link.call(self.link.host, CALL_SECONDS)
-            uefi = prepare_uefi(self._drafts.folder(), self.spec, host, self.firmware_descriptors)
-        if uefi is not None:
-            drafts[self._folder / VARIABLES] = uefi.variables
-            uefi = replace(uefi, variables=self._folder / VARIABLES)
+            self._transit.begin(files_by_pool)
+            for pool, incoming in files_by_pool.items():
+                self.storage.volumes(self.spec.uuid, pool).require_room_to_take_in(incoming, self.reserved_bytes)
+            files = {disk.name: self._transit.new_file(".qcow2", disk.pool) for disk in self._disks}
+        uefi = self._receive_variables(cancelled) if ROOT in self.source.disks else None
 
         def report(finished_steps: int, of_step: ProgressReport) -> None:
             """Each disk has two steps: its download and its unpacking."""
             percent = (finished_steps * 100 + (of_step.percent or 0)) // (2 * len(self._disks))
             progress(replace(of_step, percent=percent))
 
+        pending = {}
         for number, disk in enumerate(self._disks):
-            temporary = drafts[self._path_of(disk)]
-            receive_file(self.source.disks[disk.name], temporary, partial(report, 2 * number), cancelled)
-            disk_bytes = check_disk(temporary, disk.size_gb)
-            unpack_disk(temporary, disk.pool, self.reserved_bytes, partial(report, 2 * number + 1), cancelled)
-            if disk_bytes < disk.size_gb * GIB:
-                qemu_img.grow(temporary, disk.size_gb * GIB, lambda _percent: raise_if_cancelled(cancelled))
+            file = files[disk.name]
+            receive_file(self.source.disks[disk.name], file, partial(report, 2 * number), cancelled)
+            check_disk(file, disk.size_gb)
+            volumes = self.storage.volumes(self.spec.uuid, disk.pool)
+            unpacking = partial(report, 2 * number + 1)
+            with file_errors("the snapshot cannot be unpacked"):
+                pending[disk.name] = volumes.take_in(disk, file, self.reserved_bytes, unpacking, cancelled)
         self.source.before_swap()
         raise_if_cancelled(cancelled)
-        return _Received(drafts, uefi)
+        return _Received(pending, uefi)
+
+    def _receive_variables(self, cancelled: Cancelled) -> UefiFiles | None:
+        folder = self._transit.folder(self._root_volumes.pool)
+        if self.source.variables is not None:
+            receive_file(self.source.variables, folder / VARIABLES, no_progress, cancelled)
+        host = self.link.call(self.link.host, CALL_SECONDS)
+        return prepare_uefi(folder, self.spec, host, self.firmware_descriptors)
 
     def _put_in_place(self, connection: Any, swap: DiskSwap, received: _Received, image: CachedFiles | None) -> None:
         domain = None
@@ -151,21 +148,27 @@ class DiskInstall:
             definition = domain_xml(self.spec, self.link.host(connection), self._files(received, image), networks=())
         elif self.link.find(connection, self.spec.uuid) is not None:  # an earlier attempt was slow, not dead
             return
-        obsolete: Sequence[str] = ()
+        locations: dict[str, dict[str, str]] = {pool: {} for pool in swap.volumes}
+        for disk in self._disks:
+            pending = received.volumes[disk.name]
+            locations[disk.pool][pending.final.basename] = pending.temporary.location
+        root = self._root_volumes
+        obsolete: list[str] = []
         if ROOT in self.source.disks:
-            obsolete = IMAGE_DISKS if received.uefi else (*IMAGE_DISKS, VARIABLES)
+            obsolete += root.obsolete_after_restore
+            if received.uefi is None:
+                obsolete.append(VARIABLES)
+            else:
+                locations[root.pool][VARIABLES] = str(received.uefi.variables)
         intent = Intent(
             disks=self._disks,
             definition=definition,
-            replaced={
-                pool: {path.name: modified_ns(path) for path in received.drafts if path.parent == folder}
-                for pool, folder in swap.folders.items()
-            },
-            obsolete={name: modified_ns(self._folder / name) for name in obsolete},
+            replaced={pool: swap.versions(pool, parts) for pool, parts in locations.items()},
+            obsolete=swap.versions(root.pool, obsolete),
         )
         for disk in self._disks:
-            self.folders.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
-        swap.stage(intent, received.drafts)
+            self.storage.require_unlocked(self.spec.uuid, [disk.pool], disk.name)
+        swap.stage(intent, locations)
         if domain is not None and domain.hasManagedSaveImage():
             domain.managedSaveRemove()
         self._swaps.carry_out(swap, intent, domain)
@@ -184,20 +187,20 @@ class DiskInstall:
         disks = []
         for disk, target in zip(self.spec.disks, (ROOT_TARGET, *DATA_TARGETS), strict=False):
             if disk.name in self.source.disks:
-                path = self._path_of(disk)
-                direct_io = allows_direct_io(received.drafts[path])
-                disks.append(DiskFile(name=disk.name, pool=disk.pool, path=path, target=target, direct_io=direct_io))
+                volume = received.volumes[disk.name].final
+                disks.append(DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=target))
+        home = self.storage.home(self.spec.uuid)
+        uefi = received.uefi
+        if uefi is not None:
+            uefi = replace(uefi, variables=self._root_volumes.folder / VARIABLES)
         return GuestFiles(
             disks=tuple(disks),
-            seed=self._folder / SEED_FILE,
-            console=self._folder / CONSOLE_LOG,
+            seed=home.seed,
+            console=home.console,
             kernel=image.kernel,
             initrd=image.initrd,
-            uefi=received.uefi,
+            uefi=uefi,
         )
-
-    def _path_of(self, disk: Disk) -> Path:
-        return path_for(self.folders.of(self.spec.uuid, disk.pool), disk.name, own_disk=True, base=None)
 
     @property
     def _disks(self) -> tuple[Disk, ...]:
@@ -206,13 +209,13 @@ class DiskInstall:
         return tuple(by_name[name] for name in self.source.disks)
 
     @property
-    def _folder(self) -> Path:
-        return self.folders.of(self.spec.uuid)
+    def _root_volumes(self) -> GuestVolumes:
+        return self.storage.volumes(self.spec.uuid, self.spec.disks[0].pool)
 
     @property
-    def _drafts(self) -> TransitFolders:
-        return TransitFolders(self.folders, self.spec.uuid)
+    def _transit(self) -> TransitFolders:
+        return TransitFolders(self.storage, self.spec.uuid)
 
     @property
     def _swaps(self) -> GuestSwaps:
-        return GuestSwaps(self.link, self.folders, self.spec.uuid)
+        return GuestSwaps(self.link, self.storage, self.spec.uuid)

@@ -4,7 +4,7 @@ A backup job of libvirt makes QEMU serve the disks of one moment on a socket, fr
 
 | step | a killed worker leaves | `discard` |
 |---|---|---|
-| make the folders for drafts | these, by which the next worker finds the rest | removes them, last |
+| make the transit folders | these, by which the next worker finds the rest | removes them, last |
 | start a reader for disks not in use | its socket; the reader too, if libvirtd restarted | removes both |
 | freeze, begin the job, thaw | a frozen guest | thaws it, first |
 | compress | the job, which blocks migrations and fills its scratch files | aborts it |
@@ -24,14 +24,15 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut, SizeCheck
 from fleet.hypervisor.libvirt.boot import firmware
-from fleet.hypervisor.libvirt.boot.guest_files import require_room
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
 from fleet.hypervisor.libvirt.guest.freeze import GuestFreeze
-from fleet.hypervisor.libvirt.xml.disks import DiskFile
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
+from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
 from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.storage.files import require_room
 from fleet.storage.formats import qemu_img
 from fleet.storage.formats.image_file import read_facts
 from fleet.storage.transit import TransitFolders
@@ -70,15 +71,15 @@ def sockets_folder(uri: str, blobs: Path) -> Path:
 class DiskExport:
     link: LibvirtConnection
     uuid: str
-    drafts: TransitFolders
+    transit: TransitFolders
     sockets: Path
     reader_cpus: str = ""  # a CPU list; empty: all
 
     def run(
         self, names: Sequence[str], reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck
     ) -> DiskCopyOut:
-        disks = self._require_disks(names)
-        pools = self.drafts.folders.online(self.uuid, (disk.pool for disk in disks)).keys()
+        guest, disks = self._require_disks(names)
+        pools = self.transit.storage.online(self.uuid, (disk.pool for disk in disks)).keys()
         self.discard()
         copies: dict[str, Path] = {}
 
@@ -90,64 +91,64 @@ class DiskExport:
             raise_if_cancelled(cancelled)
             for pool in pools:  # the scratch files of all disks grow until the job ends
                 content = f"more of the snapshot in pool {pool}"
-                require_room(self.drafts.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
+                require_room(self.transit.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
             check_sizes()
 
         try:
             with file_errors("the disk cannot be copied"):
-                self.drafts.begin(pools)
+                self.transit.begin(pools)
                 for disk in disks:
-                    copies[disk.name] = self.drafts.new_file(".qcow2", disk.pool)
+                    copies[disk.name] = self.transit.new_file(".qcow2", disk.pool)
                 watch(0, 0)
                 begin = partial(self._begin, disks=disks)
                 moment = self.link.call(begin, CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
-                variables = self._copy_variables()
+                variables = self._copy_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
                 for number, name in enumerate(names):
                     self._compress(moment.exports[name], copies[name], partial(watch, number))
                 self._end_job()
                 check_sizes()
                 copied = {name: _described(copy) for name, copy in copies.items()}
         except BaseException:
-            with suppress(HypervisorError):  # the drafts stay, so the next attempt or worker tries again
+            with suppress(HypervisorError):  # the folders stay, so the next attempt or worker tries again
                 self.discard()
             raise
         return DiskCopyOut(disks=copied, variables=variables, frozen=moment.frozen)
 
     def discard(self) -> None:
         self.thaw()
-        self.remove_job_and_drafts()
+        self.remove_job_and_files()
 
     def thaw(self) -> None:
         self._freeze.thaw()
 
-    def remove_job_and_drafts(self) -> None:
-        if not self.drafts.folder().exists():
+    def remove_job_and_files(self) -> None:
+        if not self.transit.folder().exists():
             return
-        if self.drafts.offline_pools():  # QEMU may hang with them; a later call repeats this
+        if self.transit.offline_pools():  # QEMU may hang with them; a later call repeats this
             in_thread("end-backup", self._end_job)
         else:
             self._end_job()
             for uuid in (self.uuid, reader_uuid(self._reader_name)):
                 with suppress(OSError):  # a QEMU that ends during its job leaves it, as every reader does
                     self._socket_of(uuid).unlink()
-        self.drafts.remove()
+        self.transit.remove()
 
-    def _require_disks(self, names: Sequence[str]) -> list[DiskFile]:
-        def read(domain: Any) -> list[DiskFile]:
+    def _require_disks(self, names: Sequence[str]) -> tuple[Domain, list[DefinedDisk]]:
+        def read(domain: Any) -> tuple[Domain, list[DefinedDisk]]:
             defined = self.link.definition(domain).domain
             if defined.adopted or not defined.disk_gb:
                 raise unfit_request(f"{defined.name} has no disk that fleet created")
-            return defined_disks(self.link.libvirt, domain, names)
+            return defined, defined_disks(self.link.libvirt, domain, names)
 
-        disks = self.link.on_domain(self.uuid, read)
-        if disks is None:
+        found = self.link.on_domain(self.uuid, read)
+        if found is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {self.uuid}")
         if not os.access(self.sockets, os.X_OK):
             remedy = 'run rollout.yml, or see "Without the role" in docs/reference/limits/hosts.md'
             raise refused(f"this node has no folder {self.sockets} that its worker may enter; {remedy}")
-        return disks
+        return found
 
-    def _begin(self, connection: Any, disks: Sequence[DiskFile]) -> _Moment:
+    def _begin(self, connection: Any, disks: Sequence[DefinedDisk]) -> _Moment:
         lib = self.link.libvirt
         guest = connection.lookupByUUIDString(self.uuid)
         if guest.isActive() and guest.jobInfo()[0] != lib.VIR_DOMAIN_JOB_NONE:
@@ -162,7 +163,7 @@ class DiskExport:
             exports.update({disk.name: _Export(uuid, disk.target) for disk in held})
         return _Moment(exports, frozen)
 
-    def _backup_xml(self, uuid: str, disks: Sequence[DiskFile]) -> str:
+    def _backup_xml(self, uuid: str, disks: Sequence[DefinedDisk]) -> str:
         backup = ET.Element("domainbackup", mode="pull")
         ET.SubElement(backup, "server", transport="unix", socket=str(self._socket_of(uuid)))
         listed = ET.SubElement(backup, "disks")
@@ -170,14 +171,14 @@ class DiskExport:
             element = ET.SubElement(listed, "disk", name=disk.target, backup="yes", type="file")
             ET.SubElement(element, "driver", type="qcow2")
             # QEMU saves each block here before the guest overwrites it.
-            ET.SubElement(element, "scratch", file=str(self.drafts.folder(disk.pool) / f"{uuid4().hex}.scratch.qcow2"))
+            ET.SubElement(element, "scratch", file=str(self.transit.folder(disk.pool) / f"{uuid4().hex}.scratch.qcow2"))
         return ET.tostring(backup, encoding="unicode")
 
-    def _copy_variables(self) -> Path | None:
-        content = firmware.read_variables(self.drafts.folders.of(self.uuid))
+    def _copy_variables(self, folder: Path) -> Path | None:
+        content = firmware.read_variables(folder)
         if content is None:
             return None
-        copy = self.drafts.new_file(".fd")
+        copy = self.transit.new_file(".fd")
         copy.write_bytes(content)
         return copy
 
@@ -242,7 +243,7 @@ class DiskExport:
 
     @property
     def _freeze(self) -> GuestFreeze:
-        return GuestFreeze(self.link, self.uuid, self.drafts.folders.of(self.uuid))
+        return GuestFreeze(self.link, self.uuid, self.transit.storage.home(self.uuid).folder)
 
     @property
     def _reader_name(self) -> str:
@@ -256,7 +257,7 @@ def _described(copy: Path) -> CopiedDisk:
 
 def discard_all(exports: Sequence[DiskExport]) -> None:
     """Thaw every guest before waiting for the end of any job. One guest's failure does not stop the others."""
-    for step in (DiskExport.thaw, DiskExport.remove_job_and_drafts):
+    for step in (DiskExport.thaw, DiskExport.remove_job_and_files):
         for export in exports:
             with logged_errors(_log, "snapshot.not_cleaned_up", instance_id=export.uuid):
                 step(export)

@@ -1,23 +1,23 @@
 """Beginning the swap of a guest's disks, and completing one, whoever began it. `restore.py` has the steps."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any
 from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
-from fleet.hypervisor.libvirt.xml.disks import disk_files_in, element_of, put_disk
+from fleet.hypervisor.libvirt.xml.disks import disks_in, element_of, put_disk, set_volume
 from fleet.hypervisor.libvirt.xml.elements import metadata_of
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.storage.guests import GuestStorage
-from fleet.storage.swap import STAGING_PREFIX, DiskSwap, Intent, Outcome, modified_ns, swaps_in
-from fleet.storage.transit import node_key
+from fleet.storage.markers import marker_key
+from fleet.storage.pool import STAGING_PREFIX
+from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
 from fleet.telemetry import get_logger
 
 _log = get_logger(__name__)
@@ -26,22 +26,22 @@ _log = get_logger(__name__)
 @dataclass(frozen=True, slots=True)
 class GuestSwaps:
     link: LibvirtConnection
-    folders: GuestStorage
+    storage: GuestStorage
     uuid: str
 
     def new(self, pools: Iterable[str]) -> DiskSwap:
-        return DiskSwap(self._own_prefix + uuid4().hex, self.folders.online(self.uuid, pools))
+        return DiskSwap(self._own_prefix + uuid4().hex, self.storage.online(self.uuid, pools))
 
     def unfinished(self, pools: Iterable[str] = ()) -> list[DiskSwap]:
         """Look in the default pool and in `pools`. Raises StorageOffline if a swap needs an offline pool."""
         found = []
         with file_errors("the guest's folder cannot be used"):
-            for swap in swaps_in(self.folders.online(self.uuid, [DEFAULT_POOL, *pools])):
+            for swap in swaps_in(self.storage.online(self.uuid, [DEFAULT_POOL, *pools])):
                 intent = swap.intent()
-                its_pools = set(intent.replaced if intent else swap.folders)
+                its_pools = set(intent.replaced if intent else swap.volumes)
                 if not self.is_own(swap):
-                    its_pools.intersection_update(self.folders.pools.names)
-                found.append(DiskSwap(swap.name, self.folders.online(self.uuid, its_pools)))
+                    its_pools.intersection_update(self.storage.pools.names)
+                found.append(DiskSwap(swap.name, self.storage.online(self.uuid, its_pools)))
         return found
 
     def is_own(self, swap: DiskSwap) -> bool:
@@ -57,7 +57,7 @@ class GuestSwaps:
         def remove(connection: Any, swap: DiskSwap) -> None:
             intent = swap.intent()
             domain = self.link.find(connection, self.uuid)
-            if intent is not None and swap.is_committed() and not _has_used(domain, swap.old_files(intent)):
+            if intent is not None and swap.is_committed() and not _has_used(domain, swap, intent):
                 raise refused("the guest's next start completes this restore")
             self._end(swap, Outcome.ABANDONED)
 
@@ -72,7 +72,7 @@ class GuestSwaps:
             self._complete(swap, intent, domain)
 
     def _complete(self, swap: DiskSwap, intent: Intent, domain: Any | None) -> None:
-        swap.replace_files(intent)
+        swap.replace_parts(intent)
         if domain is not None and intent.definition is not None and self.is_own(swap):
             stored = domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)
             domain.connect().defineXML(_restored_definition(stored, intent.definition, intent.disks))
@@ -86,7 +86,7 @@ class GuestSwaps:
             domain = self.link.find(connection, self.uuid)
             if intent is None or not swap.is_committed():
                 self._end(swap, Outcome.ABANDONED)
-            elif not _has_used(domain, swap.old_files(intent)):
+            elif not _has_used(domain, swap, intent):
                 swap.finish_commit()
                 self._complete(swap, intent, domain)
             elif not swap.has_replaced_any(intent):
@@ -112,13 +112,13 @@ class GuestSwaps:
 
     @property
     def _own_prefix(self) -> str:
-        return f"{STAGING_PREFIX}{node_key(self.folders.node)}-"
+        return f"{STAGING_PREFIX}{marker_key(self.storage.node)}-"
 
 
-def _has_used(domain: Any | None, old_files: Mapping[Path, int | None]) -> bool:
+def _has_used(domain: Any | None, swap: DiskSwap, intent: Intent) -> bool:
     """`virsh start` and earlier releases know nothing of swaps. What the guest has written since must not be lost."""
-    has_memory = domain is not None and (domain.isActive() or domain.hasManagedSaveImage())
-    return any(has_memory or modified_ns(path) != recorded_ns for path, recorded_ns in old_files.items())
+    has_memory = domain is not None and bool(domain.isActive() or domain.hasManagedSaveImage())
+    return swap.would_lose_data(intent, has_memory=has_memory)
 
 
 def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]) -> str:
@@ -126,7 +126,7 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]
     kept = ET.fromstring(stored_xml)  # noqa: S314 - libvirt wrote it
     wanted = ET.fromstring(wanted_xml)  # noqa: S314 - fleet wrote it
 
-    files = {file.name: file for file in disk_files_in(wanted)}
+    volumes = {disk.name: disk.volume for disk in disks_in(wanted)}
     if any(disk.name == ROOT for disk in disks):
         [system] = kept.findall("os")
         [wanted_system] = wanted.findall("os")
@@ -135,16 +135,9 @@ def _restored_definition(stored_xml: str, wanted_xml: str, disks: Sequence[Disk]
         metadata_of(kept).update({name: metadata_of(wanted)[name] for name in ("image_sha256", "own_disk")})
 
     for disk in disks:
-        file = files[disk.name]
-        put_disk(kept, disk, file.path, direct_io=file.direct_io)
+        put_disk(kept, disk, volumes[disk.name])
         element = element_of(kept, disk.name)
-        wanted_element = element_of(wanted, disk.name)
         assert element is not None
-        assert wanted_element is not None
-        chain = {"source", "backingStore"}
-        element[:] = [part for part in element if part.tag not in chain]
-        element.extend(part for part in wanted_element if part.tag in chain)
-        [driver] = element.findall("driver")
-        driver.set("type", file.format)
+        set_volume(element, volumes[disk.name])
 
     return ET.tostring(kept, encoding="unicode")

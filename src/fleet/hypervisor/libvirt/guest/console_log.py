@@ -13,8 +13,8 @@ from typing import Final
 
 from fleet.hypervisor.contract import ConsolePart
 from fleet.model.driver_errors import file_errors
+from fleet.storage.home import CONSOLE_LOG
 
-CONSOLE_LOG: Final = "console.log"
 FILES: Final = (CONSOLE_LOG, *(f"{CONSOLE_LOG}.{number}" for number in range(3)))  # newest first
 FILE_BYTES_MAX: Final = 4 * 1024**2  # a file of virtlogd never reaches this size
 # Keeps offsets stable across rotations: the inode, start offset and end offset of the newest file at the last read.

@@ -48,6 +48,10 @@ class Confinement:
         """A guest whose huge pages are in `cell` gets only the shared CPUs of that cell, if it has any."""
         return shared_cpus_of(self._reserved(connection), cell)
 
+    def read_shared_cpus(self, cell: int | None = None) -> SharedCpus:
+        """Like `shared_cpus`, from outside a call."""
+        return self._link.call(partial(self.shared_cpus, cell=cell))
+
     def unshared_cells(self, connection: Any) -> tuple[int, ...]:
         reserved = self._reserved(connection)
         if not reserved:

@@ -11,8 +11,9 @@ from string import ascii_lowercase
 from typing import Final
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.xml.elements import add, metadata_of
+from fleet.hypervisor.libvirt.xml.elements import add, metadata_of, remove
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json, with_root
+from fleet.storage.volume import Volume
 
 ROOT_TARGET: Final = "vda"
 SEED_TARGET: Final = "vdb"
@@ -20,38 +21,54 @@ DATA_TARGETS: Final = tuple(f"vd{letter}" for letter in ascii_lowercase[2:])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DiskFile:
+class DefinedDisk:
     name: str = ROOT
     pool: str = DEFAULT_POOL
-    path: Path
+    volume: Volume
     target: str = ROOT_TARGET  # libvirt's name for the disk; the guest may call it otherwise
-    base: Path | None = None  # its backing file
-    direct_io: bool = True
-
-    @property
-    def format(self) -> str:
-        return self.path.suffix[1:]
 
 
-def disk_element(file: DiskFile) -> ET.Element:
-    disk = ET.Element("disk", type="file", device="disk")
-    driver = add(disk, "driver", name="qemu", type=file.format, discard="unmap")
-    if file.direct_io:
+def disk_element(disk: DefinedDisk) -> ET.Element:
+    element = ET.Element("disk", type=_type_of(disk.volume), device="disk")
+    driver = add(element, "driver", name="qemu", type=disk.volume.format, discard="unmap")
+    if disk.volume.direct_io:
         driver.set("cache", "none")
-    add(disk, "source", file=str(file.path))
-    if file.base is not None:
+    set_volume(element, disk.volume)
+    add(element, "target", dev=disk.target, bus="virtio")
+    if disk.name != ROOT:
+        add(element, "serial", text=disk.name)
+    return element
+
+
+def set_volume(element: ET.Element, volume: Volume) -> None:
+    """Point a disk's element at this volume. Its cache mode, target and address stay."""
+    remove(element, "source", "backingStore")
+    element.set("type", _type_of(volume))
+    [driver] = element.findall("driver")
+    driver.set("type", volume.format)
+    element.append(_source_of(volume))
+    if volume.base is not None:
         # Naming the base protects it from eviction while the guest is off, and libvirt need not probe for it.
-        base = add(disk, "backingStore", type="file")
-        add(base, "format", type=file.base.suffix[1:])
+        base = add(element, "backingStore", type="file")
+        add(base, "format", type=volume.base.suffix[1:])
         # libvirt would hand the file to QEMU's user, and one guest's QEMU could then change the image of all.
-        add(add(base, "source", file=str(file.base)), "seclabel", model="dac", relabel="no")
+        add(add(base, "source", file=str(volume.base)), "seclabel", model="dac", relabel="no")
         add(base, "backingStore")
-    elif file.format == "qcow2":
-        add(disk, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
-    add(disk, "target", dev=file.target, bus="virtio")
-    if file.name != ROOT:
-        add(disk, "serial", text=file.name)
-    return disk
+    elif volume.format == "qcow2":
+        add(element, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
+
+
+def volume_element(volume: Volume) -> ET.Element:
+    """Describe the target of a block copy."""
+    element = ET.Element("disk", type=_type_of(volume))
+    add(element, "driver", type=volume.format)
+    element.append(_source_of(volume))
+    return element
+
+
+def location_in(element: ET.Element) -> str:
+    """Return the `Volume.location` of a disk or a mirror."""
+    return _attribute(element, "source", "file") or _attribute(element, "source", "name")
 
 
 def element_of(domain: ET.Element, name: str) -> ET.Element | None:
@@ -60,24 +77,15 @@ def element_of(domain: ET.Element, name: str) -> ET.Element | None:
     return next((disk for disk in domain.iterfind("devices/disk") if disk.findtext("serial") == name), None)
 
 
-def disk_files_in(domain: ET.Element) -> tuple[DiskFile, ...]:
+def disks_in(domain: ET.Element) -> tuple[DefinedDisk, ...]:
     """A live definition lacks the disks that its guest has released or not yet got."""
-    files = []
+    disks = []
     for disk in listed_disks(metadata_of(domain)):
         element = element_of(domain, disk.name)
-        if element is None:
-            continue
-        base = _attribute(element, "backingStore/source", "file")
-        file = DiskFile(
-            name=disk.name,
-            pool=disk.pool,
-            path=Path(_attribute(element, "source", "file")),
-            target=_attribute(element, "target", "dev"),
-            base=Path(base) if base else None,
-            direct_io=_attribute(element, "driver", "cache") == "none",
-        )
-        files.append(file)
-    return tuple(files)
+        if element is not None:
+            target = _attribute(element, "target", "dev")
+            disks.append(DefinedDisk(name=disk.name, pool=disk.pool, volume=_volume_in(element), target=target))
+    return tuple(disks)
 
 
 def listed_disks(metadata: Mapping[str, str]) -> tuple[Disk, ...]:
@@ -92,7 +100,7 @@ def list_disks(metadata: dict[str, str], disks: Iterable[Disk]) -> None:
         metadata["data_disks"] = json.dumps([asdict(disk) for disk in data_disks])
 
 
-def put_disk(domain: ET.Element, disk: Disk, path: Path, *, direct_io: bool = True) -> None:
+def put_disk(domain: ET.Element, disk: Disk, volume: Volume) -> None:
     """Add a data disk to a stored definition, or record the new size of a disk that it has."""
     metadata = metadata_of(domain)
     disks = {listed.name: listed for listed in listed_disks(metadata)} | {disk.name: disk}
@@ -100,9 +108,9 @@ def put_disk(domain: ET.Element, disk: Disk, path: Path, *, direct_io: bool = Tr
     if element_of(domain, disk.name) is None:
         taken = {target.get("dev") for target in domain.iterfind("devices/disk/target")}
         free = next(target for target in DATA_TARGETS if target not in taken)
-        file = DiskFile(name=disk.name, pool=disk.pool, path=path, target=free, direct_io=direct_io)
+        defined = DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=free)
         [devices] = domain.findall("devices")
-        devices.append(disk_element(file))
+        devices.append(disk_element(defined))
 
 
 def drop_disk(domain: ET.Element, name: str) -> None:
@@ -112,6 +120,28 @@ def drop_disk(domain: ET.Element, name: str) -> None:
     if element is not None:
         [devices] = domain.findall("devices")
         devices.remove(element)
+
+
+def _type_of(volume: Volume) -> str:
+    return "file" if volume.network_source is None else "network"
+
+
+def _source_of(volume: Volume) -> ET.Element:
+    if volume.network_source is None:
+        return ET.Element("source", file=volume.location)
+    return ET.fromstring(volume.network_source)  # noqa: S314 - a pool or libvirt wrote it
+
+
+def _volume_in(element: ET.Element) -> Volume:
+    base = _attribute(element, "backingStore/source", "file")
+    network_source = element.find("source[@protocol]")
+    return Volume(
+        location=location_in(element),
+        format=_attribute(element, "driver", "type"),
+        base=Path(base) if base else None,
+        direct_io=_attribute(element, "driver", "cache") == "none",
+        network_source=None if network_source is None else ET.tostring(network_source, encoding="unicode").strip(),
+    )
 
 
 def _attribute(parent: ET.Element, path: str, name: str) -> str:

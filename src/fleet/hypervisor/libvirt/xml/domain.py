@@ -16,9 +16,9 @@ from fleet.hypervisor.libvirt.xml.device_ports import ports_in
 from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
     SEED_TARGET,
-    DiskFile,
+    DefinedDisk,
     disk_element,
-    disk_files_in,
+    disks_in,
     list_disks,
     listed_disks,
 )
@@ -45,7 +45,7 @@ class UefiFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuestFiles:
-    disks: tuple[DiskFile, ...]
+    disks: tuple[DefinedDisk, ...]
     seed: Path
     console: Path
     kernel: Path | None = None  # None: boot from the disk
@@ -62,7 +62,7 @@ class ParsedDomain:
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
-    disks: tuple[DiskFile, ...]  # meaningful only if fleet has created the domain
+    disks: tuple[DefinedDisk, ...]  # meaningful only if fleet has created the domain
     disk_sources: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
     nvram: str  # the file of the UEFI variables, if any
     gpus: Gpus
@@ -173,7 +173,7 @@ def can_unplug_vcpus(domain: ET.Element) -> bool:
 
 
 def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, networks: Sequence[NodeNetwork]) -> None:
-    devices.extend(disk_element(file) for file in files.disks)
+    devices.extend(disk_element(disk) for disk in files.disks)
     # No CD-ROM: Debian's cloud kernel has no driver for its controller.
     disk = add(devices, "disk", type="file", device="disk")
     add(disk, "driver", name="qemu", type="raw")
@@ -216,7 +216,7 @@ def metadata_in(xml: str) -> dict[str, str]:
 
 
 def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain:
-    """The metadata of `persistent_xml` stand in for missing ones. Their revision does not, so that they are written."""
+    """The metadata of `persistent_xml` stands in if `xml` has none. Its revision does not, so that it is written."""
     domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
     metadata = metadata_of(domain)
     revision = metadata.get("revision")
@@ -240,8 +240,8 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
     if next_cpus := int(metadata.get("next_cpus", 0)):
         request["cpus"] = next_cpus
     root, *data_disks = listed_disks(metadata)
-    disk_files = disk_files_in(domain)
-    attached = {file.name for file in disk_files}
+    defined_disks = disks_in(domain)
+    attached = {disk.name for disk in defined_disks}
     defined = Domain(
         uuid=domain.findtext("uuid", ""),
         name=metadata.get("name", domain.findtext("name", "")),
@@ -283,7 +283,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         ),
         forwarded_from=metadata.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
-        disks=disk_files,
+        disks=defined_disks,
         disk_sources=tuple(
             source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
             for disk in domain.iterfind("devices/disk[@device='disk']")

@@ -1,13 +1,8 @@
-"""Telling a lock conflict from QEMU's other errors. `libvirt/test_migration_shared_storage.py` meets a real lock."""
-
-import os
-from pathlib import Path
-from unittest.mock import Mock, patch
+"""Telling a lock conflict from QEMU's other errors. `test_migration_shared_storage.py` meets a real lock."""
 
 import pytest
 
-from fleet.model.driver_errors import HypervisorError
-from fleet.storage.directory.locks import lock_conflict, require_unlocked
+from fleet.hypervisor.libvirt.lock_conflict import lock_conflict
 
 EXITED = "internal error: process exited while connecting to monitor: qemu-system-x86_64: -device virtio-blk-pci: "
 HINT = "\nIs another process using the image [/mnt/nfs-1/instances/8d1c7b1e/disk.qcow2]?"
@@ -31,17 +26,3 @@ def test_conflict_names_file_and_lock(text: str, hint: str, file: str) -> None:
 @pytest.mark.parametrize("text", ["Failed to lock byte 100: No locks available", "Could not open 'disk.qcow2'"])
 def test_other_errors_are_no_conflict(text: str) -> None:
     assert lock_conflict(EXITED + text) is None
-
-
-def check_unreadable_disk(owner_uid: int) -> None:
-    disk = Mock(Path)
-    disk.stat.return_value.st_uid = owner_uid
-    with patch.object(os, "open", side_effect=PermissionError):
-        require_unlocked([disk])
-
-
-def test_unreadable_disk_stays_until_libvirt_has_given_it_back() -> None:
-    with pytest.raises(HypervisorError, match="may be locked"):
-        check_unreadable_disk(owner_uid=64055)
-
-    check_unreadable_disk(owner_uid=0)

@@ -1,35 +1,17 @@
-"""QEMU's locks on a guest's files. They are byte-range locks, so shared storage shows them to every host.
-
-libvirt has no error code for a conflict, but passes on QEMU's text (`block/file-posix.c`), which is never translated.
-"""
+"""QEMU's locks on a guest's files. They are byte-range locks, so shared storage shows them to every host."""
 
 import errno
 import fcntl
 import os
-import re
 import struct
 from collections.abc import Iterable
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Final
 
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 
-# ENOLCK means that the storage has no locks at all, so waiting would not help.
-_CONFLICT: Final = re.compile(r'Failed to (?:get (?:shared )?"[^"]+" lock|lock byte \d+\b)(?!: No locks available)')
-_FILE: Final = re.compile(r"Is another process using the image \[(.+?)\]\?")
 _ROOT_UID: Final = 0
 _FLOCK: Final = struct.Struct("hhqqi4x")  # type, whence, start, length, pid
-
-
-def lock_conflict(message: str) -> HypervisorError | None:
-    """None: libvirt's message has another cause."""
-    conflict = _CONFLICT.search(message)
-    if conflict is None:
-        return None
-    file = _FILE.search(message)
-    name = PurePath(file[1]).name if file else "a file of the guest"
-    detail = f"another host or process has locked {name} (QEMU: {conflict[0]})"
-    return HypervisorError(Fault.DISK_LOCKED, detail, by_request=True)  # the node is not at fault
 
 
 def require_unlocked(paths: Iterable[Path]) -> None:

@@ -1,0 +1,42 @@
+"""A guest's home: the folder INSTANCES_PATH/UUID, which has its small files wherever its disks are.
+
+The UEFI variables say how the root disk boots, so they are not here but in that disk's `GuestVolumes.folder`.
+The pool `default` uses the same folder, so the home is shared, set aside and deleted with the guest's volumes there.
+"""
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from fleet.storage.files import make_folder, write_once
+
+CONSOLE_LOG: Final = "console.log"
+VARIABLES: Final = "nvram.fd"
+
+
+@dataclass(frozen=True, slots=True)
+class GuestHome:
+    """The methods raise OSError."""
+
+    folder: Path
+
+    @property
+    def seed(self) -> Path:
+        return self.folder / "seed.iso"
+
+    @property
+    def console(self) -> Path:
+        return self.folder / CONSOLE_LOG
+
+    def create(self, seed: bytes) -> None:
+        """Files of an earlier attempt stay."""
+        make_folder(self.folder)
+        write_once(self.seed, lambda path: path.write_bytes(seed))
+        with suppress(FileExistsError):  # libvirt would create a log that only root can read
+            self.console.touch(exist_ok=False)
+
+    def occupied_blocks(self) -> int:
+        """This includes the guest's disks in `default`."""
+        return sum(entry.stat().st_blocks for entry in os.scandir(self.folder))

@@ -1,0 +1,290 @@
+"""The interface of a storage pool (ADR 46). `tests/contract/test_pool.py` tests every kind against it.
+
+| class          | stands for                                    | comes from             |
+|----------------|-----------------------------------------------|------------------------|
+| `Pool`         | a pool, as one node sees it                   | `Pools`                |
+| `GuestVolumes` | what one guest has in that pool               | `Pool.volumes`         |
+| `Aside`        | disks that were taken from the guest and kept | `GuestVolumes.aside`   |
+| `Staging`      | that pool's share of a restore                | `GuestVolumes.staging` |
+
+Getting one of these objects does no I/O. A pool that fails raises OSError, and never reports a disk as absent. Any
+method but `require_online` may block, so callers ask that first. A change can be repeated after a kill, unless its
+docstring says otherwise.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.driver_errors import StorageOffline
+from fleet.model.findings import Finding
+from fleet.model.leftovers import PoolPage
+from fleet.model.progress import Cancelled, Progress
+from fleet.storage.incoming import IncomingFile
+from fleet.storage.volume import PendingVolume, Volume
+
+NO_ANSWER: Final = "does not answer"
+STAGING_PREFIX: Final = "restore-"
+
+
+class NotMarked(Exception):
+    """Its text has the cause and the remedy."""
+
+
+class QemuUser(NamedTuple):
+    uid: int
+    gid: int
+
+
+class PoolSpace(NamedTuple):
+    total_bytes: int
+    free_bytes: int
+    is_declared: bool = False  # the total is a stated figure, so NODE_SHARE does not divide it
+
+
+class Aside(ABC):
+    """Only a purge deletes these disks. The UEFI variables go with the root disk."""
+
+    @abstractmethod
+    def take_all(self) -> None:
+        """Take everything that the guest has in the pool."""
+
+    @abstractmethod
+    def take(self, name: str) -> None:
+        """A repeat leaves the disk that has replaced it."""
+
+    @abstractmethod
+    def give_back(self, name: str) -> None:
+        """Undo `take`. A disk that returns deletes its replacement."""
+
+    @abstractmethod
+    def location(self, name: str | None = None) -> str | None:
+        """Say where this disk is kept, or the whole without a name. None: it was not set aside."""
+
+
+class Staging(ABC):
+    """The durable steps from which `swap.py` builds a restore. All nodes of the pool see them.
+
+    A *part* is the `basename` of a volume, or the name of a file in `GuestVolumes.folder`.
+    """
+
+    @abstractmethod
+    def exists(self) -> bool: ...
+
+    @abstractmethod
+    def begin(self, record: str, content: bytes) -> None:
+        """Create the staging with a record of that name. It fails if the staging exists."""
+
+    @abstractmethod
+    def read_record(self, record: str) -> bytes | None: ...
+
+    @abstractmethod
+    def rename_record(self, record: str, new_name: str) -> None:
+        """This is atomic, and fails if the record is missing."""
+
+    @abstractmethod
+    def add(self, part: str, location: str) -> None:
+        """Take over a temporary volume or file, once."""
+
+    @abstractmethod
+    def has(self, part: str) -> bool:
+        """Whether the part was added, and is not completely installed."""
+
+    @abstractmethod
+    def install(self, part: str) -> None:
+        """Replace the guest's part by the staged part, if there is one."""
+
+    @abstractmethod
+    def current_version(self, part: str) -> int | None:
+        """Return a number that changes when the guest's own part is written. None: it has no such part."""
+
+    @abstractmethod
+    def delete_current(self, part: str) -> None: ...
+
+    @abstractmethod
+    def leave_receipt(self, outcome: str) -> None:
+        """A receipt outlasts `remove`."""
+
+    @abstractmethod
+    def has_receipt(self, outcome: str) -> bool: ...
+
+    @abstractmethod
+    def remove(self) -> None: ...
+
+
+class GuestVolumes(ABC):
+    """A `name` is that of a disk. A volume that QEMU has open is resized and copied by QEMU, not by the pool."""
+
+    pool: str
+    folder: Path  # for the files that go with these disks: UEFI variables, scratch files, snapshots in transit
+    obsolete_after_restore: tuple[str, ...] = ()  # the parts that a restored root disk leaves behind
+
+    @abstractmethod
+    def names(self) -> set[str]:
+        """Return the disks that have a volume."""
+
+    @abstractmethod
+    def find(self, name: str) -> list[Volume]:
+        """A killed restore can leave two volumes of the root disk. Their `base` and `direct_io` are not read."""
+
+    @abstractmethod
+    def create(self, name: str, size_gb: int, *, image: Path | None = None, restored: bool = False) -> Volume:
+        """Return a thin volume that reads as zeros, or as the image. An existing volume stays as it is.
+
+        `restored`: the root disk comes from a snapshot; see `is_restored`.
+        """
+
+    @abstractmethod
+    def exists(self, volume: Volume) -> bool: ...
+
+    @abstractmethod
+    def is_restored(self, volume: Volume) -> bool:
+        """Whether a root disk comes from a snapshot, and so no longer from its image."""
+
+    @abstractmethod
+    def size_bytes(self, volume: Volume) -> int:
+        """Return the size that the guest sees."""
+
+    @abstractmethod
+    def occupied_bytes(self, volume: Volume) -> int: ...
+
+    @abstractmethod
+    def is_blank(self, volume: Volume) -> bool:
+        """Whether a volume that is not in use has never been written. In doubt, False."""
+
+    @abstractmethod
+    def grow_blank(self, volume: Volume, size_gb: int) -> None:
+        """Only for a data disk that `is_blank`."""
+
+    @abstractmethod
+    def require_room(self, size_bytes: int, reserved_bytes: int, content: str) -> None:
+        """REFUSED if so much data would use the reserved space. The message names the `content`."""
+
+    @abstractmethod
+    def require_unused(self, name: str | None = None) -> None:
+        """DISK_LOCKED if a process on any host has this disk open, or any disk without a name."""
+
+    @abstractmethod
+    def delete(self, name: str) -> None: ...
+
+    @abstractmethod
+    def delete_all(self) -> None:
+        """Delete the guest's volumes, markers, stagings and folder. What was set aside stays."""
+
+    def release(self) -> None:
+        """Leave a further pool after the last disk has gone, because a later delete does not know that pool."""
+        if self.pool != DEFAULT_POOL and not self.names():
+            self.delete_all()
+
+    @abstractmethod
+    def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
+        """Make the target of a block copy from any pool. It has the base of the original, or no base."""
+
+    @abstractmethod
+    def finish_copy(self, copy: PendingVolume) -> None:
+        """Make the copy the disk, durably. It fails if the copy was discarded or finished."""
+
+    @abstractmethod
+    def copy_tags(self) -> list[str]:
+        """List the unfinished copies. A tag is a part of the temporary volume's `basename`."""
+
+    @abstractmethod
+    def discard_copy(self, tag: str) -> None: ...
+
+    @abstractmethod
+    def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
+        """REFUSED unless the files can be downloaded and taken in, one after the other."""
+
+    @abstractmethod
+    def take_in(
+        self, disk: Disk, file: Path, reserved_bytes: int, progress: Progress, cancelled: Cancelled
+    ) -> PendingVolume:
+        """Turn a snapshot's checked qcow2 file below `folder` into a volume of the disk's size, for `Staging.add`."""
+
+    @abstractmethod
+    def staging(self, name: str) -> Staging:
+        """The name begins with STAGING_PREFIX."""
+
+    @abstractmethod
+    def staging_names(self) -> set[str]: ...
+
+    @abstractmethod
+    def aside(self, suffix: str) -> Aside: ...
+
+    @abstractmethod
+    def markers(self) -> set[str]:
+        """Return the markers that any node has added until now; `markers.py` gives them their meaning."""
+
+    @abstractmethod
+    def add_marker(self, marker: str) -> None:
+        """This must work in a full pool, so that a guest can leave it."""
+
+    @abstractmethod
+    def remove_marker(self, marker: str) -> None: ...
+
+
+class Pool(ABC):
+    """Any thread may use it. An `entry` is the name of a `PoolEntry`."""
+
+    name: str
+    storage: str  # its name, if nodes share the pool
+    folder: Path  # on this node; FOLDER/UUID is a guest's `GuestVolumes.folder`
+
+    @abstractmethod
+    def require_online(self) -> None:
+        """Raises StorageOffline, within a time limit. This writes nothing."""
+
+    @abstractmethod
+    def offline(self, cause: str) -> StorageOffline:
+        """Return the error that names the pool, its place and this cause."""
+
+    @abstractmethod
+    def probe_write(self) -> None:
+        """Write a little and read it back. A full pool raises ENOSPC or EDQUOT."""
+
+    @abstractmethod
+    def space(self) -> PoolSpace: ...
+
+    @abstractmethod
+    def guests_mb(self) -> int:
+        """Return what the guests of all nodes occupy, without what was set aside."""
+
+    @abstractmethod
+    def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:
+        """For `fleet node mark-pool`: put a further pool online. Return whether it changed. Raises NotMarked."""
+
+    @abstractmethod
+    def check(self, qemu: QemuUser | None, *, has_libvirt: bool) -> Iterator[Finding]:
+        """For `fleet node check`. `qemu` is None if QEMU has no user of its own, or if that is unknown."""
+
+    @abstractmethod
+    def volumes(self, uuid: str) -> GuestVolumes: ...
+
+    @abstractmethod
+    def images_of_aside_disks(self) -> set[Path] | None:
+        """Return the cached images without which these disks cannot be read. None: they are unknown."""
+
+    @abstractmethod
+    def entries(self, start: str = "") -> PoolPage:
+        """List what fleet has put into the pool, from the name `start` on."""
+
+    @abstractmethod
+    def locations_in(self, entry: str) -> list[str]:
+        """Return the entry's volumes and files."""
+
+    @abstractmethod
+    def possible_use(self, locations: Sequence[str]) -> str | None:
+        """Say why a process on some host may have one of these open."""
+
+    @abstractmethod
+    def require_unchanged(self, entry: str, stamp: str) -> None:
+        """REFUSED if the entry has changed since it was listed with this stamp."""
+
+    @abstractmethod
+    def withdraw(self, entry: str, stamp: str, leftover_id: str) -> str:
+        """Take an unchanged entry out of every guest's reach, quickly. Return the entry to `erase`."""
+
+    @abstractmethod
+    def erase(self, entry: str) -> None: ...

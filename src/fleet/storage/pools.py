@@ -1,0 +1,64 @@
+"""The storage pools of a node. Only this file knows which kinds there are."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Self
+
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import StorageOffline
+from fleet.model.machine_config import NodeKeys
+from fleet.model.pool_setting import PoolLocation
+from fleet.model.units import GIB
+from fleet.storage.directory.folders import PoolFolders, PoolMarker
+from fleet.storage.directory.pool import DirectoryPool
+from fleet.storage.directory.volumes import DirectoryVolumes
+from fleet.storage.pool import GuestVolumes, Pool
+
+
+class Pools:
+    """Any thread may use it. In the local folder `notes`, a pool remembers what it must know while it is offline."""
+
+    def __init__(self, locations: Mapping[str, PoolLocation], *, notes: str, reserved_bytes: int = 0) -> None:
+        self.further = tuple(name for name in locations if name != DEFAULT_POOL)
+        self.names = (DEFAULT_POOL, *self.further)
+        self.reserved_bytes = reserved_bytes  # to keep free in each pool
+        folders = PoolFolders(locations, notes=notes)
+        self._pools: dict[str, Pool] = {name: DirectoryPool(name, folders) for name in self.names}
+
+    @classmethod
+    def of(cls, settings: NodeKeys) -> Self:
+        return cls(
+            {DEFAULT_POOL: settings.default_pool, **settings.node_storage_pools},
+            notes=settings.blobs_path,
+            reserved_bytes=int(settings.node_disk_reservation_gb * GIB),
+        )
+
+    def __getitem__(self, name: str) -> Pool:
+        """Raises StorageOffline for a pool that is not in the setting: a guest may still have disks there."""
+        if name not in self._pools:
+            raise StorageOffline(f"pool {name} is not in the node's NODE_STORAGE_POOLS")
+        return self._pools[name]
+
+    def is_shared(self, name: str) -> bool:
+        return name in self._pools and bool(self._pools[name].storage)
+
+    def require_online(self, name: str) -> None:
+        self[name].require_online()
+
+    def is_online(self, name: str) -> bool:
+        try:
+            self.require_online(name)
+        except StorageOffline:
+            return False
+        return True
+
+
+def volumes_in(folder: Path) -> GuestVolumes:
+    """For a short-lived domain, whose disks belong to no pool."""
+    return DirectoryVolumes(folder)
+
+
+def make_pool_of_fixed_size(name: str, folder: Path, size_gb: int) -> None:
+    """For a host that cannot mount a file system for the pool."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    PoolMarker(name, fixed_size_gb=size_gb).write(folder)
