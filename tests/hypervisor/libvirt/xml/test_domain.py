@@ -10,7 +10,7 @@ import pytest
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.model.interfaces import version_1_macs
 from fleet.model.network import parse_networks
@@ -131,3 +131,15 @@ def test_definition_identifies_domain_owner() -> None:
     assert not copy.owned
     assert (foreign.owned, foreign.name, foreign.vcpus, foreign.memory_mb) == (False, "db", 3, 2)
     assert not foreign.free_page_reporting
+
+
+def test_volume_of_any_kind_is_read_back_as_it_was_written() -> None:
+    source = '<source protocol="nbd" name="pool/disk"><host name="server" /></source>'
+    remote = Volume(location="pool/disk", format="raw", network_source=source)
+    domain = ET.fromstring("<domain><devices/></domain>")
+    element = disk_element(DISK)
+    domain[0].append(element)
+
+    for volume, disk_type in ((remote, "network"), (DISK.volume, "file")):
+        set_volume(element, volume)
+        assert (disks_in(domain), element.get("type")) == ((DefinedDisk(volume=volume),), disk_type)

@@ -1,0 +1,260 @@
+"""What every kind of pool must do. No test knows where a volume is; qemu-img writes and reads its content."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from fleet.model.disks import ROOT, Disk
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.findings import Verdict
+from fleet.model.progress import never, no_progress
+from fleet.model.units import GIB, MIB
+from fleet.storage.markers import Markers, marker_key
+from fleet.storage.pool import STAGING_PREFIX
+from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
+from fleet.storage.volume import Volume
+from tests.contract.pool_kinds import KINDS, PoolKind
+
+GUEST = "00000000-0000-4000-8000-000000000001"
+OTHER = "00000000-0000-4000-8000-000000000002"
+SUFFIX = "evacuated-1"
+
+
+class PoolRig:
+    def __init__(self, kind: PoolKind, scratch: Path) -> None:
+        self.kind = kind
+        self.pool = kind.open()
+        self.volumes = self.pool.volumes(GUEST)
+        self.seen_elsewhere = kind.open().volumes(GUEST)
+        self._scratch = scratch
+
+    def raw_file(self, text: str) -> Path:
+        path = self._scratch / f"{text}.raw"
+        path.write_bytes(text.encode().ljust(MIB))
+        return path
+
+    def write(self, volume: Volume, text: str, *, is_formatted: bool = True) -> None:
+        reuse = ["-n"] if is_formatted else []
+        run_qemu_img(
+            "convert", *reuse, "-f", "raw", "-O", volume.format, self.raw_file(text), self.kind.qemu_name(volume)
+        )
+
+    def disk_with(self, name: str, text: str) -> Volume:
+        volume = self.volumes.create(name, 1)
+        self.write(volume, text)
+        return volume
+
+    def read(self, name: str) -> str:
+        [volume] = self.seen_elsewhere.find(name)
+        sector = self._scratch / "sector"
+        run_qemu_img("dd", "-f", volume.format, "count=1", f"if={self.kind.qemu_name(volume)}", f"of={sector}")
+        return sector.read_text().strip("\0 ")
+
+    def stage(self, name: str, text: str) -> tuple[DiskSwap, Intent]:
+        """Prepare a restore of the disk, to 2 GiB."""
+        disk = Disk(name, 2, self.pool.name)
+        self.volumes.folder.mkdir(parents=True, exist_ok=True)
+        file = self.volumes.folder / "snapshot.qcow2"
+        run_qemu_img("convert", "-c", "-f", "raw", "-O", "qcow2", self.raw_file(text), file)
+        pending = self.volumes.take_in(disk, file, 0, no_progress, never)
+        parts = {pending.final.basename: pending.temporary.location}
+        swap = DiskSwap(f"{STAGING_PREFIX}1", {disk.pool: self.volumes})
+        intent = Intent(
+            disks=(disk,),
+            definition=None,
+            replaced={disk.pool: swap.versions(disk.pool, parts)},
+            obsolete=swap.versions(disk.pool, self.volumes.obsolete_after_restore if name == ROOT else ()),
+        )
+        swap.stage(intent, {disk.pool: parts})
+        return swap, intent
+
+
+def run_qemu_img(*arguments: str | Path) -> None:
+    subprocess.run(["qemu-img", *arguments], check=True)
+
+
+@pytest.fixture(params=KINDS)
+def rig(request: pytest.FixtureRequest, qemu_img: None, tmp_path: Path) -> PoolRig:
+    return PoolRig(KINDS[request.param](tmp_path), tmp_path)
+
+
+def test_pool_is_offline_while_it_cannot_be_reached(rig: PoolRig) -> None:
+    with rig.kind.unreachable():
+        with pytest.raises(StorageOffline):
+            rig.pool.require_online()
+        assert Verdict.FAILED in {finding.verdict for finding in rig.pool.check(None, has_libvirt=True)}
+
+    rig.pool.require_online()
+    rig.pool.probe_write()
+    assert rig.pool.entries().entries == ()
+
+
+def test_reserved_space_is_no_room(rig: PoolRig) -> None:
+    space = rig.pool.space()
+    assert 0 < space.free_bytes <= space.total_bytes
+
+    rig.volumes.require_room(MIB, 0, "a copy")
+    with pytest.raises(HypervisorError, match="no room for a copy"):
+        rig.volumes.require_room(MIB, 2**60, "a copy")
+
+
+@pytest.mark.parametrize("name", [ROOT, "data"])
+def test_new_volume_is_thin_and_a_repeated_create_keeps_its_data(rig: PoolRig, name: str) -> None:
+    volume = rig.volumes.create(name, 2)
+    assert (rig.volumes.size_bytes(volume), rig.volumes.is_blank(volume), rig.read(name)) == (2 * GIB, True, "")
+
+    rig.write(volume, "written")
+
+    assert rig.seen_elsewhere.create(name, 2) == volume
+    assert (rig.volumes.is_blank(volume), rig.read(name)) == (False, "written")
+    assert 0 < rig.volumes.occupied_bytes(volume) < 16 * MIB
+    assert 0 < rig.pool.guests_mb() < 16
+
+
+def test_root_disk_reads_as_its_image_and_keeps_it_when_set_aside(rig: PoolRig) -> None:
+    image = rig.raw_file("image")
+    volume = rig.volumes.create(ROOT, 1, image=image)
+    rig.write(rig.pool.volumes(OTHER).create(ROOT, 1, image=image), "other")
+    assert (rig.read(ROOT), rig.volumes.is_restored(volume)) == ("image", False)
+
+    rig.volumes.aside(SUFFIX).take(ROOT)
+
+    assert rig.pool.images_of_aside_disks() == {volume.base} - {None}
+
+
+def test_blank_volume_grows(rig: PoolRig) -> None:
+    volume = rig.volumes.create("data", 1)
+    rig.volumes.grow_blank(volume, 3)
+    assert rig.seen_elsewhere.size_bytes(volume) == 3 * GIB
+
+
+def test_delete_spares_other_disks_and_other_guests(rig: PoolRig) -> None:
+    volume = rig.volumes.create("data", 1)
+    rig.volumes.create("data-2", 1)
+    rig.pool.volumes(OTHER).create("data", 1)
+    assert rig.volumes.exists(volume)
+
+    for _ in range(2):
+        rig.volumes.delete("data")
+        rig.volumes.release()
+    assert (rig.volumes.exists(volume), rig.volumes.find("data"), rig.volumes.names()) == (False, [], {"data-2"})
+
+    for _ in range(2):
+        rig.volumes.delete_all()
+    assert {entry.instance_uuid for entry in rig.pool.entries().entries} == {OTHER}
+
+
+def test_volume_in_use_is_locked_for_all(rig: PoolRig) -> None:
+    volume = rig.volumes.create("data", 1)
+    rig.volumes.create("idle", 1)
+
+    with rig.kind.in_use(volume):
+        rig.seen_elsewhere.require_unused("idle")
+        for name in ("data", None):
+            with pytest.raises(HypervisorError) as caught:
+                rig.seen_elsewhere.require_unused(name)
+            assert caught.value.fault is Fault.DISK_LOCKED
+        assert volume.basename in rig.pool.possible_use(rig.pool.locations_in(GUEST))
+
+    rig.seen_elsewhere.require_unused()
+
+
+@pytest.mark.parametrize("name", [ROOT, "data"])
+def test_copy_is_no_disk_until_it_is_finished(rig: PoolRig, name: str) -> None:
+    original = rig.pool.volumes(OTHER).create(name, 1)
+    disk = Disk(name, 1, rig.pool.name)
+    stalled = rig.volumes.begin_copy("try.1", disk, original)
+    copy = rig.volumes.begin_copy("try.2", disk, original)
+    rig.write(copy.temporary, "copied", is_formatted=copy.is_formatted)
+    assert (rig.volumes.names(), sorted(rig.seen_elsewhere.copy_tags())) == (set(), ["try.1", "try.2"])
+
+    rig.seen_elsewhere.discard_copy("try.1")
+    rig.volumes.finish_copy(copy)
+
+    with pytest.raises(FileNotFoundError):
+        rig.volumes.finish_copy(stalled)
+    assert (rig.read(name), rig.volumes.copy_tags()) == ("copied", [])
+
+
+@pytest.mark.parametrize("name", [ROOT, "data"])
+def test_another_process_completes_a_committed_restore(rig: PoolRig, name: str) -> None:
+    rig.disk_with(name, "old")
+    begun, intent = rig.stage(name, "new")
+    [swap] = swaps_in({rig.pool.name: rig.seen_elsewhere})
+    assert (swap.intent(), swap.is_committed()) == (intent, False)
+    begun.commit()
+    assert (swap.is_committed(), swap.has_replaced_any(intent), rig.read(name)) == (True, False, "old")
+
+    for _ in range(2):
+        swap.replace_parts(intent)
+        swap.remove_obsolete(intent)
+    swap.leave_receipt(Outcome.COMPLETED)
+    swap.remove()
+
+    [volume] = rig.volumes.find(name)
+    assert (rig.read(name), rig.volumes.size_bytes(volume)) == ("new", 2 * GIB)
+    assert name != ROOT or rig.volumes.is_restored(volume)
+    assert (begun.is_committed(), rig.volumes.staging_names()) == (True, set())
+
+
+def test_restore_notices_later_writes_and_cannot_commit_once_removed(rig: PoolRig) -> None:
+    volume = rig.disk_with("data", "old")
+    swap, intent = rig.stage("data", "new")
+    assert not swap.would_lose_data(intent, has_memory=False)
+
+    rig.write(volume, "later")
+    assert swap.would_lose_data(intent, has_memory=False)
+
+    swap.remove()
+    with pytest.raises(FileNotFoundError):
+        swap.commit()
+    assert rig.read("data") == "later"
+
+
+@pytest.mark.parametrize("is_replacement_deleted", [False, True])
+def test_disk_that_was_set_aside_returns(rig: PoolRig, *, is_replacement_deleted: bool) -> None:
+    rig.disk_with(ROOT, "original")
+    aside = rig.volumes.aside(SUFFIX)
+    aside.take(ROOT)
+    assert aside.location(ROOT) is not None
+    rig.disk_with(ROOT, "replacement")
+    aside.take(ROOT)
+    assert rig.read(ROOT) == "replacement"
+    if is_replacement_deleted:
+        rig.volumes.delete_all()
+
+    for _ in range(2):
+        rig.seen_elsewhere.aside(SUFFIX).give_back(ROOT)
+
+    assert (rig.read(ROOT), aside.location()) == ("original", None)
+
+
+def test_purge_removes_only_an_entry_that_is_as_listed(rig: PoolRig) -> None:
+    rig.volumes.create(ROOT, 1)
+    rig.volumes.aside(SUFFIX).take_all()
+    rig.volumes.create(ROOT, 1)
+    current, aside = rig.pool.entries().entries
+    assert (aside.suffix, aside.disks) == (SUFFIX, (ROOT,))
+    rig.volumes.add_marker("arriving")
+
+    with pytest.raises(HypervisorError, match="changed"):
+        rig.pool.withdraw(current.name, current.footprint.stamp, "1" * 16)
+    rig.pool.require_unchanged(aside.name, aside.footprint.stamp)
+    rig.pool.erase(rig.pool.withdraw(aside.name, aside.footprint.stamp, "2" * 16))
+
+    assert [(entry.name, entry.disks) for entry in rig.pool.entries().entries] == [(GUEST, (ROOT,))]
+
+
+def test_markers_prove_that_two_nodes_share_the_pool(rig: PoolRig) -> None:
+    source = Markers(rig.volumes, "a")
+    source.creating()
+    rig.volumes.create(ROOT, 1)
+    assert source.is_own_copy()
+
+    Markers(rig.seen_elsewhere, "b").receiving([ROOT], shared=True)
+
+    source.sending("b", shared=True)
+    assert (source.is_own_copy(), source.foreign_keys()) == (False, [marker_key("b")])
+    with pytest.raises(HypervisorError, match="both nodes share"):
+        source.sending("b", shared=False)
