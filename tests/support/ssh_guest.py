@@ -18,14 +18,17 @@ def new_key(folder: Path) -> Path:
 
 
 class SshGuest:
-    """`shown` returns the instance as the API shows it."""
+    """`shown` returns the instance as the API shows it. With `multiplexed`, the scripts share a connection."""
 
-    def __init__(self, shown: Callable[[], dict], key: Path) -> None:
+    def __init__(self, shown: Callable[[], dict], key: Path, *, multiplexed: bool = False) -> None:
         instance = shown()
         self.name = instance["name"]
         self.uuid = instance["uuid"]
         self.shown = shown
         self._key = key
+        self._options = list(SSH_OPTIONS)
+        if multiplexed:  # under emulation, the key exchange costs more than most scripts
+            self._options += ["-oControlMaster=auto", "-oControlPersist=60", f"-oControlPath={key.parent}/ssh-%p"]
         self.connect()
 
     def connect(self) -> None:
@@ -43,5 +46,5 @@ class SshGuest:
         return done.stdout.strip()
 
     def _ssh(self, script: str) -> subprocess.CompletedProcess[str]:
-        login = [required(SSH).path, "-F/dev/null", *SSH_OPTIONS, "-i", self._key, "-p", self._port]
+        login = [required(SSH).path, "-F/dev/null", *self._options, "-i", self._key, "-p", self._port]
         return subprocess.run([*login, f"root@{self._host}", script], capture_output=True, text=True, check=False)

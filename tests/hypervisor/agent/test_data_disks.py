@@ -38,7 +38,7 @@ RESTORE = ["worker_after_restore_mark", *points_of("restore", "replace_disk")]
 ADD = sized(ADD[1:2], soak=ADD)
 RESIZE = sized([RESIZE[0], RESIZE[-1]], soak=RESIZE)
 REMOVE = sized([REMOVE[0], REMOVE[-2]], soak=REMOVE)
-RESTORE = sized([RESTORE[0], RESTORE[2]], soak=RESTORE)
+RESTORE = sized(RESTORE[:1], soak=RESTORE)
 HOT_PLUG_EVENTS = "/sys/firmware/acpi/interrupts/gpe01"
 
 
@@ -61,7 +61,7 @@ class KillableNode:
             "ssh_keys": [key.with_suffix(".pub").read_text().strip()],
         }
         node.finish(node.caller.request("POST", "/instances", body))
-        self.guest = SshGuest(lambda: node.caller.request("GET", "/instances/db"), key)
+        self.guest = SshGuest(lambda: node.caller.request("GET", "/instances/db"), key, multiplexed=True)
 
     def do(self, method, path, body=None, *, kill_at=None):
         if kill_at:

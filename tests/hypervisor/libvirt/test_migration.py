@@ -110,9 +110,11 @@ def test_shared_folder_guest_survives_cancelled_and_finished_move(nodes: list[No
     assert b"eth0 has the address" in b.driver.console(UUID, 0, 100_000).content
 
 
-def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node], booted: DomainSpec) -> None:
+def test_next_worker_resumes_migration_of_dead_worker(nodes: list[Node]) -> None:
     """A stopped destination holds the job. A speed limit could not be lifted: a disk's copy keeps its first speed."""
     a, b = nodes
+    a.driver.create(GUEST)
+    b.driver.receive(GUEST)
     spec = MigrationSpec(UUID, b.endpoint)
     destination = b.host.pids()["libvirtd"]
     began = threading.Event()
