@@ -240,10 +240,11 @@ class GuestWatcher:
 
 def _has_listed_disks(guest: Guest, domain: Domain, real_gb: Mapping[str, int]) -> bool:
     """`real_gb` lacks a disk whose size is unknown. An unconfirmed disk is left to its operation."""
-    listed = {(disk.name, disk.pool) for disk in guest.data_disks}
-    defined = {(disk.name, disk.pool) for disk in domain.data_disks}
+    disks = with_root(guest.disk_gb or 0, guest.data_disks, guest.pool)
+    listed = {(disk.name, disk.pool) for disk in disks}
+    defined = {(disk.name, disk.pool) for disk in domain.disks}
     differing = {name for name, _pool in listed ^ defined}
-    for disk in with_root(guest.disk_gb or 0, guest.data_disks):
+    for disk in disks:
         if disk.size_gb and real_gb.get(disk.name, disk.size_gb) != disk.size_gb:
             differing.add(disk.name)
     return differing.issubset(guest.unconfirmed_disks)

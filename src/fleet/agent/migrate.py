@@ -46,7 +46,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
             variables = attempt.call(migrate.variables)
             if isinstance(variables, WorkResult):
                 return variables
-            attempt.driver.take_in_variables(spec.uuid, b64decode(variables.packed))
+            attempt.driver.take_in_variables(spec.uuid, b64decode(variables.packed), spec.pool)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
             return attempt.call(migrate.abort, error.detail, cancelled=True)

@@ -109,7 +109,7 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
 
 
 def _check_pools(settings: Settings, spec: DomainSpec) -> Unfit | None:
-    for pool, needed_gb in gb_by_pool(spec.data_disks).items():
+    for pool, needed_gb in gb_by_pool(spec.disks).items():
         if pool != DEFAULT_POOL:
             free_gb = Pools.of(settings)[pool].space().free_bytes // GIB
             if figures := disk_shortage(needed_gb, free_gb, math.ceil(settings.node_disk_reservation_gb)):

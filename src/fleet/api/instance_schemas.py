@@ -63,6 +63,7 @@ class InstanceAnswer(ResponseModel):
     cpus: int
     memory_mb: int
     disk_gb: int = Field(description="The root disk")
+    pool: str = Field(description="The storage pool of the root disk")
     data_disks: list[DataDiskAnswer]
     unconfirmed_disks: list[str] = Field(description="The data disks whose last change the node has not confirmed yet")
     max_cpus: int = source("request.max_cpus", 0, "The limit of live growth; 0: no live growth")

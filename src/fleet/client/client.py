@@ -65,6 +65,11 @@ class Client(Session):
     def claims(self) -> Claims:
         return Claims(self)
 
+    def new_disks_pool(self) -> str:
+        """Return the pool of new disks that name none. compat(0.3.0): its API marks no pool."""
+        listed = self.get("/storage-pools")["items"]
+        return next((pool["name"] for pool in listed if pool.get("gets_new_disks")), "default")
+
     def storage_pools(self) -> list[str]:
         """Return the names of the pools that a data disk can be in."""
         return [pool["name"] for pool in self.get("/storage-pools")["items"]]

@@ -22,6 +22,7 @@ class InstanceFields(TypedDict, total=False):
     cpus: Required[int]
     memory_mb: Required[int]
     disk_gb: int
+    pool: str
     data_disks: list[dict[str, Any]]
     namespace: str | None
     max_cpus: int

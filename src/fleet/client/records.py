@@ -58,6 +58,7 @@ class Instance(Record):
     cpus: int
     memory_mb: int
     disk_gb: int
+    pool: str
     data_disks: list[DataDisk]
     unconfirmed_disks: list[str]
     max_cpus: int

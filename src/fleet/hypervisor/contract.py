@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
-from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool, with_root
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
 from fleet.model.domain import Domain, DomainRecord, HasRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, refused, unfit_request
 from fleet.model.hardware import NO_HARDWARE, Assignment
@@ -46,6 +46,7 @@ class DomainSpec(HasRecord):
     cpus: int
     memory_mb: int
     disk_gb: int  # of the root disk
+    pool: str = DEFAULT_POOL  # of the root disk
     data_disks: tuple[Disk, ...] = ()
     unconfirmed_disks: tuple[str, ...] = ()  # their files may be missing or smaller, because a change was cut short
     image: str = ""
@@ -79,11 +80,11 @@ class DomainSpec(HasRecord):
 
     @property
     def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb, self.data_disks)
+        return with_root(self.disk_gb, self.data_disks, self.pool)
 
     @property
     def pools(self) -> tuple[str, ...]:
-        return tuple(gb_by_pool(self.disks))
+        return pools_with_files(self.disks)
 
     @property
     def disks_with_data(self) -> tuple[Disk, ...]:
@@ -114,7 +115,7 @@ class DomainSpec(HasRecord):
             text = "a domain {} exists with {} vCPUs, {} MiB, {} GiB, GPUs {}; asked for {}, {}, {}, {}"
             raise HypervisorError(Fault.DOMAIN_DIFFERS, text.format(self.uuid, *actual, *wanted))
         if {disk.name: disk.pool for disk in domain.disks} != {disk.name: disk.pool for disk in self.disks}:
-            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {self.uuid} exists with other data disks")
+            raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {self.uuid} exists with other data disks or pools")
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationUpdate
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model.admission import NOTHING, AdmissionOutcome, Stage
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import NO_GPUS_REQUESTED, GpuRequest
 from fleet.model.hardware import exclusive_of
 from fleet.model.resources import Amounts
@@ -43,6 +44,7 @@ class Guards:
     admit_unsized: bool = False  # a node without limits admits, with a warning event
     rules: Constraints | None = None
     wait: bool = False  # wait briefly for a locked node
+    root_pool: str = DEFAULT_POOL  # a hard claim must have a limit on it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -131,7 +131,7 @@ def _add_load(sample: NodeSample, node: SimulatedNode) -> None:
 
 
 def _pools_of(node: SimulatedNode, domains: Sequence[Domain]) -> dict[str, PoolSample]:
-    used_gb = gb_by_pool(disk for domain in domains for disk in domain.data_disks)
+    used_gb = gb_by_pool(disk for domain in domains for disk in domain.disks)
     return {
         name: PoolSample(
             storage=pool.storage,

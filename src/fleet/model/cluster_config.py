@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Self
 
+from fleet.model import storage_pools
 from fleet.model.capacity import Ratios
 from fleet.model.config_parsers import FLAG, decimal, matching, one_of, or_unlimited, or_word, whole
 from fleet.model.config_value import (
@@ -17,6 +18,7 @@ from fleet.model.config_value import (
     key,
     keys_of,
 )
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.machine_config import MACHINE_KEYS, ReservationKeys
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS
 from fleet.model.spelling import suggestion
@@ -30,6 +32,7 @@ STRATEGY_PATTERN = r"[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 STRATEGY_SYNTAX = "1 to 63 lower-case letters, digits, '_' and '-', with a letter or digit at both ends"
 
 _RATIO = decimal(0, 1000, above_low=True)
+_POOL = matching(storage_pools.NAME_PATTERN, f"the name of a storage pool: {storage_pools.NAME_SYNTAX}")
 _DAYS = whole(1, 36_500)
 # Plugins add strategies, so only the syntax is checked here. The service that stores the value looks the name up.
 _STRATEGY = matching(STRATEGY_PATTERN, f"the name of a strategy: {STRATEGY_SYNTAX}")
@@ -88,6 +91,7 @@ class ClusterConfig(ReservationKeys):
     pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: share of time in which a task stalls")
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
+    new_disks_pool: str = key(DEFAULT_POOL, _POOL, "the storage pool of new disks that name none")
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
     strict_names: bool = key("false", FLAG, "the admin's bare name never means an instance or snapshot of a tenant")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")

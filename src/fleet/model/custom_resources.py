@@ -54,7 +54,7 @@ def declared_name_problem(name: str) -> str | None:
 
 def _requested_name_problem(name: str) -> str | None:
     if storage_pools.pool_of(name) is not None:
-        return f"{shown(name)} is a storage pool; ask for it with --data-disk (data_disks)"
+        return f"{shown(name)} is a storage pool; ask for it with --data-disk (data_disks) or --pool (pool)"
     option = BUILT_IN.get(name.replace("_", "-"))
     return f"{name} is a built-in resource; ask for it with {option}" if option else declared_name_problem(name)
 

@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import asdict
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
@@ -45,12 +45,20 @@ class DataDisk(StrictModel):
     size_gb: DiskSize = Field(
         default=0, description="May be left out for a disk of the request's snapshot", json_schema_extra=without_default
     )
-    pool: PoolName = DEFAULT_POOL
+    pool: PoolName = Field(
+        default=DEFAULT_POOL,
+        description="If left out: the cluster's `NEW_DISKS_POOL`",
+        json_schema_extra=without_default,
+    )
     snapshot: bool = Field(default=True, description="False: snapshots leave it out")
 
     @property
     def disk(self) -> Disk:
         return Disk(self.name, self.size_gb, self.pool, self.snapshot)
+
+    def with_pool(self, new_disks_pool: str) -> Self:
+        """A disk that names its pool stays as it is."""
+        return self if "pool" in self.model_fields_set else self.model_copy(update={"pool": new_disks_pool})
 
 
 def as_requested(disks: Iterable[Disk]) -> list[DataDisk]:

@@ -11,7 +11,7 @@ from typing import Final, Self
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
-from fleet.model.disks import ROOT, Disk, with_root
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, with_root
 from fleet.model.errors import Conflict
 from fleet.model.image import Firmware
 
@@ -62,6 +62,7 @@ class DiskSnapshot:
     created_at_us: int = 0
     taken_at_us: int | None = None  # when the copy began, or the import last received data
     descent: Descent = ()  # of the disk at that time; empty: unknown
+    pool: str = DEFAULT_POOL  # of the root disk
     data_disks: tuple[Disk, ...] = ()  # of the instance at that time, including those that are left out
     data_contents: Mapping[str, Content] = field(default_factory=dict)  # by the name of the disk
     disk_ids: DiskIds | None = None  # compat(0.3.0): its snapshots have none, and their disks match by name
@@ -73,7 +74,7 @@ class DiskSnapshot:
     @property
     def disks(self) -> tuple[Disk, ...]:
         """The disks that it holds."""
-        return with_root(self.disk_gb, (disk for disk in self.data_disks if disk.snapshot))
+        return with_root(self.disk_gb, (disk for disk in self.data_disks if disk.snapshot), self.pool)
 
     @property
     def left_out(self) -> tuple[Disk, ...]:

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Any, Self
 
 from fleet.model.disk_identity import DiskIds
-from fleet.model.disks import Disk, disks_from_json, gb_by_pool, with_root
+from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_files, with_root
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
@@ -87,6 +87,7 @@ class Domain(HasRecord):
     memory_mb: int  # the balloon size
     disk_gb: int  # as requested
     owned: bool  # managed by fleet
+    pool: str = DEFAULT_POOL  # of the root disk
     data_disks: tuple[Disk, ...] = ()  # in its stored definition
     detached_disks: tuple[str, ...] = ()  # those that its running guest has released, or has no port for
     has_free_port: bool = field(default=True, compare=False)  # its running guest can take one more disk
@@ -118,11 +119,11 @@ class Domain(HasRecord):
 
     @property
     def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb, self.data_disks)
+        return with_root(self.disk_gb, self.data_disks, self.pool)
 
     @property
     def pools(self) -> tuple[str, ...]:
-        return tuple(gb_by_pool(self.disks))
+        return pools_with_files(self.disks)
 
     @property
     def restarts(self) -> bool:

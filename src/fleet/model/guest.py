@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from fleet.model.disks import Disk
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState
 
@@ -48,3 +48,4 @@ class Guest:
     hardware: Assignment = NO_HARDWARE  # that its charge holds
     data_disks: tuple[Disk, ...] = ()
     unconfirmed_disks: tuple[str, ...] = ()  # see `InstanceView`
+    pool: str = DEFAULT_POOL  # of the root disk

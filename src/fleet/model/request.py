@@ -20,7 +20,7 @@ from fleet.model.arch import parse_arch
 from fleet.model.body_problems import StrictModel, parsed, problems_of
 from fleet.model.cluster_config import STRATEGY_PATTERN, STRATEGY_SYNTAX
 from fleet.model.custom_resources import Requested, without_zeros
-from fleet.model.data_disks import DataDisks
+from fleet.model.data_disks import DataDisks, PoolName
 from fleet.model.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.features import Feature
@@ -178,6 +178,11 @@ class InstanceRequest(StrictModel):
     disk_gb: Amount = Field(
         default=0, description="If left out: the `min_disk_gb` of a registered image", json_schema_extra=without_default
     )
+    pool: PoolName = Field(
+        default=DEFAULT_POOL,
+        description="The storage pool of the root disk. If left out: the cluster's `NEW_DISKS_POOL`",
+        json_schema_extra=without_default,
+    )
     max_cpus: int = Field(default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth")
     max_memory_mb: int = Field(default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged")
     dedicated: bool = Field(default=False, description="Whole physical cores and their memory, from one NUMA cell")
@@ -318,6 +323,8 @@ class InstanceRequest(StrictModel):
         of_a_guest = ("ssh_keys", "user_data", "fixed_addresses", "snapshot", "snapshot_every_seconds")
         of_its_host = ("dedicated", "huge_pages_mb", "data_disks")
         given = [name for name in of_a_guest + of_its_host if info.data.get(name)]
+        if info.data.get("pool", DEFAULT_POOL) != DEFAULT_POOL:
+            given.append("pool")
         if external and given:
             raise ValueError(f"cannot be combined with {' and '.join(given)}: the caller creates the machine")
         if external and info.data.get("restart") is RestartPolicy.ON_FAILURE:
@@ -336,12 +343,17 @@ class InstanceRequest(StrictModel):
 
     @property
     def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb, (requested.disk for requested in self.data_disks))
+        return with_root(self.disk_gb, (requested.disk for requested in self.data_disks), self.pool)
+
+    @property
+    def uses_pools(self) -> bool:
+        """Whether it has any other disk than a root disk in `default`."""
+        return bool(self.data_disks) or self.pool != DEFAULT_POOL
 
     @property
     def resource_needs(self) -> tuple[Need, ...]:
         """Its needs apart from GPUs."""
-        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus or self.data_disks):
+        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus or self.uses_pools):
             return ()
         of_hardware = hardware.needs_of(
             cpus=self.cpus,
@@ -363,7 +375,7 @@ class InstanceRequest(StrictModel):
 
     def amounts(self, overhead_mb: int = 0) -> Amounts:
         """Return what it adds to the counters of its node and of the cluster."""
-        disk_gb = gb_by_pool(self.disks)[DEFAULT_POOL] if self.data_disks else self.disk_gb
+        disk_gb = gb_by_pool(self.disks)[DEFAULT_POOL] if self.uses_pools else self.disk_gb
         size = Amounts(self.cpus, self.memory_mb + overhead_mb, disk_gb, 1)
         return size - self.exclusive if self.dedicated or self.huge_pages_mb else size
 
@@ -399,6 +411,19 @@ def with_default_disk(request: InstanceRequest, image: Image | None) -> Instance
     if request.snapshot_every_seconds and not request.disk_gb:
         raise invalid("snapshot_every_seconds", "needs a disk")
     return request
+
+
+def with_pools(request: InstanceRequest, new_disks_pool: str) -> InstanceRequest:
+    """Give a pool to each disk of a new request that names none. The root disk must have its final size."""
+    # A charge names only the pools in which it has room, and the workers learn a guest's pools from its charge.
+    if request.pool != DEFAULT_POOL and not request.disk_gb:
+        raise invalid("pool", "needs a root disk of at least 1 GiB")
+    if new_disks_pool == DEFAULT_POOL or request.external:
+        return request
+    values: dict[str, Any] = {"data_disks": [disk.with_pool(new_disks_pool) for disk in request.data_disks]}
+    if request.disk_gb and "pool" not in request.model_fields_set:
+        values["pool"] = new_disks_pool
+    return request.model_copy(update=values)
 
 
 def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:
@@ -454,6 +479,8 @@ class PlacementRequest(InstanceRequest):
             needed.add(Feature.HARDWARE.value)
         if self.data_disks:
             needed.add(Feature.DATA_DISKS.value)
+        if self.pool != DEFAULT_POOL:
+            needed.add(Feature.ROOT_POOL.value)
         return needed
 
     @property

@@ -7,7 +7,7 @@ no GPU node, and last the stage that dropped the remaining nodes.
 from dataclasses import dataclass, replace
 
 from fleet.model import custom_resources, storage_pools
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.labels import selector_text
 from fleet.model.resources import DIMENSIONS, amount_text
 from fleet.model.rules import within_keys
@@ -56,7 +56,8 @@ def before_any_stage(query: PlacementQuery, frame: FleetColumns) -> Cause | None
     if undeclared := undeclared_resource(query, frame):
         return Cause("invalid_request", "custom_resources", sentence=f"custom_resources: {undeclared}")
     if misspelled := unknown_pool(query, frame):
-        return Cause("invalid_request", "data_disks", sentence=f"data_disks: {misspelled}")
+        field, problem = misspelled
+        return Cause("invalid_request", field, sentence=f"{field}: {problem}")
     if query.is_fork and query.fork_home < 0:
         return Cause("node_not_found", sentence="the node of the source instance is not registered any more")
     if len(frame):
@@ -76,14 +77,15 @@ def undeclared_resource(query: PlacementQuery, frame: FleetColumns) -> str | Non
     return None
 
 
-def unknown_pool(query: PlacementQuery, frame: FleetColumns) -> str | None:
-    """Like `undeclared_resource`. A pool that is offline is known."""
-    if query.is_fork:
+def unknown_pool(query: PlacementQuery, frame: FleetColumns) -> tuple[str, str] | None:
+    """Like `undeclared_resource`, but return the request's field with the problem. A pool that is offline is known."""
+    if query.is_fork or not query.request.uses_pools:
         return None
-    for disk in query.request.data_disks:
+    for disk in query.request.disks:
         name = storage_pools.resource_name(disk.pool)
         if disk.pool != DEFAULT_POOL and not frame.supplies.declaring(name).any() and name in query.added_resources:
-            return storage_pools.unknown_pool(disk.pool, frame.supplies.names())
+            field = "pool" if disk.name == ROOT else "data_disks"
+            return field, storage_pools.unknown_pool(disk.pool, frame.supplies.names())
     return None
 
 

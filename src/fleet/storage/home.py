@@ -37,6 +37,13 @@ class GuestHome:
         with suppress(FileExistsError):  # libvirt would create a log that only root can read
             self.console.touch(exist_ok=False)
 
+    def is_bare(self) -> bool:
+        """Whether it has only a seed, console logs and empty markers, because the guest's disks are elsewhere."""
+        if not self.seed.exists():
+            return False
+        others = (path for path in self.folder.iterdir() if path != self.seed and not path.name.startswith(CONSOLE_LOG))
+        return all(path.is_file() and not path.stat().st_size for path in others)
+
     def occupied_blocks(self) -> int:
         """This includes the guest's disks in `default`."""
         return sum(entry.stat().st_blocks for entry in os.scandir(self.folder))

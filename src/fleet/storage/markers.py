@@ -34,7 +34,9 @@ class Markers:
 
     def creating(self) -> None:
         """Prepare a create on shared storage. A disk that another node began may be in use, and so is no `copy`."""
-        self._set(_COPY if self._is_free() else _DOMAIN)
+        # A shared home may hold no disk. Only the marker of `receiving` then shows that an evacuation found it there.
+        is_taken_over = not self._present().isdisjoint(_marker(kind, self.node) for kind in (_SHARED, _DOMAIN))
+        self._set(_COPY if self._is_free() and not is_taken_over else _DOMAIN)
 
     def add_domain(self) -> None:
         if self.has_disk():

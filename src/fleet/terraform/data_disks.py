@@ -1,6 +1,7 @@
 """`data_disks` of `fleet_instance`. It is a map by name, so the order cannot matter, and a plan names each disk."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 from tf.types import Map
@@ -13,6 +14,7 @@ from fleet.terraform.attributes import BOOLEAN, NUMBER, TEXT, Record, State, is_
 NAME: Final = "data_disks"
 RECORD: Final = Record(size_gb=NUMBER, pool=TEXT, snapshot=BOOLEAN)
 TYPE: Final = Map(RECORD)
+ANY_POOL: Final = ""  # of a new disk: fleet chooses
 
 
 def disks_of(value: Mapping[str, Any] | None) -> dict[str, Disk]:
@@ -23,6 +25,22 @@ def disks_of(value: Mapping[str, Any] | None) -> dict[str, Disk]:
             raise invalid(NAME, f"the disk {name} needs size_gb")
         disks[name] = Disk(name, **fields)
     return disks
+
+
+def wanted_disks(value: Mapping[str, Any] | None, present: Mapping[str, Disk]) -> dict[str, Disk]:
+    """Read a configuration. A disk without a pool gets that of the `present` disk, or else `ANY_POOL`."""
+    disks = disks_of(value)
+    for name, fields in without_nulls(value or {}).items():
+        if "pool" not in fields:
+            disks[name] = replace(disks[name], pool=present[name].pool if name in present else ANY_POOL)
+    return disks
+
+
+def request_of(disk: Disk) -> dict[str, Any]:
+    fields = asdict(disk)
+    if disk.pool == ANY_POOL:
+        del fields["pool"]
+    return fields
 
 
 def value_of(disks: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
@@ -52,7 +70,7 @@ def _obstacles(prior: State, planned: State) -> Iterator[str]:
     if not isinstance(value, dict) or not all(isinstance(entry, dict | None) for entry in value.values()):
         yield "only the apply would know which disks stay; write their names out, so that the plan can show a loss"
         return
-    wanted = disks_of(value)
+    wanted = wanted_disks(value, present)
     for name, old in present.items():
         new = wanted.get(name)
         if new is None:

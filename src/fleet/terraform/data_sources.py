@@ -27,7 +27,7 @@ from fleet.terraform.problems import Problem, reporting
 SUGGESTED_FROM_MAX: Final = 500
 
 INSTANCE: Final[Mapping[str, TfType]] = {
-    **dict.fromkeys(("id", "name", "namespace", "state", "node", "image", "arch", "region"), TEXT),
+    **dict.fromkeys(("id", "name", "namespace", "state", "node", "image", "arch", "region", "pool"), TEXT),
     **dict.fromkeys(("cpus", "memory_mb", "disk_gb", "gpus"), NUMBER),
     **dict.fromkeys(("networks", "addresses", "mac_addresses"), TEXTS),
     **dict.fromkeys(("tags", "ports"), TEXT_MAP),

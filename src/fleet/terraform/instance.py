@@ -14,7 +14,6 @@ unknown value plans an update. If it turns out to differ, the apply stops, and t
 """
 
 import json
-from dataclasses import asdict
 from typing import Any, Final
 
 from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext, UpgradeContext
@@ -124,6 +123,9 @@ class InstanceResource(FleetResource):
         if argument.name == "user_data" and config["user_data"] is None:
             # It was removed, unless the instance was imported: its owner may not have the user data any more.
             return bool(prior["user_data"]) and not DIGEST.fullmatch(prior["user_data"])
+        if argument.name == "data_disks" and _are_known(prior["data_disks"], config["data_disks"]):
+            present = data_disks.disks_of(prior["data_disks"])
+            return data_disks.wanted_disks(config["data_disks"], present) != present
         return super().is_changed(argument, prior, config)
 
     @reporting
@@ -180,6 +182,7 @@ class InstanceResource(FleetResource):
             ctx.diagnostics.add_warning(f"instance {instance.name} is in state {instance.state}", detail)
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
+        fixed.remove("pool")  # the root disk can move
         actual |= {name: current[name] for name in (*fixed, "unrecorded") if current[name] is not None}
         if actual["pin"] and instance.node not in {None, actual["pin"]}:
             summary = f"instance {instance.name} is pinned to {actual['pin']}, but is on {instance.node}"
@@ -249,9 +252,9 @@ class InstanceResource(FleetResource):
     def _provide_disks(self, diagnostics: Diagnostics, instance: Instance, planned: State) -> Instance:
         instances = self.connection.client.instances
         present = data_disks.disks_of(_state_of(instance)["data_disks"])
-        for name, disk in data_disks.disks_of(planned["data_disks"]).items():
+        for name, disk in data_disks.wanted_disks(planned["data_disks"], present).items():
             if name not in present:
-                change = instances.add_disk(instance, **asdict(disk))
+                change = instances.add_disk(instance, **data_disks.request_of(disk))
             elif disk != present[name]:
                 change = instances.update_disk(instance, name, size_gb=disk.size_gb, snapshot=disk.snapshot)
             else:
@@ -349,6 +352,10 @@ def _state_of(instance: Instance) -> State:
         "ports": instance.ports,
         "unrecorded": [],
     }
+
+
+def _are_known(*values: Any) -> bool:
+    return all(value is not None and is_known(value) for value in values)
 
 
 def _resource_changes(prior: State, planned: State) -> tuple[dict[str, int | None], dict[str, int | None]]:

@@ -3,7 +3,6 @@
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import asdict
 from typing import Any, Final
 
 import pydantic
@@ -14,6 +13,7 @@ from fleet.model.arch import parse_arch
 from fleet.model.body_problems import problems_of
 from fleet.model.custom_resources import without_zeros
 from fleet.model.disk_snapshot import KEEP_DEFAULT
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.fixed_addresses import FixedAddresses
 from fleet.model.gpu import parse_kind, parse_profile
 from fleet.model.guest import parse_user_data, user_data_digest
@@ -136,6 +136,7 @@ ARGUMENTS: Final = (
     # With the default "", Terraform would show a warning about a sensitive value at each create.
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
     Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
+    Argument("pool", TEXT, Change.REFUSED, "The storage pool of the root disk; default: the cluster's", Unknown),
     Argument("max_cpus", NUMBER, Change.REFUSED, "The limit of live growth", 0),
     Argument("max_memory_mb", NUMBER, Change.REFUSED, "The limit of live growth", 0),
     Argument("gpus", NUMBER, Change.REFUSED, "Cards, or slices with `gpu_profile`", 0),
@@ -197,8 +198,8 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
 def _field_value(name: str, value: Any) -> Any:
     if name == "pin":
         return value or None
-    if name == "data_disks":  # with their defaults, or a snapshot would fill in other ones
-        return [asdict(disk) for disk in data_disks.disks_of(value).values()]
+    if name == "data_disks":  # with the default of `snapshot`, or the source of the create would fill in another
+        return [data_disks.request_of(disk) for disk in data_disks.wanted_disks(value, {}).values()]
     if name not in JSON_ARGUMENTS:
         return without_nulls(value)
     try:
@@ -226,6 +227,7 @@ def arguments_of(instance: Mapping[str, Any]) -> State:
             network: {name: fixed.get(name) for name in ADDRESSES.fields}
             for network, fixed in instance.get("fixed_addresses", {}).items()
         },
+        "pool": instance.get("pool", DEFAULT_POOL),  # compat(0.3.0): its API has none
         "image": instance["image"],
         "metadata": _as_jsonencode(metadata),
         "placement_rules": _as_jsonencode(instance["placement_rules"]),

@@ -239,6 +239,7 @@ class ConfigAnswer(ResponseModel):
     updated_by: NullIfEmpty
     meaning: str
     accepted: str = Field(description="the valid values, in words")
+    warnings: list[str] = Field([], description="after a change: the claims without a limit on `NEW_DISKS_POOL`")
 
 
 class ConfigBody(StrictModel):
@@ -342,7 +343,7 @@ def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody
         ctx.database, key, str(body.value), by=caller.by, reservations=ctx.configuration.reservations
     )
     ctx.configuration.forget()
-    return ConfigAnswer.of(entry)
+    return ConfigAnswer.of(entry, warnings=cluster_config.warnings_after(ctx.database, entry))
 
 
 @router.delete("/config/{key}", operation_id="config_reset")
@@ -350,7 +351,7 @@ def reset_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswe
     """Reset a key to its default."""
     entry = cluster_config.reset(ctx.database, key, by=caller.by, reservations=ctx.configuration.reservations)
     ctx.configuration.forget()
-    return ConfigAnswer.of(entry)
+    return ConfigAnswer.of(entry, warnings=cluster_config.warnings_after(ctx.database, entry))
 
 
 @router.get("/events", operation_id="cluster_events")

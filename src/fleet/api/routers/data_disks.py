@@ -49,7 +49,8 @@ async def add_disk(
 
     The answer waits up to 5 s, to say whether a running guest has a free port. A sleeping guest is restored first.
     """
-    wanted = AddDisk(body.disk)
+    config = await run_sync(ctx.configuration)
+    wanted = AddDisk(body.with_pool(config.new_disks_pool).disk)
     if body.dry_run:
         return await _dry_run(request, ctx, caller, uuid, wanted)
     result = await run_sync(_change, ctx, caller, uuid, wanted, key)

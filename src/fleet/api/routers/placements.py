@@ -18,7 +18,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
-from fleet.model.data_disks import DATA_DISKS_MAX
+from fleet.model.data_disks import DATA_DISKS_MAX, PoolName
 from fleet.model.input_errors import invalid, refusal_of, shown
 from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
@@ -95,6 +95,7 @@ class ShapeQuery(Paging):
     cpus: int = Field(ge=1, le=CPUS_MAX)
     memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
     disk_gb: int = Field(0, ge=0, le=AMOUNT_MAX)
+    pool: PoolName | None = Field(None, description="of the root disk; default: the cluster's `NEW_DISKS_POOL`")
     gpus: int = Field(0, ge=0, le=CPUS_MAX)
     dedicated: bool = False
     huge_pages_mb: PageSize = Field(0, description="the size of its huge pages, 2 or 1024")
@@ -236,7 +237,9 @@ def _capacity(ctx: Context, caller: Caller, query: ShapeQuery) -> Response:
             problems.append(str(error))
     if problems:
         raise refusal_of([{"field": "label", "message": message} for message in problems])
-    fields = query.model_dump(exclude={"limit", "cursor", "label", "namespace", "resource", "data_disk"})
+    fields = query.model_dump(
+        exclude={"limit", "cursor", "label", "namespace", "resource", "data_disk"}, exclude_none=True
+    )
     fields["data_disks"] = [_data_disk(number, text) for number, text in enumerate(query.data_disk, 1)]
     try:
         fields["custom_resources"] = parse_pairs(query.resource)

@@ -1,5 +1,7 @@
 """`/storage-pools`. A tenant cannot read the nodes, but must know which pools a request can name."""
 
+from pydantic import Field
+
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.paging import Page
 from fleet.api.read_only import reads_only
@@ -14,6 +16,7 @@ router = make_router("instances", "/storage-pools")
 
 class StoragePoolAnswer(ResponseModel):
     name: str
+    gets_new_disks: bool = Field(description="New disks that name no pool go here (`NEW_DISKS_POOL`)")
 
 
 @router.get("", operation_id="storage_pool_list")
@@ -21,4 +24,6 @@ class StoragePoolAnswer(ResponseModel):
 def list_pools(ctx: ContextDep, caller: CallerDep) -> Page[StoragePoolAnswer]:
     """List the storage pools that at least one node has, `default` first."""
     further = sorted(filter(None, map(pool_of, supplies.declared_names(ctx.database))))
-    return Page(items=[StoragePoolAnswer(name=name) for name in (DEFAULT_POOL, *further)], next_cursor=None)
+    new_disks_pool = ctx.configuration().new_disks_pool
+    items = [StoragePoolAnswer(name=name, gets_new_disks=name == new_disks_pool) for name in (DEFAULT_POOL, *further)]
+    return Page(items=items, next_cursor=None)

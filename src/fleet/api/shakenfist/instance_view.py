@@ -12,6 +12,7 @@ The client's Ansible module deletes and recreates an instance that reads differe
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any, Final
 from uuid import UUID, uuid5
@@ -19,7 +20,7 @@ from uuid import UUID, uuid5
 from fleet.api.instance_schemas import instance_answer
 from fleet.api.shakenfist.instance_request import DEFAULT_CONFIGDRIVE, DEFAULT_VIDEO, Disk, data_disks_of, tags_of
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disks import disks_from_json
+from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.features import Feature
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState, Origin
 from fleet.model.update import affinity_of
@@ -59,7 +60,8 @@ def why_not_as_sent(view: InstanceView, sent: Sent | None) -> str | None:
     has_same_disk = sent["disk"][0].get("size") in {None, size.disk_gb}
     if (size.cpus, size.memory_mb) != (sent["cpus"], sent["memory"]) or not has_same_disk:
         return "was resized since its creation through /sf"
-    if set(view.data_disks) != set(disks_from_json(data_disks_of(sent["disk"]))):
+    without_pools = {replace(disk, pool=DEFAULT_POOL) for disk in view.data_disks}  # a request to /sf names none
+    if without_pools != set(disks_from_json(data_disks_of(sent["disk"]))):
         return "has other disks than at its creation through /sf"
     return None
 

@@ -58,6 +58,8 @@ def set_config(cli: CliContext, key: Key, value: Value, config: Config = None) -
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.put(database, key, value, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
+        for warning in cluster_config.warnings_after(database, entry):
+            warn(warning)
 
 
 @app.command()
@@ -70,6 +72,8 @@ def unset_config(cli: CliContext, key: Key, config: Config = None) -> None:
         reservations = fallback_reservations(settings_of(config))
         entry = cluster_config.reset(database, key, by=operator(), reservations=reservations)
         cli.output.record(cluster_config.shown(entry))
+        for warning in cluster_config.warnings_after(database, entry):
+            warn(warning)
 
 
 @app.command()

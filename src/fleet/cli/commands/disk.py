@@ -35,7 +35,8 @@ def list_disks(cli: CliContext, instance: InstanceName) -> None:
     found = cli.api.instances.get(resolve_instance(cli, instance))
     rows: list[dict[str, Any]] = [{**disk.raw, "device": _device(disk.name)} for disk in found.data_disks]
     if found.disk_gb:
-        rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": DEFAULT_POOL, "snapshot": True, "device": None})
+        pool = found.pool or DEFAULT_POOL  # compat(0.3.0): its API names none
+        rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": pool, "snapshot": True, "device": None})
     for row in rows:
         row["state"] = "changing" if row["name"] in found.unconfirmed_disks else "ok"
     cli.output.listing(rows, COLUMNS, title="disks")
@@ -55,7 +56,7 @@ def add(
     *,
     size: Annotated[int, DISK],
     pool: Annotated[
-        str | None, Option(help="Its storage pool; default: default", autocompletion=completion.pools)
+        str | None, Option(help="Its storage pool; default: NEW_DISKS_POOL", autocompletion=completion.pools)
     ] = None,
     snapshot: Annotated[bool, SNAPSHOT] = True,
     waiting: WaitOptions,

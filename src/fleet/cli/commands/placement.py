@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final
 from typer import Argument, Option
 
 from fleet.cli.commands.decision import print_remedies
-from fleet.cli.completion import instance_option, node_option, nodes, snapshots, strategies
+from fleet.cli.completion import instance_option, node_option, nodes, pools, snapshots, strategies
 from fleet.cli.data_disk_option import DATA_DISK, option_disks
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
@@ -74,6 +74,9 @@ API_NAMES: Final = {
 
 @dataclass(frozen=True, kw_only=True)
 class ConstraintOptions:
+    pool: Annotated[
+        str | None, Option(help="The root disk's storage pool; default: NEW_DISKS_POOL", autocompletion=pools)
+    ] = None
     data_disk: Annotated[list[str] | None, DATA_DISK] = None
     namespace: Annotated[str | None, Option(help="Act for another namespace (admin only)")] = None
     label: Annotated[list[str] | None, Option(metavar="K=V", help="Only on nodes with this label; repeatable")] = None
@@ -304,7 +307,8 @@ def capacity(
     query["dedicated"] = "true" if constraints.dedicated else None
     query["huge_pages_mb"] = query.pop("huge_pages") or None
     disks = option_disks(constraints.data_disk or [], need_sizes=True)
-    query["data_disk"] = [f"{disk.get('pool', DEFAULT_POOL)}={disk['size_gb']}" for disk in disks]
+    unnamed = cli.api.new_disks_pool() if disks else DEFAULT_POOL
+    query["data_disk"] = [f"{disk.get('pool', unnamed)}={disk['size_gb']}" for disk in disks]
     query["cpus"], query["memory_mb"], query["disk_gb"] = parse_sizes(shape, "--shape")
     result = cli.api.get("/placements/capacity", **query)
     while all_nodes and result["next_cursor"] is not None:

@@ -76,6 +76,7 @@ class SimulatedHypervisor(Hypervisor):
             memory_mb=spec.memory_mb,
             disk_gb=spec.disk_gb,
             owned=True,
+            pool=spec.pool,
             data_disks=spec.data_disks,
             disk_occupied_mb=self._occupied_mb(spec.disks),
             gpu_uuids=spec.gpu_uuids,

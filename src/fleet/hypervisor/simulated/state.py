@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.hypervisor.disk_rules import asleep
-from fleet.model.disks import ROOT, Disk, disks_from_json
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.sizes import GuestSizes, Size, live_size
@@ -66,7 +66,7 @@ class SimulatedState:
         domain = self.get(uuid)
         disks = {known.name: known for known in domain.disks} | {disk.name: disk}
         root, *data_disks = disks.values()
-        self.domains[uuid] = replace(domain, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+        self.domains[uuid] = replace(domain, disk_gb=root.size_gb, pool=root.pool, data_disks=tuple(data_disks))
         self.write_files(uuid, [disk])
 
     def write_files(self, uuid: str, disks: Iterable[Disk]) -> None:
@@ -107,6 +107,9 @@ def write_state(path: Path, state: SimulatedState) -> None:
     content["identities"] = {  # compat(0.3.0): it would reject this field in the sections that it knows
         uuid: {"disk_ids": domain.disk_ids} for uuid, domain in state.domains.items() if domain.data_disks
     }
+    content["root_pools"] = {
+        uuid: {"pool": domain.pool} for uuid, domain in state.domains.items() if domain.pool != DEFAULT_POOL
+    }
     content["data_files"] = {uuid: list(files.values()) for uuid, files in state.data_files.items() if files}
     content["own_disks"] = sorted(state.own_disks & state.domains.keys())
     temporary = Path(f"{path}.next")
@@ -121,7 +124,7 @@ def read_state(path: Path) -> SimulatedState:
             content = json.loads(path.read_bytes())
             if content["format"] == FORMAT:
                 entries = content["domains"]
-                for section in ("details", "records", "hardware", "disks", "identities"):
+                for section in ("details", "records", "hardware", "disks", "identities", "root_pools"):
                     additions = dict(content.get(section, {}))
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}

@@ -3,12 +3,14 @@
 from dataclasses import replace
 
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges
+from fleet.ledger.capacity import charges, disk_charges
 from fleet.ledger.db.database import Database
-from fleet.ledger.plan import Plan, ResizeCharge, Written
+from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model import storage_pools
 from fleet.model.admission import Admitted
+from fleet.model.disks import with_root
 from fleet.model.hardware import locked_mb_of, needs_locking
 from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes
@@ -34,11 +36,15 @@ def following(db: Database, instance: InstanceView, sizes: GuestSizes) -> Plan:
     held = charges.of_instance(db, uuid)
     if len(held) != 1:  # a moving charge cannot change, so the sizes stay stored until the move has ended
         return Plan(changes=(replace(change, next_size=sizes.as_json()),))
-    amounts = held[0].amounts - Amounts(*instance.size) + size
-    charge = ResizeCharge(instance_uuid=uuid, namespace=instance.namespace, node_id=held[0].node_id, amounts=amounts)
+    disks = with_root(size.disk_gb, instance.data_disks, instance.pool)
+    charge = disk_charges.charge_for(held[0], instance.disks, disks)
+    added = Amounts(cpus=size.cpus - instance.cpus, memory_mb=size.memory_mb - instance.memory_mb)
+    charge = replace(charge, amounts=charge.amounts + added)
     if size.memory_mb != instance.memory_mb and locked_mb_of(held[0].holdings):
-        charge = replace(charge, resources=needs_locking(held[0].holdings, size.memory_mb), sets_resources=True)
-    return Plan(charge=charge, changes=(replace(change, size=size),))
+        others = [holding for holding in held[0].holdings if storage_pools.pool_of(holding.name) is None]
+        needs = (*needs_locking(others, size.memory_mb), *storage_pools.needs_of(disks))
+        charge = replace(charge, resources=needs, sets_resources=True)
+    return Plan(charge=charge, changes=(disk_charges.with_size(change, instance, size),))
 
 
 def record(db: Database, instance: InstanceView, sizes: GuestSizes, *events: Event) -> bool:

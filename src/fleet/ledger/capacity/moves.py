@@ -14,10 +14,13 @@ from fleet.ledger.capacity import charges, holdings, locked_memory, locked_neigh
 from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback, SettleMove, Written
 from fleet.ledger.records import events, instances
+from fleet.ledger.records.instances import ROOT_POOL
 from fleet.model.admission import Charge, Refused, Stage
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.hardware import exclusive_of, options_of
 from fleet.model.resources import Amounts
-from fleet.model.supply import Holding
+from fleet.model.storage_pools import resource_name
+from fleet.model.supply import Holding, totals_of
 
 PAY_AHEAD = Sql(f"UPDATE charges SET {each('ahead_# = :#')} WHERE id = :id")
 ARRIVE = Sql("""
@@ -25,6 +28,7 @@ ARRIVE = Sql("""
 """)
 GROW = Sql(f"UPDATE instances SET {each('# = # + :#')} WHERE uuid = :uuid")
 DELETE = Sql("DELETE FROM charges WHERE id = :id")
+POOL = Sql(f"SELECT {ROOT_POOL} FROM instances i WHERE i.uuid = :uuid")
 REVISION = Sql("SELECT revision FROM instances WHERE uuid = :uuid")
 
 
@@ -66,8 +70,9 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     refunds.remove_from_node(batch, leaves, nodes[leaves.node_id])
     if stays is incoming:
         ARRIVE.into(batch, id=incoming.charge_id, payer=primary.payer)
-        if incoming.size != primary.size:
-            GROW.into(batch, (incoming.size - primary.size).as_dict(), uuid=uuid)
+        growth = _growth(conn, primary, incoming)
+        if growth != Amounts():
+            GROW.into(batch, growth.as_dict(), uuid=uuid)
     else:
         PAY_AHEAD.into(batch, Amounts().as_dict(), id=primary.charge_id)
     exclusive = exclusive_of(stays.holdings)
@@ -87,3 +92,16 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     refunds.to_payer(primary.payer, (primary.paid - stays.amounts).floored(), primary.exclusive - exclusive)
     refunds.finish()
     return Written()
+
+
+def _growth(conn: Connection, primary: Charge, incoming: Charge) -> Amounts:
+    """Return what a move adds to the size of its instance. Any growth in the root disk's pool counts as that disk's."""
+    growth = incoming.size - primary.size
+    before = totals_of(primary.holdings)
+    after = totals_of(incoming.holdings)
+    if before == after and not growth.disk_gb:
+        return growth
+    pool = next(iter(POOL.scalars(conn, uuid=primary.instance_uuid)), DEFAULT_POOL)
+    if pool == DEFAULT_POOL:
+        return growth
+    return replace(growth, disk_gb=after[resource_name(pool)] - before[resource_name(pool)])

@@ -8,7 +8,8 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import payer
 from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.claims import claim_charges, claim_views, quotas
-from fleet.ledger.plan import AddCharge, Rollback
+from fleet.ledger.db.statements import Record
+from fleet.ledger.plan import AddCharge, Guards, Rollback
 from fleet.model.admission import Refused, Stage
 from fleet.model.resources import DimensionFigure
 
@@ -36,10 +37,11 @@ def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -
     if claim is None or not claim["covers"]:
         return {}
     added = sum((admission.added_resources for admission in admissions), Counter[str]())
-    limits = {name: limit for name, limit in quotas.limits_of(claim).items() if name in added}
-    used = Counter(quotas.use(conn, claim["namespace"], limits)) - added
+    limits_of_each = [_limits(claim, admission.guards) for admission in admissions]
+    limited = {name: limit for limits in limits_of_each for name, limit in limits.items() if name in added}
+    used = Counter(quotas.use(conn, claim["namespace"], limited)) - added
     exceeded = {}
-    for admission in admissions:
+    for admission, limits in zip(admissions, limits_of_each, strict=True):
         figures = quotas.figures(limits, used, admission.added_resources)
         used += admission.added_resources
         over = tuple(figure for figure in figures if figure.exceeded)
@@ -50,3 +52,7 @@ def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -
         payer.record_overage(conn, admission.growth, over)
         exceeded[admission] = over
     return exceeded
+
+
+def _limits(claim: Record, guards: Guards | None) -> dict[str, int]:
+    return quotas.hard_limits_of(claim, guards.root_pool) if guards and guards.claim_hard else quotas.limits_of(claim)

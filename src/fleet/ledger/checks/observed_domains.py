@@ -17,9 +17,9 @@ from fleet.ledger.nodes import node_rows, returning, supplies
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
-from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.instances import ROOT_POOL, InstanceChange
 from fleet.model.admission import Admitted
-from fleet.model.disks import Disk, disks_from_json
+from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json
 from fleet.model.domain import ComparedNode
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
@@ -41,10 +41,10 @@ NODES = Sql(f"""
 """)
 REPORT = Sql("UPDATE nodes SET domain_differences = :differences WHERE id = :node_id")
 # A clean-up on another node may wait for days, and changes nothing here, unless it puts disks back.
-_ENTRIES = """
+_ENTRIES = f"""
     SELECT i.uuid, i.name, i.state, i.updated_at, i.node_id AS recorded_node,
         CASE WHEN i.state IN ('running', 'stopped') AND i.origin <> 'adopted' AND COALESCE(LENGTH(i.next_size), 0) <= 2
-            THEN i.disk_gb END AS disk_gb,
+            THEN i.disk_gb END AS disk_gb, {ROOT_POOL} AS pool,
         JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks, i.unconfirmed_disks AS stored_unconfirmed,
         c.node_id AS charged_node, c.settled_at IS NULL AS is_draft, c.holdings,
         COALESCE(c.placed_at < n.worker_since, n.backend <> 'simulated') AS predates_worker,
@@ -99,6 +99,7 @@ class ExpectedInstance:
     holdings: str | None  # as stored
     stored_disks: str | None
     stored_unconfirmed: str | None
+    pool: str = DEFAULT_POOL  # of the root disk
 
     @property
     def data_disks(self) -> tuple[Disk, ...]:

@@ -79,6 +79,25 @@ FEATURES: Final = (
         remedy="save their data, and remove them with `fleet instance disk remove`",
     ),
     _Feature(
+        since="r0024",
+        name="a root disk outside the pool default",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances
+            WHERE state <> 'deleted' AND JSON_EXTRACT(request, '$.pool') IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="run `fleet instance disk move UUID root --pool default`",
+    ),
+    _Feature(
+        since="r0024",
+        name="a pool for new disks",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'NEW_DISKS_POOL' AND value <> 'default' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config NEW_DISKS_POOL`",
+    ),
+    _Feature(
         since="r0021",
         name="snapshots of data disks",
         users=Sql("""

@@ -12,6 +12,7 @@ from fleet.ledger.checks import expected_holdings, expected_totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
+from fleet.ledger.records.instances import ROOT_POOL
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
 from fleet.model.resources import DIMENSIONS, POOL_PREFIX
 from fleet.model.storage_pools import pool_of
@@ -41,12 +42,13 @@ CHARGED_ELSEWHERE = Sql("""
     JOIN charges ch ON ch.instance_uuid = i.uuid AND ch.role = 'primary'
     WHERE i.state <> 'deleted' AND (i.node_id IS NULL OR i.node_id <> ch.node_id) ORDER BY i.uuid
 """)
-WITH_DATA_DISKS = Sql(f"""
-    SELECT i.uuid, i.disk_gb, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
+USING_POOLS = Sql(f"""
+    SELECT i.uuid, i.disk_gb, {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
         ch.disk_gb AS charged_gb, ch.holdings
     FROM charges ch JOIN instances i ON i.uuid = ch.instance_uuid
     WHERE ch.role = 'primary'
-        AND (JSON_EXTRACT(i.request, '$.data_disks') IS NOT NULL OR INSTR(ch.holdings, '{POOL_PREFIX}') > 0)
+        AND (JSON_EXTRACT(i.request, '$.data_disks') IS NOT NULL OR JSON_EXTRACT(i.request, '$.pool') IS NOT NULL
+            OR INSTR(ch.holdings, '{POOL_PREFIX}') > 0)
     ORDER BY i.uuid
 """)
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} ORDER BY n.id")
@@ -119,9 +121,9 @@ def _differences(conn: Connection) -> Iterator[Difference]:
 
 
 def _disk_differences(conn: Connection) -> Iterator[Difference]:
-    for row in WITH_DATA_DISKS.run(conn):
+    for row in USING_POOLS.run(conn):
         data_disks = disks_from_json(json.loads(row.data_disks or "[]"))
-        listed = gb_by_pool(with_root(row.disk_gb, data_disks))
+        listed = gb_by_pool(with_root(row.disk_gb, data_disks, row.pool))
         charged = Counter({DEFAULT_POOL: row.charged_gb})
         for holding in charges.holdings_of(row.holdings):
             pool = pool_of(holding.name)

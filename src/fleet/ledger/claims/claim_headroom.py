@@ -8,6 +8,7 @@ from fleet.ledger.claims import quotas
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.resources import CORES, HUGE_PAGES, Amounts, DimensionFigure
 
 READ = Sql(f"""
@@ -37,7 +38,7 @@ class PayerHeadroom:
         return self.side.figures(amounts, grows=grows) + quotas.figures(self.quota_limits, self.quota_use, resources)
 
 
-def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> PayerHeadroom:
+def headroom_of(db: Database, namespace: str, config: ClusterConfig, root_pool: str = DEFAULT_POOL) -> PayerHeadroom:
     row = cluster.require(READ.first(db, namespace=namespace))
     unclaimed = cluster.unclaimed(row)
     if config.survive == "node":
@@ -48,7 +49,7 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> PayerHea
     payer = cluster.headroom(row) if row["claim"] else unclaimed
     if row["claim"] and config.claim_enforcement != "hard":
         payer = replace(payer, limit=dict.fromkeys(payer.limit))
-    quota_limits = quotas.limits_of(row) if config.claim_enforcement == "hard" else {}
+    quota_limits = quotas.hard_limits_of(row, root_pool) if row["claim"] and config.claim_enforcement == "hard" else {}
     return PayerHeadroom(
         claim=row["claim"],
         side=payer,

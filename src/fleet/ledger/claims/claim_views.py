@@ -27,6 +27,10 @@ LIST = Sql(f"""
     ORDER BY k.created_at DESC, k.uuid DESC LIMIT :limit
 """)
 COVERING = Sql(f"{_CLAIMS} WHERE k.active_namespace IN :namespaces AND k.expires_at > {{now}}")
+QUOTAS = Sql("""
+    SELECT namespace, uuid, limit_resources FROM namespace_claims
+    WHERE active_namespace IS NOT NULL AND expires_at > {now} ORDER BY active_namespace
+""")
 ACTIVE = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace")
 
 
@@ -83,6 +87,11 @@ def active(db: Source, namespace: str) -> str | None:
 def covering(db: Database, namespaces: Collection[str]) -> dict[str, ClaimView]:
     """Return the claims that would pay for the next instance of these namespaces."""
     return {row["namespace"]: view_of(db, row) for row in COVERING.all(db, namespaces=namespaces)}
+
+
+def without_quota(db: Database, resource: str) -> dict[str, str]:
+    """Return the uuids of the active claims that do not limit a resource, by namespace."""
+    return {row["namespace"]: row["uuid"] for row in QUOTAS.all(db) if resource not in quotas.limits_of(row)}
 
 
 def view_of(source: Source, row: Record) -> ClaimView:

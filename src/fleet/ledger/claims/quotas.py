@@ -10,8 +10,10 @@ from collections.abc import Mapping
 
 from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.statements import Record, Source, Sql, to_json
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import GPUS
 from fleet.model.resources import DimensionFigure
+from fleet.model.storage_pools import resource_name
 from fleet.model.supply import totals_of
 
 CHARGES = Sql("""
@@ -22,6 +24,14 @@ CHARGES = Sql("""
 
 def limits_of(claim: Record) -> dict[str, int]:
     return dict(json.loads(claim["limit_resources"] or "{}"))
+
+
+def hard_limits_of(claim: Record, root_pool: str) -> dict[str, int]:
+    """A root disk outside `default` escapes `limit_disk_gb`, so a missing limit on its pool counts as 0."""
+    limits = limits_of(claim)
+    if root_pool != DEFAULT_POOL:
+        limits.setdefault(resource_name(root_pool), 0)
+    return limits
 
 
 def column_of(limits: Mapping[str, int]) -> str | None:

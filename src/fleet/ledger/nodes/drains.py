@@ -11,15 +11,16 @@ from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import tasks
+from fleet.ledger.records.instances import ROOT_POOL
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import Task, TaskState
 
 # The largest instances come first, while the destinations still have the most room.
-RESIDENTS = Sql("""
+RESIDENTS = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, i.state, i.cpus, i.memory_mb, i.disk_gb, c.holdings,
-        JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks,
+        {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks,
         EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming') AS is_moving
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY i.memory_mb DESC, i.cpus DESC, i.name, i.uuid
@@ -54,13 +55,14 @@ class NodeResident:
     cpus: int
     memory_mb: int
     disk_gb: int
+    pool: str
     holdings: str | None  # as stored
     stored_disks: str | None
     is_moving: bool
 
     @property
     def disks(self) -> tuple[Disk, ...]:
-        return with_root(self.disk_gb, disks_from_json(json.loads(self.stored_disks or "[]")))
+        return with_root(self.disk_gb, disks_from_json(json.loads(self.stored_disks or "[]")), self.pool)
 
     @property
     def custom_resources(self) -> Mapping[str, int]:

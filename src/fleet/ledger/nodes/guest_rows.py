@@ -28,6 +28,7 @@ VERSIONS = Sql(
 )
 GUESTS = WideSelect(
     """c.id AS charge_id, i.uuid, i.name, i.namespace, i.origin, i.protected, i.image, i.image_id,
+        i.disk_gb AS root_gb,
         m.node_id AS incoming_id, c.cpus, c.memory_mb, c.disk_gb, c.instances, c.gpus, c.gpu_kind, c.gpu_profile""",
     """FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
         LEFT JOIN charges m ON m.instance_uuid = c.instance_uuid AND m.role = 'incoming' AND m.id <> c.id
@@ -52,7 +53,8 @@ class GuestRow:
     incoming_id: int | None  # the node that it is moving to
     cpus: int
     memory_mb: int
-    disk_gb: int
+    disk_gb: int  # in the pool `default`
+    root_gb: int
     instances: int
     gpus: int
     gpu_kind: str

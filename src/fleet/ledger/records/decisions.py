@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Sql, each, to_json
-from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool
+from fleet.model.disks import DEFAULT_POOL, disks_of_request, gb_by_pool
 
 SUMMARY_MAX = 2000
 
@@ -63,7 +63,7 @@ NEWEST = Sql(f"{_PERIOD} [AND d.created_at <= :at AND (d.created_at < :at OR d.i
 OLDEST = Sql(f"""
     {_PERIOD} [AND d.created_at >= :at AND (d.created_at > :at OR d.id >= :id)] ORDER BY d.created_at, d.id LIMIT :limit
 """)
-_SIZE_FIELDS = ("cpus", "memory_mb", "disk_gb", "gpus", "gpu_kind", "gpu_profile", "data_disks")
+_SIZE_FIELDS = ("cpus", "memory_mb", "disk_gb", "gpus", "gpu_kind", "gpu_profile", "data_disks", "pool")
 # Whole requests can be large, so the database extracts the fields.
 _SIZE = ", ".join(f"JSON_EXTRACT(d.request, '$.{name}')" for name in _SIZE_FIELDS)
 RECENT_CREATES = Sql(f"""
@@ -134,8 +134,10 @@ def recent_creates(db: Database, *, since_us: int, limit: int) -> list[RecentCre
     for row in reversed(RECENT_CREATES.all(db, since=since_us, limit=limit)):
         values = zip(_SIZE_FIELDS, json.loads(row.pop("size")), strict=True)
         size = {name: value for name, value in values if value is not None}
-        if data_disks := disks_from_json(size.pop("data_disks", None)):
-            size["disk_gb"] = size.get("disk_gb", 0) + gb_by_pool(data_disks)[DEFAULT_POOL]
+        if "data_disks" in size or "pool" in size:
+            size["disk_gb"] = gb_by_pool(disks_of_request(size))[DEFAULT_POOL]
+            size.pop("data_disks", None)
+            size.pop("pool", None)
         creates.append(RecentCreate(**row, size=size))
     return creates
 

@@ -23,7 +23,7 @@ from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_ro
 from fleet.ledger.records import descents, events, namespaces, snapshot_schedules
 from fleet.model.descent import Span
 from fleet.model.disk_snapshot import IMPORT_IDLE_SECONDS_MAX, KEEP_MAX, Content, DiskSnapshot, DiskSnapshotState
-from fleet.model.disks import disks_from_json
+from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
@@ -361,6 +361,7 @@ def _from_row(row: Record) -> DiskSnapshot:
         row,
         descent=descents.from_column(row["descent"]),
         size_bytes=row["size_bytes"] - sum(content.size_bytes for content in contents.values()),
+        pool=stored.get("pool", DEFAULT_POOL),
         data_disks=disks_from_json(stored.get("disks")),
         data_contents=contents,
         disk_ids=stored.get("ids"),
@@ -370,10 +371,12 @@ def _from_row(row: Record) -> DiskSnapshot:
 def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     row = asdict(snapshot)
     stored = {"disks": row["data_disks"], "contents": row.pop("data_contents"), "ids": row.pop("disk_ids")}
+    if snapshot.pool != DEFAULT_POOL:
+        stored["pool"] = snapshot.pool
     return row | {
         "descent": descents.to_column(snapshot.descent),
         "size_bytes": sum(content.size_bytes for content in snapshot.disk_contents.values()),
-        "data_disks": to_json(stored) if snapshot.data_disks else None,
+        "data_disks": to_json(stored) if snapshot.data_disks or "pool" in stored else None,
     }
 
 

@@ -19,7 +19,7 @@ from fleet.model import disk_identity
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
-from fleet.model.disks import Disk, disks_from_json, with_root
+from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, with_root
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
@@ -35,6 +35,7 @@ ERROR_CHARACTERS_MAX = 2000
 PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limit ends the page
 ROWS_PER_READ = 25  # a stored request can have 1 MiB
 
+ROOT_POOL = f"""COALESCE(REPLACE(JSON_EXTRACT(i.request, '$.pool'), '"', ''), '{DEFAULT_POOL}')"""  # MariaDB quotes it
 _HALTS = f"""CASE WHEN {IS_PAUSED} THEN i.pause_reason END AS pause_reason,
     (i.state = 'running' AND i.panicked = 1) AS panicked"""
 _COLUMNS = f"""
@@ -60,7 +61,7 @@ GUESTS = Sql(f"""
     SELECT i.uuid, i.namespace, i.node_id, i.state, i.guest AS facts, i.next_size, i.memory_mb, i.updated_at,
         {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
         i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb, i.unconfirmed_disks,
-        JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
+        {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
         (SELECT c.holdings FROM charges c WHERE c.instance_uuid = i.uuid AND c.role = 'primary') AS holdings
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
@@ -204,13 +205,18 @@ class InstanceView:
         return self.request.get("custom_resources") or {}
 
     @property
+    def pool(self) -> str:
+        """The pool of its root disk."""
+        return str(self.request.get("pool", DEFAULT_POOL))
+
+    @property
     def data_disks(self) -> tuple[Disk, ...]:
         return disks_from_json(self.request.get("data_disks"))
 
     @property
     def disks(self) -> tuple[Disk, ...]:
         """All its disks, in the sizes that it is charged for."""
-        return with_root(self.disk_gb, self.data_disks)
+        return with_root(self.disk_gb, self.data_disks, self.pool)
 
     @property
     def hardware_options(self) -> dict[str, Any]:
@@ -299,6 +305,7 @@ class InstanceChange:
     guest: Mapping[str, Any] | None = None
     descent: StoredDescent | None = None
     data_disks: Sequence[Disk] | None = None  # the plan's charge must agree; not in the same change as `node_id`
+    pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
     revises: bool | None = None  # raise the revision, so that the domain refuses a replay of this work
@@ -408,10 +415,13 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     disk: dict[str, Any] = {"descent": None}
     if wanted.descent is not None:
         disk = {"descent": descents.to_column(wanted.descent.descent), "descent_at": wanted.descent.as_of_us}
-    disk["disks_patch"] = None
+    patch: dict[str, Any] = {}
     if wanted.data_disks is not None:
-        assert wanted.node_id is None, "SQLite would keep only one of the two changes of the request"
-        disk["disks_patch"] = to_json({"data_disks": as_stored(wanted.data_disks) or None})
+        patch["data_disks"] = as_stored(wanted.data_disks) or None
+    if wanted.pool is not None:
+        patch["pool"] = None if wanted.pool == DEFAULT_POOL else wanted.pool  # compat(0.3.0): it refuses the field
+    assert not patch or wanted.node_id is None, "SQLite would keep only one of the two changes of the request"
+    disk["disks_patch"] = to_json(patch) if patch else None
     if wanted.unconfirmed_disks is not None:
         disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
     if wanted.disk_ids is not None:

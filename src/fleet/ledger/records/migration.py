@@ -19,7 +19,7 @@ from fleet.model.supply import Holding
 RESERVATION = Sql("""
     SELECT incoming.namespace, own.node_id AS source, incoming.node_id AS destination,
         COALESCE(here.storage <> '' AND here.storage = there.storage, 0) AS shares_default,
-        own.holdings AS source_holdings, incoming.holdings AS destination_holdings,
+        own.disk_gb AS default_gb, own.holdings AS source_holdings, incoming.holdings AS destination_holdings,
         incoming.operation_uuid AS named, o.uuid AS open_move
     FROM charges incoming JOIN charges own ON own.instance_uuid = incoming.instance_uuid AND own.role = 'primary'
     LEFT JOIN scheduler_node_capacity here ON here.node_id = own.node_id
@@ -55,10 +55,13 @@ class Reservation:
     destination_pools: frozenset[str]  # more than the source's, if an evacuation restores a disk that was removed
     shared_pools: frozenset[str]  # in these, both nodes see the same files
     holder: str | None  # the uuid of the migration or evacuation; None: it has none that is open
+    has_only_home_in_default: bool = False  # all its data is in other pools
 
     @property
     def shares_all(self) -> bool:
-        return self.shared_pools >= self.source_pools
+        """Whether the move copies no disk."""
+        with_disks = self.source_pools - {DEFAULT_POOL} if self.has_only_home_in_default else self.source_pools
+        return self.shared_pools >= with_disks
 
     def pools_on(self, node_id: int) -> frozenset[str]:
         return self.source_pools if node_id == self.source else self.destination_pools
@@ -95,6 +98,7 @@ def reservation(db: Database, instance_uuid: str) -> Reservation | None:
         destination_pools=_pools_of(on_destination),
         shared_pools=shared_pools,
         holder=_holder(row["named"], open_moves),
+        has_only_home_in_default=not row["default_gb"] and len(_pools_of(on_source)) > 1,
     )
 
 

@@ -102,7 +102,8 @@ def remedies(
     frame = view.frame
     decision = decision or decide_on(request, frame, seed)
     # Only a simulated node would take an unknown image, and it would boot nothing. An unknown resource is a typo.
-    if not decision.refused or decision.code == "unknown_image" or decision.stage in {"custom_resources", "data_disks"}:
+    is_typo = decision.stage in {"custom_resources", "data_disks", "pool"}
+    if not decision.refused or decision.code == "unknown_image" or is_typo:
         return ()
     found = []
     if len(frame):
@@ -142,7 +143,7 @@ def _mount(options: Relaxations) -> list[Remedy]:
         return []
     nodes = options.frame.nodes
     offline = dict(nodes.attributes[nodes.index[names[0]]].offline_pools)
-    pools = sorted(offline.keys() & {disk.pool for disk in options.request.data_disks})
+    pools = sorted(offline.keys() & {disk.pool for disk in options.request.disks})
     text = f"bring pool {' and '.join(pools)} online on {names[0]}; `fleet node check` there says what is wrong"
     return [Remedy.of([Edit(text, [{"action": "mount", "node": names[0], "pool": pool} for pool in pools])], None)]
 
@@ -205,7 +206,7 @@ class _RemedySearch:
             found += self._helping(edits)
             if found:
                 break
-        if request.data_disks:
+        if not request.external:
             moves = islice(other_pools(request, self.options.frame), POOLS_TRIED_MAX)
             found += islice(self._helping(moves), KIND_MAX)
         return found
@@ -284,7 +285,7 @@ def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> 
         return None
     unique = sorted(key for key, value in node.labels.items() if value == what_if.UNIQUE_LABEL)
     pools_gb = gb_by_pool(updated(request, sizes).disks)
-    sizes["disk_gb"] = pools_gb.pop(DEFAULT_POOL)
+    sizes["disk_gb"] = pools_gb.pop(DEFAULT_POOL, 0)
     optional = request.model_dump(
         include={"gpus", "gpu_kind", "gpu_profile", "region", "dedicated", "huge_pages_mb"}
     ) | {
@@ -404,6 +405,8 @@ def _within_payer(
             query = PlacementQuery.of(request, frame)
             excess = memory_to_give_up(query, frame, lacking_mb=excess, taken_mb=int(figure["requested"]), at=at)
         amount = amount_of(request, name) - excess
+        if dimension == "disk_gb" and not figure["requested"]:  # its disks are in other pools, so no size helps
+            amount = 0
         if name == "memory_mb":
             amount = in_whole_pages(request, amount)
         amounts[name] = min(amount, amounts.get(name, amount))

@@ -1,11 +1,12 @@
-"""The relaxations that concern data disks. Each changes the largest disk of a pool, which can give up most."""
+"""The relaxations that concern storage pools. Each changes the largest disk of a pool, which can give up most."""
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import numpy as np
 
 from fleet.model import storage_pools
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.request import PlacementRequest
 from fleet.model.supply import Need
 from fleet.placement import stocks
@@ -14,16 +15,31 @@ from fleet.placement.explain.edits import Edit, Relaxation, amount_of, change_of
 from fleet.placement.fleet_columns import FleetColumns
 
 
-def largest_disks(request: PlacementRequest) -> dict[str, int]:
-    """Return the position of the largest data disk, by pool."""
-    by_size = sorted(enumerate(request.data_disks), key=lambda entry: entry[1].size_gb)
-    return {disk.pool: position for position, disk in by_size}
+class DiskFields(NamedTuple):
+    """A disk, and the fields of the request that set its size and its pool."""
+
+    disk: Disk
+    size: str
+    pool: str
+
+
+def largest_disks(request: PlacementRequest) -> dict[str, DiskFields]:
+    """Return them by pool. A root disk in `default` is left out, because it shrinks like vCPUs and memory."""
+    root, *data_disks = request.disks
+    disks = [DiskFields(disk, disk_field(at), disk_field(at, "pool")) for at, disk in enumerate(data_disks)]
+    disks.sort(key=lambda fields: fields.disk.size_gb)
+    largest = {fields.disk.pool: fields for fields in disks}
+    if root.pool != DEFAULT_POOL:
+        rival = largest.get(root.pool)
+        if rival is None or rival.disk.size_gb < root.size_gb or request.instance:  # its data disks cannot shrink
+            largest[root.pool] = DiskFields(root, "disk_gb", "pool")
+    return largest
 
 
 def smaller_disk(
     request: PlacementRequest, frame: FleetColumns, pool: str, stages: set[str], lacking_gb: Ints
 ) -> Relaxation:
-    name = disk_field(largest_disks(request)[pool])
+    name = largest_disks(request)[pool].size
     wanted_gb = amount_of(request, name)
     most_gb = wanted_gb - lacking_gb
 
@@ -43,19 +59,20 @@ def other_pools(request: PlacementRequest, frame: FleetColumns) -> Iterator[Edit
     for name in sorted(frame.supplies.names()):
         if pool := storage_pools.pool_of(name):
             free_gb[pool] = int(stocks.free(frame, Need(name, 0)).max())
+    movable = list(largest_disks(request).values()) or [DiskFields(request.disks[0], "disk_gb", "pool")]
     for pool in sorted(free_gb, key=free_gb.__getitem__, reverse=True):
-        for position in largest_disks(request).values():
-            disk = request.data_disks[position]
-            if pool != disk.pool and disk.size_gb <= free_gb[pool]:
-                name = disk_field(position, "pool")
+        for disk, _, name in movable:
+            if pool != disk.pool and 0 < disk.size_gb <= free_gb[pool]:
                 text = f"put the disk {disk.name} into pool {pool} instead of {disk.pool}"
                 yield Edit(text, [change_of(name, disk.pool, pool)], {name: pool})
 
 
 def size_field(request: PlacementRequest, frame: FleetColumns, dimension: str, excess: int) -> str:
-    """Return the field that can lower a payer's dimension by `excess`: a data disk's size, or else the dimension."""
+    """Return the field that can lower a payer's dimension by `excess`: a disk's size, or else the dimension."""
     pool = storage_pools.pool_of(dimension)
-    if dimension == "disk_gb" and request.disk_gb - excess < least_usable(request, frame, dimension):
-        pool = DEFAULT_POOL
-    positions = largest_disks(request)
-    return disk_field(positions[pool]) if pool in positions else dimension
+    if dimension == "disk_gb":
+        can_shrink_root = request.disk_gb - excess >= least_usable(request, frame, dimension)
+        if request.pool != DEFAULT_POOL or not can_shrink_root:
+            pool = DEFAULT_POOL
+    largest = largest_disks(request)
+    return largest[pool].size if pool in largest else dimension

@@ -11,8 +11,11 @@ from numpy.typing import NDArray
 
 from fleet.model.capacity import T
 from fleet.model.custom_resources import is_custom, without_zeros
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, amount_text
+from fleet.model.storage_pools import resource_name
+from fleet.model.supply import totals_of
 from fleet.placement import stocks
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
@@ -76,7 +79,7 @@ def _disk_position(name: str) -> int | None:
 
 
 def beside_root_gb(request: PlacementRequest) -> int:
-    """Return what the data disks add to the counter `disk_gb`."""
+    """Return the counter `disk_gb` less the root disk's size. With that disk in another pool, it can be negative."""
     return request.amounts().disk_gb - request.disk_gb
 
 
@@ -139,9 +142,12 @@ def least_usable(request: PlacementRequest, frame: FleetColumns, name: str) -> i
     if name != "disk_gb":
         return 1
     if request.reason is Reason.RESIZE and request.instance is not None:
-        return max(
-            1, frame.instances[request.instance].amounts.disk_gb - beside_root_gb(request)
-        )  # a disk cannot shrink
+        instance = frame.instances[request.instance]
+        held_gb = instance.amounts.disk_gb
+        if request.pool != DEFAULT_POOL:
+            held_gb = totals_of(instance.holdings)[resource_name(request.pool)]
+        data_gb = gb_by_pool(request.disks)[request.pool] - request.disk_gb
+        return max(1, held_gb - data_gb)  # a disk cannot shrink
     if request.image_needs is not None:
         return max(1, request.image_needs.min_disk_gb)  # with a snapshot, this is the snapshot's size
     return request.disk_gb if request.snapshot else 1

@@ -23,7 +23,7 @@ from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
 from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, COLUMN_MAX, ENABLED, STATES, UNKNOWN, Ints, Mask
 from fleet.placement.explain import cells, explanation, what_if
-from fleet.placement.explain.disk_relaxations import smaller_disk
+from fleet.placement.explain.disk_relaxations import largest_disks, smaller_disk
 from fleet.placement.explain.edits import (
     FIELD_OF,
     Edit,
@@ -96,8 +96,9 @@ class Relaxations:
         if can_shrink(request):
             yield self._smaller("cpus", {"cpu_max_per_instance", "sufficient_idle_cpu"})
             yield self._smaller("memory_mb", {"sufficient_idle_memory"})
-            yield self._smaller("disk_gb", {"sufficient_free_disk"})
-            yield from self._smaller_data_disks()
+            if request.pool == DEFAULT_POOL:
+                yield self._smaller("disk_gb", {"sufficient_free_disk"})
+            yield from self._smaller_disks()
         if is_new and can_shrink(request) and request.image_needs and request.disk_gb < request.image_needs.min_disk_gb:
             yield self._disk_of_image(request.image_needs.min_disk_gb)
         if is_new and request.gpus:
@@ -287,9 +288,9 @@ class Relaxations:
         still_failing = self._unknown(stages) | (most < least_usable(self.request, self.frame, name))
         return Relaxation("amount", stages, still_failing, edit, given_up)
 
-    def _smaller_data_disks(self) -> Iterator[Relaxation]:
+    def _smaller_disks(self) -> Iterator[Relaxation]:
         request = self.request
-        if beside_root_gb(request):
+        if DEFAULT_POOL in largest_disks(request):
             root_gb, stages = self._most_of("disk_gb", {"sufficient_free_disk"})
             yield smaller_disk(request, self.frame, DEFAULT_POOL, stages, request.disk_gb - root_gb)
         for need, most in self.most.items():

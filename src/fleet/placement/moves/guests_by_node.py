@@ -83,14 +83,14 @@ class Guest:
 
 class Origin(NamedTuple):
     source: NodeAbilities  # without what tells one such node from another, and without storages that only it has
-    way: Way  # of a guest without data disks
+    way: Way  # of a guest whose disks are all in `default`
     arch: str
     key: str  # stands for the fields above, and is much faster to hash
     surviving: frozenset[str]  # pools
 
     def of_guests(self, guests: Sequence[Guest]) -> "Origin":
         """Leave out the pools in which these guests have no disk, so that their receivers need not reach them."""
-        if not self.source.shared_pools:
+        if not self.source.shared_pools and DEFAULT_POOL in guests[0].needs.pools:
             return self
         return _with_pools(self, frozenset(pool for guest in guests for pool in guest.needs.pools))
 
@@ -126,7 +126,8 @@ def _origin(source: NodeAbilities, arch: str) -> Origin:
 @lru_cache(maxsize=ORIGINS_CACHED_MAX)
 def _with_pools(origin: Origin, pools: frozenset[str]) -> Origin:
     mounts = frozenset((pool, counter) for pool, counter in origin.source.shared_pools if pool in pools)
-    return _origin(replace(origin.source, shared_pools=mounts), origin.arch)
+    storage = origin.source.storage if DEFAULT_POOL in pools else ""
+    return _origin(replace(origin.source, storage=storage, shared_pools=mounts), origin.arch)
 
 
 def origins(nodes: Sequence[NodeAbilities], node_index: NodeIndex) -> dict[str, Origin]:
@@ -169,7 +170,10 @@ class Unit:
 
     @property
     def takes_disk(self) -> bool:
-        return not self.origin.source.storage
+        """Whether its restart needs room in the pool `default`."""
+        if self.origin.source.storage:
+            return False
+        return self.amounts.disk_gb > 0 or any(DEFAULT_POOL in guest.needs.pools for guest in self.guests)
 
     def _rules_among_mates(self, guest: Guest) -> tuple[Node, ...]:
         def holds(link: Rule) -> bool | None:

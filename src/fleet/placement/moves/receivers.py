@@ -4,7 +4,7 @@
 |---------|-----------------------------------|--------------------------------------------------------------|
 | migrate | is sent by its node               | can be migrated to, and is simulated only if the source is   |
 | rebuild | gets a new disk                   | is simulated like the source, or has a worker that evacuates |
-| restart | boots from its disk               | could rebuild it, and uses the same shared storage           |
+| restart | boots from its disk               | could rebuild it, and shares the pools of its disks          |
 | place   | is only placed; its owner runs it | has no worker, and is simulated only if the source is        |
 
 After a loss, a disk *survives* if another node has the shared storage of its pool, even offline. A guest restarts if
@@ -31,9 +31,9 @@ def can_receive(source: NodeAbilities, node: NodeAbilities, way: Way, surviving:
         return group is not None and group == migration_group(node)
     if way is Way.PLACE:
         return not node.has_worker and node.is_simulated is source.is_simulated
+    if way is Way.RESTART and not surviving:
+        surviving = (DEFAULT_POOL,)
     if surviving and not reachable_pools(source, node).issuperset(surviving):
-        return False
-    if way is Way.RESTART and not shares_storage(source, node):
         return False
     return node.is_simulated if source.is_simulated else node.evacuates
 
@@ -56,10 +56,6 @@ def way_after_loss(source: NodeAbilities, *, is_shared: bool) -> Way:
 def migration_group(node: NodeAbilities) -> int | None:
     """Guests can migrate between the nodes of one group. None: they can neither leave nor arrive."""
     return None if node.endpoint is None else int(node.is_simulated)
-
-
-def shares_storage(source: NodeAbilities, node: NodeAbilities) -> bool:
-    return bool(source.storage) and node.storage == source.storage
 
 
 def mounts_of(node: NodeAbilities) -> frozenset[tuple[str, str]]:

@@ -3,7 +3,7 @@
 A guest's pages come from one NUMA cell. So do a dedicated guest's cores, memory and devices. Memory that the guest
 locks must fit the physical memory.
 
-Data disks outside the pool `default` need their pool online. A move within a shared pool takes no room in it.
+Disks outside the pool `default` need their pool online. A move within a shared pool takes no room in it.
 
 A resize is checked only for its increase, so a lowered count takes nothing from an instance.
 """
@@ -21,9 +21,9 @@ NAME = "resources"
 UNDECLARED = DropReason("resource_undeclared", "the node does not declare a requested resource")
 OTHER_CORES = DropReason("other_threads_per_core", "its cores have another number of threads than those of the guest")
 TOO_LITTLE = DropReason("resource_short", "too little of a requested resource is free on the node")
-POOL_MISSING = DropReason("pool_missing", "the node lacks the storage pool of a data disk")
-POOL_OFFLINE = DropReason("pool_offline", "the storage pool of a data disk is offline on the node")
-POOL_FULL = DropReason("pool_full", "the storage pool of a data disk has too little room on the node")
+POOL_MISSING = DropReason("pool_missing", "the node lacks the storage pool of a disk")
+POOL_OFFLINE = DropReason("pool_offline", "the storage pool of a disk is offline on the node")
+POOL_FULL = DropReason("pool_full", "the storage pool of a disk has too little room on the node")
 
 
 def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
@@ -137,6 +137,7 @@ STAGE = Filter(
         Example("a device, and more memory than can be locked", TOO_LITTLE, {**_DEVICE, "memory_mb": 4097}, _TWO_CELLS),
         Example("a data disk that fills its pool", request=_DISK, node={"resources": [_POOL]}),
         Example("one GiB less is free", POOL_FULL, _DISK, _FULL),
+        Example("a root disk of that size", POOL_FULL, {"disk_gb": 10, "pool": "bulk"}, _FULL),
         Example("only another node has the pool", POOL_MISSING, _DISK, others=_PEER),
         Example("a move within a full shared pool", None, _MOVE, _FULL, others=_PEER, instances=_ON_PEER),
         Example("the same while it is offline here", POOL_OFFLINE, _MOVE, _OFFLINE, others=_PEER, instances=_ON_PEER),

@@ -72,7 +72,7 @@ class GuestReader:
     def needs(self, body: Mapping[str, Any], namespace: str, amounts: Amounts) -> Needs:
         """Return what the restart of an instance asks for. `body` is its request as JSON.
 
-        The size comes from `amounts`, except with cores or pages, which those do not include.
+        The size comes from `amounts`, except for cores, pages and a root disk outside `default`.
         """
         config = self.guests_by_node.config
         restart = {name: value for name, value in body.items() if name not in _IGNORED}
@@ -83,11 +83,12 @@ class GuestReader:
         if not restart.get("dedicated") and not restart.get("huge_pages_mb"):
             restart["cpus"] = amounts.cpus
             restart["memory_mb"] = max(1, amounts.memory_mb - config.instance_overhead_mb)  # the stages add it again
-        beside_root_gb = gb_by_pool(disks_from_json(body.get("data_disks")))[DEFAULT_POOL]
+        if body.get("pool", DEFAULT_POOL) == DEFAULT_POOL:
+            beside_root_gb = gb_by_pool(disks_from_json(body.get("data_disks")))[DEFAULT_POOL]
+            restart["disk_gb"] = max(0, amounts.disk_gb - beside_root_gb)
         restart |= {
             "namespace": namespace,
             "reason": str(Reason.EVACUATE),
-            "disk_gb": max(0, amounts.disk_gb - beside_root_gb),
             "placement": {"labels": (body.get("placement") or {}).get("labels", {})},  # a pin moves along
         }
         text = json.dumps(restart, sort_keys=True)
@@ -109,6 +110,7 @@ class GuestReader:
             "cpus": held[CORES] or row.cpus,
             "memory_mb": held[HUGE_PAGES] or held[CELL_MEMORY] or row.memory_mb,
             "device_names": sorted({holding.name for holding in holdings if is_device(holding)}),
+            "disk_gb": row.root_gb,
             "gpus": row.gpus,
             "gpu_kind": row.gpu_kind,
             "gpu_profile": row.gpu_profile,

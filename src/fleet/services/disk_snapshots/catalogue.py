@@ -7,8 +7,9 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots, images, instances, snapshot_hosts
-from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_requested
+from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disk_snapshot import Content, DiskSnapshot, DiskSnapshotState
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
@@ -89,6 +90,8 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
         "disk_gb": request.disk_gb or snapshot.disk_gb,
         "data_disks": _completed_disks(snapshot, request.data_disks),
     }
+    if snapshot.pool != DEFAULT_POOL and "pool" not in request.model_fields_set:
+        values["pool"] = snapshot.pool
     image = image_of(db, snapshot)
     if image is not None:
         image = replace(image, min_disk_gb=snapshot.disk_gb, firmware=snapshot.firmware)
@@ -97,7 +100,8 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
 
 def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk]) -> list[DataDisk]:
     """Return the snapshot's data disks with the options that the request gives them, and then its further disks."""
-    disks = {disk.name: disk for disk in as_requested(snapshot.data_disks)}
+    # A disk from `default`, and so each imported disk, names no pool.
+    disks = {disk["name"]: DataDisk.model_construct(**disk) for disk in as_stored(snapshot.data_disks)}
     for index, given in enumerate(requested):
         original = disks.get(given.name, given)
         size_gb = given.size_gb or original.size_gb

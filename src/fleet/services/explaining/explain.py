@@ -17,7 +17,7 @@ from fleet.model.errors import Conflict
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.input_errors import invalid
 from fleet.model.neighbour_rules import warnings_of
-from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason, with_pools
 from fleet.model.resources import Amounts
 from fleet.placement import stocks
 from fleet.placement.cause import undeclared_resource, unknown_pool
@@ -154,7 +154,7 @@ def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, a
     decision = as_tried(decision, ctx.failing.last())
 
     grows = request.reason is not Reason.CREATE
-    payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration())
+    payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration(), request.pool)
     lost_mb = 0
     if not decision.refused and request.reason not in MOVES:
         lost = stocks.lost_memory(view.frame, request.resource_needs, query.holdings)
@@ -263,12 +263,14 @@ class Capacity:
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
     frame = ctx.views.peek().frame
+    shape = with_pools(shape, config.new_disks_pool)
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
     query = PlacementQuery.of(request, frame)
     if problem := undeclared_resource(query, frame):
         raise invalid("resource", problem)
-    if problem := unknown_pool(query, frame):
-        raise invalid("data_disk", problem)
-    payer = claim_headroom.headroom_of(ctx.database, namespace, config)
+    if misspelled := unknown_pool(query, frame):
+        field, problem = misspelled
+        raise invalid("pool" if field == "pool" else "data_disk", problem)
+    payer = claim_headroom.headroom_of(ctx.database, namespace, config, request.pool)
     found = count_shape(request, frame)
     return Capacity(frame, found, payer_check.count(payer, request, config.instance_overhead_mb, found))

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from fleet.ledger.records import idempotency
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
-from fleet.model.request import InstanceRequest, with_default_disk
+from fleet.model.request import InstanceRequest, with_default_disk, with_pools
 from fleet.services.base.batch_neighbours import BatchNeighbours
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
@@ -44,7 +44,7 @@ def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]
     try:
         creations = _creations(ctx, creates)
         neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
-        view = ctx.views.view(needs=[need for create in creates for need in create.request.needs])
+        view = ctx.views.view(needs=[need for new in creations.values() for need in new.applicant.request.needs])
         candidates = {}
         for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
             with _SkipOnError():
@@ -108,7 +108,8 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
         with _SkipOnError():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
-            creations[at] = prepare(ctx, namespace, with_default_disk(request, image), image, keyed)
+            completed = with_pools(with_default_disk(request, image), ctx.configuration().new_disks_pool)
+            creations[at] = prepare(ctx, namespace, completed, image, keyed)
     return creations
 
 

@@ -14,7 +14,7 @@ from fleet.ledger.records import copies, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
-from fleet.model.disks import gb_by_pool
+from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.names import qualified
@@ -175,7 +175,7 @@ class DeleteJob:
 
 @operation_call("delete.begin", OperationKind.DELETE)
 def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
-    """None: the job for a guest without data disks. compat(0.2.0): its workers know no other."""
+    """None: the job for only a root disk in `default`. compat(0.2.0): its workers know no other."""
     if operation.leased.is_delete_behind_copy and (held_up := _await_copies(operation)):
         return held_up
     charged_node = operation.leased.charged_node_id
@@ -192,9 +192,9 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
     if operation.awaits_fork():
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     instance = operation.instance()
-    if instance is None or not instance.data_disks:
+    if instance is None or (instance.pool == DEFAULT_POOL and not instance.data_disks):
         return None
-    return DeleteJob(list(gb_by_pool(instance.disks)), [disk.name for disk in instance.data_disks])
+    return DeleteJob(list(pools_with_files(instance.disks)), [disk.name for disk in instance.data_disks])
 
 
 def _await_copies(operation: HeldOperation) -> WorkResult | None:

@@ -76,7 +76,12 @@ def _reservation(operation: HeldOperation, instance: InstanceView | None) -> Res
     if instance is None or reservation is None or reservation.holder != operation.leased.uuid:
         return None
     actions = planned_actions(operation.leased, instance)
-    return replace(reservation, shared_pools=disk_actions.shared_pools(actions)) if actions else reservation
+    if not actions:
+        return reservation
+    shared_pools = disk_actions.shared_pools(actions)
+    if reservation.has_only_home_in_default:  # the source needs a shared home again if the evacuation fails
+        shared_pools |= reservation.shared_pools & {DEFAULT_POOL}
+    return replace(reservation, shared_pools=shared_pools)
 
 
 def snapshot_of(leased: LeasedOperation, instance: InstanceView) -> str | None:
@@ -167,7 +172,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     changes: list[InstanceChange | OperationUpdate] = [arrived, *clean.end_doubts(operation.db, instance.uuid)]
     data_disks = disk_actions.data_disks_of(actions)
     if actions and data_disks != instance.data_disks:
-        # The size is written again, because `SettleMove` takes any growth in the default pool for the root disk's.
+        # The size is written again, because `SettleMove` takes any growth in the root disk's pool for its own.
         changes.append(InstanceChange(uuid=instance.uuid, size=Amounts(*instance.size), data_disks=data_disks))
     ids = _ids_afterwards(operation, instance, actions)
     if ids != instance.disk_ids:

@@ -17,6 +17,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model import disk_identity
 from fleet.model.admission import Admitted
 from fleet.model.data_disks import as_requested, as_stored
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
@@ -128,7 +129,9 @@ def fork(
         size = larger(Size(request.cpus, request.memory_mb, request.disk_gb), _size_of_copy(ctx.database, source))
         if has_cores_or_pages:
             size = size._replace(cpus=request.cpus, memory_mb=request.memory_mb)
-        reserved = request.model_copy(update={**size._asdict(), "data_disks": as_requested(source.data_disks)})
+        reserved = request.model_copy(
+            update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(source.data_disks)}
+        )
         new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
 
         def make_plan(on: Candidate) -> Plan:
@@ -184,6 +187,8 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
         require_feature(db, source.node, Feature.CUSTOM_RESOURCES)
     if source.data_disks:
         require_feature(db, source.node, Feature.DATA_DISKS)
+    if source.pool != DEFAULT_POOL:
+        require_feature(db, source.node, Feature.ROOT_POOL)
     node = node_registry.get(db, source.node or "")
     if node is not None and node.worker is not None:
         if not node.worker.get("forks"):  # compat(0.1.0): workers of builds before it
@@ -245,6 +250,8 @@ def _why_given_up(operation: HeldOperation, instance: InstanceView) -> str | Non
 
 def _disks_problem(db: Database, copy: InstanceView, source: InstanceView) -> str | None:
     """What later operations will add is listed already, as unconfirmed. They wait for the fork, so it needs none."""
+    if source.pool != copy.pool:
+        return f"the source's root disk has moved to pool {source.pool}; fork it again"
     reserved_gb = {(disk.name, disk.pool): disk.size_gb for disk in copy.data_disks}
     for disk in source.data_disks:
         if disk.name not in source.unconfirmed_disks and disk.size_gb > reserved_gb.get((disk.name, disk.pool), 0):

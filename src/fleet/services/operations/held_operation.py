@@ -244,6 +244,7 @@ class HeldOperation:
             cpus=instance.cpus,
             memory_mb=instance.memory_mb,
             disk_gb=instance.disk_gb,
+            pool=instance.pool,
             data_disks=instance.data_disks,
             unconfirmed_disks=instance.unconfirmed_disks,
             image=instance.image,

@@ -335,7 +335,7 @@ def _preparation(
         job,
         definition=operation.definition(instance, name=name, disk_gb=instance.sizes.current.disk_gb),
         cpu_features=tuple(cpu_features.of_guest(instance.guest)),
-        needs_variables=DEFAULT_POOL not in job.shared_pools and Feature.UEFI in instance.guest.get("features", ()),
+        needs_variables=instance.pool not in job.shared_pools and Feature.UEFI in instance.guest.get("features", ()),
     )
 
 

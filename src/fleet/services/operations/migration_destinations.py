@@ -8,7 +8,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_figures, node_registry
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features
-from fleet.model.disks import Disk
+from fleet.model.disks import Disk, pools_with_files
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import Origin
 from fleet.model.node import NodeAbilities
@@ -33,9 +33,9 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
 def offline_pool_problem(db: Database, source: str | None, disks: Sequence[Disk]) -> str | None:
     """A copy would wait for the pool, and could not be cancelled: only its source knows whether the guest has left."""
     offline = node_figures.offline_pools(db, [source])[source] if source else set()
-    for disk in disks:
-        if disk.pool in offline:
-            return f"pool {disk.pool} is offline on node {source}; the instance can move when it is online again"
+    for pool in pools_with_files(disks):
+        if pool in offline:
+            return f"pool {pool} is offline on node {source}; the instance can move when it is online again"
     return None
 
 

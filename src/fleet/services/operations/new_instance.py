@@ -19,7 +19,7 @@ from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.request import InstanceRequest, PlacementRequest, image_needs, with_default_disk
+from fleet.model.request import InstanceRequest, PlacementRequest, image_needs, with_default_disk, with_pools
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
@@ -198,6 +198,8 @@ def image_of(ctx: Context, name: str) -> Image | None:
 def with_image(ctx: Context, namespace: str, request: InstanceRequest) -> tuple[InstanceRequest, Image | None]:
     """Return the request as it is stored, and the image that it names or that its snapshot came from."""
     if request.snapshot:
-        return catalogue.completed_request(ctx.database, namespace, request)
-    image = image_of(ctx, request.image)
-    return with_default_disk(request, image), image
+        sized, image = catalogue.completed_request(ctx.database, namespace, request)
+    else:
+        image = image_of(ctx, request.image)
+        sized = with_default_disk(request, image)
+    return with_pools(sized, ctx.configuration().new_disks_pool), image

@@ -9,6 +9,7 @@ from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import instances, migration
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation, NewParams
+from fleet.model.disks import pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeAbilities, NodeState
 from fleet.model.operation import OperationView
@@ -31,7 +32,7 @@ def remove_after(ctx: NodeAccess, applied: Plan) -> None:
         return
     if instance.external or instance.origin is Origin.ADOPTED:
         return
-    pools = {disk.pool for disk in instance.disks}
+    pools = pools_with_files(instance.disks)
     cleaned: set[tuple[str, str]] = set()
     for node in _working(ctx.database, abilities.listing(ctx.database), without=instance.node_id):
         mounts = {(pool, storage) for pool, storage in mounts_of(node) if pool in pools} - cleaned

@@ -10,14 +10,15 @@ from typing import Any, Final
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import guest_sizes
-from fleet.ledger.nodes import abilities, node_registry
+from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge, Written
 from fleet.ledger.records import instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
-from fleet.model import custom_resources, hardware
+from fleet.model import custom_resources, hardware, storage_pools
 from fleet.model.admission import Admitted
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
@@ -242,7 +243,7 @@ class _Request:
         if current.instance.hardware_options != self.instance.hardware_options:
             return None
         options = {"custom_resources": self.resources, **self.hardware_options}
-        is_held = hardware.options_of(current.charge.holdings) == options
+        is_held = hardware.options_of(current.charge.holdings) == options and current.root_gb == size.disk_gb
         if amounts + request.exclusive == current.charge.size and is_held:  # another request has just done it
             return None
         destinations = self._destinations()
@@ -502,9 +503,14 @@ def require_plausible(scope: NodeScope, instance: InstanceView, sizes: GuestSize
     scope.require(instance.node_id)
     if scope.node:  # the sizes pass no guard, and they also count against the tenant's claim and the cluster
         node = node_registry.get(scope.db, scope.node)
+        limits = {name: getattr(node.row.limits, name) if node and node.row else 0 for name in Size._fields}
+        if node and instance.pool != DEFAULT_POOL:
+            offered = supplies.of_nodes(scope.db, [node.node_id]).get(node.node_id, ())
+            resource = storage_pools.resource_name(instance.pool)
+            limits["disk_gb"] = sum(supply.total for supply in offered if supply.name == resource)
         known = larger(instance.size, instance.sizes.current)
         for name, before, charged, *reported in zip(Size._fields, known, sizes.charged, *sizes, strict=True):
-            limit = getattr(node.row.limits, name) if node and node.row else 0
+            limit = limits[name]
             if min(reported) < 0 or max(reported) > max(before, CPUS_MAX if limit is None else limit):
                 raise invalid(name, "is negative or larger than the whole node")
             least, most = SIZE_BOUNDS[name]

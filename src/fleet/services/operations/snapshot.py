@@ -169,6 +169,7 @@ def _new_snapshot(
         cpus=size.cpus,
         memory_mb=size.memory_mb,
         disk_gb=size.disk_gb,
+        pool=instance.pool,
         data_disks=instance.data_disks,
         image=instance.image,
         image_id=instance.image_id,
@@ -255,7 +256,14 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
     if descent != stored.descent:
         change = operation.change(as_of_us=instance.updated_at_us, descent=replace(stored, descent=descent))
         submit(operation.ctx, Plan(changes=(change,)))
-    snapshot = replace(snapshot, descent=descent, data_disks=instance.data_disks, data_contents={}, **size._asdict())
+    snapshot = replace(
+        snapshot,
+        descent=descent,
+        pool=instance.pool,
+        data_disks=instance.data_disks,
+        data_contents={},
+        **size._asdict(),
+    )
     if instance.data_disks:
         snapshot = replace(snapshot, disk_ids=instance.disk_ids)
     disk_snapshots.begin_copy(operation.db, snapshot)

@@ -118,6 +118,7 @@ def record_instance(
     domain = replace(domain, gpu_uuids=gpu_uuids)
     size = {"cpus": domain.vcpus, "memory_mb": domain.memory_mb, "disk_gb": domain.disk_gb, "gpus": len(gpu_uuids)}
     body = {**size, **domain.request, "name": domain.name, "namespace": namespace}
+    body["pool"] = domain.pool
     body["data_disks"] = as_stored(found_disks.of_domain(domain))  # the record can be ahead of the domain, or behind it
     request = PlacementRequest.model_validate(found_hardware.with_hardware(body, domain.hardware))
     image_id = image_id_of(db, domain)

@@ -14,6 +14,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domain import ComparedNode, Domain
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -173,7 +174,7 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
     keeps_disks = domain.adopted or is_live or others or (entry is None and whole.unanswered)
     step = KEEP_DISKS if keeps_disks else ""
     params: dict[str, Any] = {AUDITED: True}
-    if domain.data_disks:
+    if domain.data_disks or domain.pool != DEFAULT_POOL:
         params[POOLS] = list(domain.pools)
     clean = NewOperation(
         uuid=ctx.new_uuid(),

@@ -25,6 +25,7 @@ from fleet.model.admission import Admitted
 from fleet.model.data_disks import as_stored
 from fleet.model.domain import ComparedNode, Domain, DomainState
 from fleet.model.errors import FleetError, NodeNotFound
+from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest
@@ -32,6 +33,7 @@ from fleet.model.resources import Amounts
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import NodeAccess
+from fleet.services.base.features import require_feature
 from fleet.services.operations.node_queries import ask_domains
 from fleet.services.operations.resize import record_sizes, require_plausible
 from fleet.services.operations.submit import submit
@@ -130,9 +132,14 @@ def _kind(node: ComparedNode, domain: Domain | None, entry: ExpectedInstance | N
 
 
 def _disk_problems(domain: Domain, entry: ExpectedInstance) -> list[str]:
-    if not domain.owned or domain.adopted or not (domain.data_disks or entry.stored_disks):
+    if not domain.owned or domain.adopted:
         return []
-    return found_disks.problems(entry.data_disks, entry.unconfirmed_disks, domain)
+    problems = []
+    if domain.pool != entry.pool:
+        problems.append(f"its root disk is in pool {domain.pool}, and the ledger says {entry.pool}")
+    if domain.data_disks or entry.stored_disks:
+        problems += found_disks.problems(entry.data_disks, entry.unconfirmed_disks, domain)
+    return problems
 
 
 def state_of(domain: Domain) -> InstanceState:
@@ -215,7 +222,7 @@ def record_disk_size(scope: NodeScope, found: DomainDifference, by: str = "") ->
 
 
 def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *, drops_missing: bool = False) -> bool:
-    """List and charge the data disks of the domain. False: that changes nothing, or the instance changed meanwhile.
+    """List and charge the disks of the domain. False: that changes nothing, or the instance changed meanwhile.
 
     Only an operator `drops_missing`, because the file of a disk that was taken out of the definition may hold data.
     """
@@ -230,12 +237,15 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
     if drops_missing:
         missing = found_disks.missing(disks, unconfirmed, domain)
         disks = tuple(disk for disk in disks if disk not in missing)
-    if disks == instance.data_disks:
+    if domain.pool != instance.pool:  # compat(0.3.0): its workers report no pool, wherever the root disk is
+        require_feature(scope.db, found.node.name, Feature.ROOT_POOL)
+    elif disks == instance.data_disks:
         return False
-    found_disks.require_plausible(scope, instance, disks)
+    found_disks.require_plausible(scope, instance, disks, domain.pool)
     payload = {"node": found.node.name, "data_disks": as_stored(disks), "reason": "; ".join(found.disk_problems)}
     events = _events(found.node, found.uuid, DATA_DISKS_CORRECTED, payload, by)
-    plan = disk_charges.plan_for(scope.db, instance, disks, unconfirmed, found_disks.ids_of(instance, domain))
+    ids = found_disks.ids_of(instance, domain)
+    plan = disk_charges.plan_for(scope.db, instance, disks, unconfirmed, ids, pool=domain.pool)
     (outcome,) = apply(scope.db, [replace(plan, events=events)])
     return isinstance(outcome, Admitted | Written)
 

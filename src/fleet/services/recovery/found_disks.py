@@ -91,16 +91,20 @@ def _described(disk: Disk) -> str:
     return f"{disk.size_gb} GiB in pool {disk.pool}"
 
 
-def require_plausible(scope: NodeScope, instance: InstanceView, data_disks: Sequence[Disk]) -> None:
+def require_plausible(scope: NodeScope, instance: InstanceView, data_disks: Sequence[Disk], root_pool: str) -> None:
     """The disks pass no guard, and they also count against the tenant's claim and against shared pools."""
     scope.require(instance.node_id)
     _REQUESTED.validate_python(as_stored(data_disks))
+    if root_pool != DEFAULT_POOL and not (instance.disk_gb and storage_pools.is_pool_name(root_pool)):
+        raise invalid("pool", "must be the name of a pool, and needs a root disk")
     node = node_registry.get(scope.db, scope.node) if scope.node else None
     if node is None:
         return
     offered = supplies.of_nodes(scope.db, [node.node_id]).get(node.node_id, ())
     limits = {storage_pools.pool_of(supply.name): supply.total for supply in offered}
     limits[DEFAULT_POOL] = (node.row.limits.disk_gb if node.row else None) or 0
+    if root_pool != instance.pool and instance.disk_gb > limits.get(root_pool, 0):
+        raise invalid("disk_gb", f"is larger than the whole pool {root_pool}")
     before = gb_by_pool(instance.data_disks)
     for pool, size_gb in gb_by_pool(data_disks).items():
         if size_gb > max(before[pool], limits.get(pool, 0)):

@@ -30,6 +30,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, NewParams
+from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import CREATING_STEP, OperationView
 from fleet.model.request import PlacementRequest
@@ -135,7 +136,7 @@ def _charge_on(ctx: Context, instance: InstanceView, node_id: int) -> AddCharge:
 def _move_to(db: Database, instance: InstanceView, destination: int) -> Reservation:
     """Describe the migration again, whose reservation has been released."""
     assert instance.node_id is not None
-    pools = frozenset(disk.pool for disk in instance.disks)
+    pools = frozenset(pools_with_files(instance.disks))
     common = migration.storages_of(db, instance.node_id).items() & migration.storages_of(db, destination).items()
     return Reservation(
         instance_uuid=instance.uuid,
@@ -146,6 +147,7 @@ def _move_to(db: Database, instance: InstanceView, destination: int) -> Reservat
         destination_pools=pools,
         shared_pools=pools.intersection(dict(common)),
         holder=None,
+        has_only_home_in_default=all(disk.pool != DEFAULT_POOL for disk in instance.disks),
     )
 
 

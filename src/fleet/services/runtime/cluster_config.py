@@ -3,10 +3,15 @@
 from collections.abc import Mapping
 from typing import Any
 
+from fleet.ledger.claims import claim_views
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import node_registry, supplies
 from fleet.ledger.records import cluster_config
 from fleet.ledger.records.cluster_config import ConfigEntry
+from fleet.model import storage_pools
 from fleet.model.cluster_config import cluster_key, parse_cluster_value
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.input_errors import invalid
 from fleet.model.timestamps import iso
 from fleet.placement.stage import strategy_named
 
@@ -22,7 +27,35 @@ def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[st
     if name == "PLACEMENT_STRATEGY":
         # The table checks the form; only the strategies themselves know their names.
         strategy_named(str(parsed), name)
+    if name == "NEW_DISKS_POOL":
+        _require_pool(db, str(parsed))
     return cluster_config.store(db, key, value, by=by, reservations=reservations)
+
+
+def _require_pool(db: Database, pool: str) -> None:
+    """A misspelled pool would refuse every create. But a new fleet gets its settings before its first node."""
+    declared = supplies.declared_names(db)
+    is_known = (
+        pool in {DEFAULT_POOL, cluster_config.load(db).new_disks_pool} or storage_pools.resource_name(pool) in declared
+    )
+    if not is_known and node_registry.listing(db, 1):
+        raise invalid("NEW_DISKS_POOL", storage_pools.unknown_pool(pool, declared))
+
+
+def warnings_after(db: Database, changed: ConfigEntry) -> list[str]:
+    """Name each claim that lacks a limit on the pool of new disks."""
+    config = cluster_config.load(db)
+    is_hard = config.claim_enforcement == "hard"
+    concerns_claims = changed.key == "NEW_DISKS_POOL" or (changed.key == "CLAIM_ENFORCEMENT" and is_hard)
+    if not concerns_claims or config.new_disks_pool == DEFAULT_POOL:
+        return []
+    resource = storage_pools.resource_name(config.new_disks_pool)
+    effect = "refuses new root disks there" if is_hard else "does not count the disks there"
+    return [
+        f"the claim of namespace {namespace} has no limit on pool {config.new_disks_pool}, so it {effect}; "
+        f"run `fleet claim update {namespace} {uuid} --resource {resource}=GIB`"
+        for namespace, uuid in claim_views.without_quota(db, resource).items()
+    ]
 
 
 def shown(entry: ConfigEntry) -> dict[str, Any]:

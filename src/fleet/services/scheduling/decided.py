@@ -10,6 +10,7 @@ from fleet.ledger.plan import AddCharge, Arrival, Guards
 from fleet.ledger.records.decisions import DecisionRow
 from fleet.model import capacity
 from fleet.model.decision import Decision
+from fleet.model.disks import DEFAULT_POOL
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.walk_outcome import WalkOutcome
@@ -17,6 +18,7 @@ from fleet.placement.choice import Choice, choose
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
 from fleet.placement.formats.record import encode_decision, encode_mix
 from fleet.placement.pipeline import decide_on
+from fleet.placement.query import MOVES
 from fleet.placement.rules import Constraints
 from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace
@@ -105,13 +107,15 @@ class Decided:
         config = self.frame.config
         nodes = self.frame.nodes
         node_id = nodes.node_ids[step.index]
+        request = self.applicant.request
         guards = Guards(
             sample_age_max_seconds=config.node_metrics_max_age_seconds,
             target_load=Decimal(0) if step.waived else config.scheduler_target_load,
             claim_hard=config.claim_enforcement == "hard",
             admit_unsized=config.admit_unsized_nodes,
-            rules=Constraints.of(self.applicant.request, self.decision.overridden),
+            rules=Constraints.of(request, self.decision.overridden),
             wait=step.wait,
+            root_pool=DEFAULT_POOL if request.reason in MOVES else request.pool,
         )
         simulated = self.choice.passed_over.get(WalkOutcome.SIMULATED)
         taken = len(self.choice.passed_over.get(WalkOutcome.TAKEN, ()))

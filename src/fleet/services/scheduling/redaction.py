@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from fleet.model import storage_pools
 from fleet.model.admission import Stage
-from fleet.model.disks import disks_from_json
+from fleet.model.disks import disks_of_request
 from fleet.model.resources import CORES, HUGE_PAGES, noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import refusal_counts
@@ -37,6 +37,7 @@ _OPEN_STAGES: Final = {
     ("invalid_request", "networks"),
     ("invalid_request", "custom_resources"),
     ("invalid_request", "data_disks"),
+    ("invalid_request", "pool"),
     ("out_of_capacity", "image"),
     ("out_of_capacity", "failure_reserve"),
 }
@@ -207,7 +208,7 @@ def decision(document: Document, request: Document | None = None) -> Document:
     shown: Document = _DECISION(document)
     # A record does not say which resources were short, so its summary names all that were requested.
     hardware = [name for name, option in ((CORES, "dedicated"), (HUGE_PAGES, "huge_pages_mb")) if request.get(option)]
-    pools = [need.name for need in storage_pools.needs_of(disks_from_json(request.get("data_disks")))]
+    pools = [need.name for need in storage_pools.needs_of(disks_of_request(request))]
     requested = {"short_resources": [*hardware, *request.get("custom_resources", ()), *pools]}
     shown["summary"] = tenant_summary(document["summary"], requested | document.get("record", {}) | document)
     if "record" in document:

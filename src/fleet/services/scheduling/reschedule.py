@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from fleet.ledger.capacity import charges
+from fleet.ledger.capacity import charges, disk_charges
 from fleet.ledger.capacity.resize_charge import changes_holdings
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge
@@ -61,6 +61,13 @@ class ChargedInstance:
         """What its data disks add to the charge's `disk_gb`."""
         return gb_by_pool(self.instance.data_disks)[DEFAULT_POOL]
 
+    @property
+    def root_gb(self) -> int:
+        """The size of its root disk, from the row that a move compares: the charge, or else the instance."""
+        if self.instance.pool == DEFAULT_POOL:
+            return max(0, self.charge.amounts.disk_gb - self.data_gb)
+        return self.instance.disk_gb
+
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
@@ -106,9 +113,12 @@ def resize_request(
         raise InvalidRequest("; ".join(f"{item['field']} {item['message']}" for item in problems), errors=problems)
     current = subject(ctx, uuid)
     memory_mb = max(0, target.memory_mb + current.overhead_mb)
-    disk_gb = target.disk_gb + current.data_gb
+    disk_gb = current.data_gb
+    if current.instance.pool == DEFAULT_POOL:
+        disk_gb += target.disk_gb
     size = replace(target, memory_mb=memory_mb, disk_gb=disk_gb, instances=current.charge.amounts.instances)
     body = request_body(ctx, current, Reason.RESIZE, size)
+    body["disk_gb"] = target.disk_gb
     body["cpu_features"] = scarce_cpu_features(ctx, current.instance)
     if resources is not None:
         body["custom_resources"] = dict(resources)
@@ -176,7 +186,7 @@ def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
 
 
 def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: Amounts) -> dict[str, Any]:
-    """`size` is that of a charge: with the overhead, the dedicated vCPUs, the huge pages and `data_gb`."""
+    """`size` is that of a charge: with the overhead, the dedicated vCPUs and the huge pages. The disks stay."""
     body = original_request(ctx, current.instance)
     placement = dict(body.get("placement") or {})
     if reason is not Reason.RESIZE or placement.get("node") != current.node:
@@ -199,7 +209,7 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
         "reason": str(reason),
         "cpus": size.cpus,
         "memory_mb": max(1, size.memory_mb - overhead_mb),
-        "disk_gb": max(0, size.disk_gb - current.data_gb),
+        "disk_gb": current.root_gb,
         "gpus": current.charge.gpus.count,
         "gpu_kind": current.charge.gpus.kind,
         "gpu_profile": current.charge.gpus.profile,
@@ -213,13 +223,13 @@ def resize_plan(ctx: Context, current: ChargedInstance, on: Candidate) -> Plan:
     if on.node_id != current.charge.node_id:
         return move_plan(current, Reason.RESIZE, on)
     uuid = current.instance.uuid
-    size = on.charge.size - Amounts(memory_mb=current.overhead_mb, disk_gb=current.data_gb)
+    size = _size_with_root(on) - Amounts(memory_mb=current.overhead_mb)
     demand_per_vcpu = ctx.configuration().scheduler_demand_per_vcpu
     charge = ResizeCharge.of(on.charge, demand_per_vcpu=demand_per_vcpu, sets_resources=True)
     return Plan(
         charge=replace(charge, sets_resources=changes_holdings(charge, current.charge)),
         guards=replace(on.guards, rules=None),  # rules apply to a new node, not to the one that the instance is on
-        changes=(InstanceChange(uuid=uuid, states=PLACEABLE, size=size),),
+        changes=(disk_charges.with_size(InstanceChange(uuid=uuid, states=PLACEABLE), current.instance, size),),
         decision=on.decision,
         events=_placed_events(current, Reason.RESIZE, on, placed_event.RESIZED),
     )
@@ -253,13 +263,17 @@ def named_move_plan(ctx: Context, current: ChargedInstance, reason: Reason, on: 
     return replace(plan, guards=replace(on.guards, rules=None), events=events)
 
 
+def _size_with_root(on: Candidate) -> Amounts:
+    return replace(on.charge.size, disk_gb=on.decided.applicant.request.disk_gb)
+
+
 def _placed_events(
     current: ChargedInstance, reason: Reason, on: Candidate, message: str, **payload: Any
 ) -> tuple[Event, ...]:
     return placed_event.of(
         current.instance.uuid,
         on,
-        on.charge.size,
+        on.charge.size if current.instance.pool == DEFAULT_POOL else _size_with_root(on),
         message=message,
         from_node=current.node,
         reason=str(reason),

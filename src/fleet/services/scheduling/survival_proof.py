@@ -43,7 +43,7 @@ BATCH_PROOFS_MAX: Final = 3  # another process's growth can outdate the proof of
 UNPROTECTED: Final = "instance could not restart after the loss of its node"
 WARNING: Final = "no other node could restart the instance after the loss of its node, despite SURVIVE=node"
 # The fields of a restart that come from the guest and its charge, not from its stored request.
-_KEPT_BY_UPDATE: Final = {"machine", "features", "image_needs", "cpus", "memory_mb", "device_names"}
+_KEPT_BY_UPDATE: Final = {"machine", "features", "image_needs", "cpus", "memory_mb", "disk_gb", "device_names"}
 
 
 class Growing(NamedTuple):

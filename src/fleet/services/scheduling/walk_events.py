@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused, RuleBroken, Stage
 from fleet.model.resources import DimensionFigure, amount_text
+from fleet.model.storage_pools import pool_of
 from fleet.model.walk_outcome import WalkOutcome
 from fleet.placement.explain.audit import AuditEvent
 from fleet.placement.explain.explanation import counted
@@ -148,6 +149,9 @@ def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = ""
     )
     subject = "the cluster without its failure reserve" if stage is Stage.RESERVE else PAYERS.get(stage, f"node {node}")
     detail = f"{subject} has no room: {text or 'another request took it; try again'}"
+    for figure in over:
+        if stage is Stage.CLAIM and figure.limit == 0 and pool_of(figure.dimension):
+            detail += f"; it needs a limit on that pool: `fleet claim update` with --resource {figure.dimension}=GIB"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
     return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
 

@@ -11,7 +11,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_snapshot import DiskSnapshot
-from fleet.model.disks import DEFAULT_POOL, Disk
+from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.node import NodeAbilities
@@ -209,7 +209,7 @@ def _verdict_without_disk(
             advice = f"--restore uses {_of_other_origin(ancestor.snapshot)}"
     elif discarded := disk_snapshots.latest(db, instance.uuid):
         advice = f"its snapshots, such as {discarded.name}, are of a disk that it no longer has; {CHOOSE}"
-    if DEFAULT_POOL not in reachable and _is_imported(ctx, instance):
+    if instance.pool not in reachable and _is_imported(ctx, instance):
         problem += ", and an imported root disk has no image to rebuild it from"
         return lost._replace(why=f"{problem}; {advice}" if advice else problem)
     if task.details["rebuild"]:

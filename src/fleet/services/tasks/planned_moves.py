@@ -148,7 +148,7 @@ class Survey:
         nodes = self._frame.nodes
         source = nodes.attributes[nodes.index[instance.node or ""]]
         offline = dict(source.offline_pools)
-        if source.storage_problem or any(disk.pool in offline for disk in request.data_disks):
+        if source.storage_problem or any(disk.pool in offline for disk in request.disks):
             return "with an offline pool"
         try:
             require_movable(instance)

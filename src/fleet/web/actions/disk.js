@@ -23,7 +23,7 @@ function add({ uuid, name, node }) {
     fields: [
       { name: "name", label: "Name", required: true, hint: "At most 20 of a-z, 0-9 and -." },
       { name: "size_gb", label: "Size", type: DISK, required: true, hint: "Such as 100G." },
-      { name: "pool", label: "Pool", placeholder: "default", suggest: "/storage-pools" },
+      { name: "pool", label: "Pool", placeholder: "the cluster's choice", suggest: "/storage-pools" },
       snapshotField(true),
     ],
     async preview(body) {

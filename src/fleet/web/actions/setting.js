@@ -5,7 +5,7 @@ import { el } from "../lib/dom.js";
 import { sentence } from "../lib/format.js";
 import { LONG_TEXT } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
-import { button, withCode } from "../ui/widgets.js";
+import { button, warningsOf, withCode } from "../ui/widgets.js";
 
 export const meaningOf = ({ meaning }) =>
   withCode(sentence(meaning.replace(/^[a-z](?![A-Z])/, (c) => c.toUpperCase())));
@@ -23,7 +23,10 @@ function change(setting) {
     // The API's refusal names the key as the field.
     fields: [{ name: key, label: "Value", type: LONG_TEXT, value, required: true, hint }],
     preview: ({ [key]: typed }) => typed && typed !== value && effect(value, typed),
-    run: (body) => request("PUT", `/admin/config/${key}`, { value: body[key] ?? "" }),
+    async run(body) {
+      const answer = await request("PUT", `/admin/config/${key}`, { value: body[key] ?? "" });
+      return answer.warnings?.length ? el("div.stack", el("p", "It is saved."), warningsOf(answer)) : null;
+    },
   })
     .querySelector("input")
     .select();

@@ -60,10 +60,11 @@ export function cpuList(cpus) {
 export function size(instance) {
   const { cpus, memory_mb: memory, disk_gb: disk = 0, gpus, custom_resources: custom = {} } = instance;
   const pages = instance.huge_pages_mb ? ` in ${amount(instance.huge_pages_mb, "memory_mb")} pages` : "";
+  const pool = instance.pool && instance.pool !== "default" ? ` in ${instance.pool}` : "";
   const parts = [
     counted(cpus, instance.dedicated ? "dedicated vCPU" : "vCPU"),
     amount(memory, "memory_mb") + pages,
-    `${amount(disk, "disk_gb")} disk`,
+    `${amount(disk, "disk_gb")} disk${pool}`,
   ];
   if (instance.data_disks?.length) parts.push(counted(instance.data_disks.length, "data disk"));
   if (gpus) parts.push(counted(gpus, "GPU"));

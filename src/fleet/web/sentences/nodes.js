@@ -38,7 +38,7 @@ const DIFFERENCES = {
   charged_elsewhere: "is counted on another node",
   unsettled: "has an unfinished move",
   disk_size: "has a disk of another size than fleet has recorded",
-  data_disks: "has other data disks than fleet has recorded",
+  data_disks: "has other disks than fleet has recorded",
   hardware: "has other hardware than fleet has recorded",
   foreign: "is not managed by fleet",
 };

@@ -51,6 +51,7 @@ const fieldGroups = (admin, linked) => ({
     { name: "cpus", label: "vCPUs", type: INTEGER, value: Number(linked.cpus) || 1, required: true },
     { name: "memory_mb", label: "Memory", type: MEMORY, value: Number(linked.memory_mb) || 1024, required: true },
     { name: "disk_gb", label: "Disk", type: DISK, value: Number(linked.disk_gb) || 1 },
+    { name: "pool", label: "Storage pool", placeholder: "the cluster's choice", suggest: "/storage-pools" },
     admin && {
       name: "namespace",
       label: "Namespace",

@@ -100,6 +100,8 @@ class GuestCopies:
         definition = self.link.on_domain(source, self.link.definition)
         if definition is None:  # the copies may be complete already
             return
+        if definition.domain.pool != fork.pool:
+            raise refused(f"the source's root disk is in pool {definition.domain.pool}; fork it again")
         if definition.domain.disk_gb > fork.disk_gb:
             disk_gb = self.sizes.of_guest(
                 source

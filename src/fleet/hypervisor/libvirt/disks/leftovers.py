@@ -38,9 +38,13 @@ class GuestLeftovers:
     access: DiskAccess
 
     def set_aside(self, uuid: str, suffix: str, pool: str = DEFAULT_POOL) -> str | None:
-        aside = self.storage.online(uuid, [pool])[pool].aside(suffix)
+        volumes = self.storage.online(uuid, [pool])[pool]
+        aside = volumes.aside(suffix)
         with file_errors(f"the disks of {uuid} cannot be set aside", transient=True):
-            aside.take_all()
+            if pool == DEFAULT_POOL and not volumes.names() and self.storage.home(uuid).is_bare():
+                volumes.delete_all()
+            else:
+                aside.take_all()
             return aside.location()
 
     def set_aside_disks(self, uuid: str, disks: Sequence[Disk], suffix: str) -> Mapping[str, str]:

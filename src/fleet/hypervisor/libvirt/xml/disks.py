@@ -89,12 +89,16 @@ def disks_in(domain: ET.Element) -> tuple[DefinedDisk, ...]:
 
 
 def listed_disks(metadata: Mapping[str, str]) -> tuple[Disk, ...]:
-    return with_root(int(metadata.get("disk_gb", 0)), disks_from_json(json.loads(metadata.get("data_disks", "[]"))))
+    data_disks = disks_from_json(json.loads(metadata.get("data_disks", "[]")))
+    return with_root(int(metadata.get("disk_gb", 0)), data_disks, metadata.get("pool", DEFAULT_POOL))
 
 
 def list_disks(metadata: dict[str, str], disks: Iterable[Disk]) -> None:
     root, *data_disks = disks
     metadata["disk_gb"] = str(root.size_gb)
+    metadata.pop("pool", None)
+    if root.pool != DEFAULT_POOL:
+        metadata["pool"] = root.pool
     metadata.pop("data_disks", None)
     if data_disks:
         metadata["data_disks"] = json.dumps([asdict(disk) for disk in data_disks])

@@ -251,6 +251,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         vcpus=vcpus,
         memory_mb=memory_mb,
         disk_gb=root.size_gb,
+        pool=root.pool,
         data_disks=tuple(data_disks),
         detached_disks=tuple(disk.name for disk in data_disks if disk.name not in attached),
         has_free_port=has_free_port(domain),

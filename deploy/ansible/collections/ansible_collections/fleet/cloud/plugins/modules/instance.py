@@ -40,6 +40,11 @@ options:
   disk_gb:
     description: The root disk in GiB. It can only grow. A new instance gets the smallest disk that holds its image.
     type: int
+  pool:
+    description:
+      - The storage pool of the root disk.
+      - Without it, an instance keeps its pool, and a new one gets the cluster's C(NEW_DISKS_POOL).
+    type: str
   data_disks:
     description:
       - Further disks, in any order. They are added and grown in place. A disk that is not listed stays as it is.
@@ -54,7 +59,7 @@ options:
         description: Its size in GiB, which can only grow. Required for a new disk.
         type: int
       pool:
-        description: Its storage pool, which cannot change. The default for a new disk is V(default).
+        description: Its storage pool. A new disk without one gets the cluster's C(NEW_DISKS_POOL).
         type: str
       snapshot:
         description: Whether snapshots hold it. The default for a new disk is V(true).

@@ -10,7 +10,7 @@ from pydantic import TypeAdapter, ValidationError
 from fleet.client import Instance
 from fleet.model.body_problems import problems_of
 from fleet.model.data_disks import DataDisks
-from fleet.model.disks import Disk
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.spelling import suggestion
 
 FIELDS: Final = ("name", "size_gb", "pool", "snapshot")
@@ -44,6 +44,12 @@ def wanted(run: ModuleRun, instance: Instance) -> dict[str, Disk]:
         checked = TypeAdapter(DataDisks).validate_python(requested(run, instance))
     except ValidationError as error:
         raise CannotApply(f"data_disks: {'; '.join(problem['message'] for problem in problems_of(error))}") from None
+    if run.options["pool"] not in {None, instance.pool or DEFAULT_POOL}:
+        message = f"the root disk of instance {instance.name} is in the pool {instance.pool}"
+        raise CannotApply(message, f"fleet instance disk move {instance.uuid} root --pool {run.options['pool']}")
+    if any(entry.name not in before for entry in checked):
+        new_disks_pool = run.client.new_disks_pool()
+        checked = [entry.with_pool(new_disks_pool) for entry in checked]
     after = {entry.name: entry.disk for entry in checked}
     for name, disk in after.items():
         subject = f"the disk {name} of instance {instance.name}"

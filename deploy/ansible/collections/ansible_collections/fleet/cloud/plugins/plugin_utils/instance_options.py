@@ -70,6 +70,8 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
     if replaced is not None:
         former = size_of(replaced) | changeable(replaced) | {name: replaced.raw[name] for name in (*FIXED, "strategy")}
         values = {name: value for name, value in former.items() if value and name != "protected"}
+        if replaced.pool:  # compat(0.3.0): its API has none
+            values["pool"] = replaced.pool
         if run.options["snapshot"]:
             values.pop("image", None)
         if run.options["snapshot_every_seconds"] == 0:
@@ -77,6 +79,7 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
     values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *FIXED, *ONLY_AT_CREATION)
     if values.get("shutdown_seconds") == SHUTDOWN_SECONDS_DEFAULT:  # compat(0.3.0): it refuses the field
         del values["shutdown_seconds"]
+    values |= run.given("pool")
     if resources := wanted_resources(run, replaced):
         values["custom_resources"] = resources
     if disks := instance_disks.requested(run, replaced):
