@@ -187,12 +187,12 @@ class StaleView:
         self._commits = len(ledger.commit_log)
         self._samples = len(ledger.sample_log)
         self._counters_at_us = self._samples_at_us = 0
-        self._snapshot = ClusterView.from_records([row.committed for row in ledger.rows], ledger.config, 0)
+        self._view = ClusterView.from_records([row.committed for row in ledger.rows], ledger.config, 0)
 
     def decide(self, request: PlacementRequest, seed: int, now_us: int, *, fresh: bool) -> Decision:
         """Run the production engine. `fresh` reads the counters first, whatever their age."""
         ledger = self._ledger
-        view = self._snapshot
+        view = self._view
         if fresh or now_us - self._counters_at_us >= self._staleness_us:
             rows = [ledger.rows[node] for node in sorted(set(ledger.commit_log[self._commits :]))]
             view.update_counters([row.counters for row in rows])

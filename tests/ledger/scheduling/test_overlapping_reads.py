@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_names, node_registry
-from fleet.ledger.nodes import view_cache as rows
+from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import cluster_config
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.supply import Need

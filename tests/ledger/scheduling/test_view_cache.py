@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import view_cache as rows
+from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest

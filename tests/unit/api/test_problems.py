@@ -8,7 +8,7 @@ import pytest
 
 from fleet.api.problems import CODES, MEDIA_TYPE, of_error, problem
 from fleet.ledger.db.driver_errors import unavailable as database_unavailable
-from fleet.model import errors
+from fleet.model import driver_errors, errors
 from fleet.queue.connection import unavailable as queue_unavailable
 
 # The status table of the requirements, plus our codes for HTTP-level errors: 405, 413 and 500.
@@ -104,7 +104,8 @@ def test_every_model_error_has_status() -> None:
 
     # Driver and worker errors never reach an API caller. Whether they are defined here depends on earlier imports.
     for kind in below(errors.FleetError):
-        assert kind.code in CODES or not kind.__module__.startswith("fleet.model"), kind
+        is_of_model = kind.__module__.startswith("fleet.model")
+        assert kind.code in CODES or kind.__module__ == driver_errors.__name__ or not is_of_model, kind
 
 
 def test_request_in_progress_is_retryable_conflict() -> None:
