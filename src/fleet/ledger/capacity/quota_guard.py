@@ -37,7 +37,7 @@ def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -
     if claim is None or not claim["covers"]:
         return {}
     added = sum((admission.added_resources for admission in admissions), Counter[str]())
-    limits_of_each = [_limits(claim, admission.guards) for admission in admissions]
+    limits_of_each = [_limits(claim, admission.plan.guards) for admission in admissions]
     limited = {name: limit for limits in limits_of_each for name, limit in limits.items() if name in added}
     used = Counter(quotas.use(conn, claim["namespace"], limited)) - added
     exceeded = {}
