@@ -10,6 +10,8 @@ from pathlib import Path
 
 import yaml
 
+from tests.deploy.roots import CALLBACKS
+
 COMMAND_SECONDS_MAX = 240
 
 
@@ -45,7 +47,7 @@ class Controller:
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
             "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
             "LC_ALL": "C.UTF-8",
-            "ANSIBLE_CALLBACK_PLUGINS": str(Path(__file__).parent / "callback"),
+            "ANSIBLE_CALLBACK_PLUGINS": f"{Path(__file__).parent / 'callback'}{os.pathsep}{CALLBACKS}",
             "ANSIBLE_INVENTORY_UNPARSED_FAILED": "true",
             "TASK_RESULTS": str(home / "results.jsonl"),
             **variables,

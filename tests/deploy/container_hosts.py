@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from tests.deploy import images
+from tests.deploy import bytecode_cache, images
 from tests.deploy.images import CLEAN, run
 from tests.deploy.site import PrivateNetwork, descendant, new_site, wait_until
 from tests.provision import SYSTEMD_NSPAWN, required
@@ -19,10 +19,12 @@ from tests.provision import SYSTEMD_NSPAWN, required
 REFERENCE = {"c1": 12, "h1": 12, "h2": 12}
 
 CREATE = """
-cd "$1"; name=$2 address=$3 image=$4
+cd "$1"; name=$2 address=$3 image=$4 sitecustomize=$5
 mkdir -p $name/upper $name/work $name/root
 mount -t overlay overlay -o "volatile,lowerdir=$image,upperdir=$name/upper,workdir=$name/work" $name/root
 install -D -m 600 key.pub $name/root/root/.ssh/authorized_keys
+mkdir -p bytecode
+cp "$sitecustomize" $name/root/etc/python3.*/sitecustomize.py
 cp hosts $name/root/etc/hosts
 echo $name > $name/root/etc/hostname
 tr -d - < /proc/sys/kernel/random/uuid > $name/root/etc/machine-id
@@ -54,7 +56,9 @@ class ContainerHost:
 
     def create(self, root: Path) -> None:
         """Give the host its network, and a writable layer on top of `root`."""
-        self.site.run("sh", "-ec", CREATE, "sh", self.site.folder, self.name, self.address, root)
+        self.site.run(
+            "sh", "-ec", CREATE, "sh", self.site.folder, self.name, self.address, root, bytecode_cache.__file__
+        )
 
     def start(self) -> None:
         folder = self.site.folder / self.name
@@ -66,6 +70,7 @@ class ContainerHost:
             *("--register=no", "--keep-unit", "--resolv-conf=off", "--timezone=off", "--link-journal=no"),
             *(f"--network-namespace-path=/run/netns/{self.name}", "--console=pipe", "--boot"),
             f"--bind-ro={images.wheelhouse(self.release)}:/srv/wheels",
+            f"--bind={self.site.folder}/bytecode:{bytecode_cache.FOLDER}",
             "--capability=CAP_NET_ADMIN",
         ]
         with (folder / "console.log").open("a") as log:

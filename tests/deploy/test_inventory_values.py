@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from collections import Counter, defaultdict
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -104,6 +105,16 @@ def inventory(folder: Path, cases: list[dict[str, Any]], groups: list[str] | Non
     return path
 
 
+def on_fewest_hosts(settings: list[tuple[str, Any]]) -> list[dict[str, Any]]:
+    """The first host gets the first value of each variable, the second host the second value, and so on."""
+    hosts: dict[int, dict[str, Any]] = defaultdict(dict)
+    placed: Counter[str] = Counter()
+    for name, value in settings:
+        hosts[placed[name]][name] = value
+        placed[name] += 1
+    return list(hosts.values())
+
+
 def render(
     folder: Path, wheel: Path, cases: list[dict[str, Any]], memory_mb: int = 16384, groups: list[str] | None = None
 ) -> list[Path]:
@@ -181,8 +192,9 @@ def test_default_reservations(
 def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some_wheel: Path) -> None:
     """One run reports every error with host, variable and value, and contacts no host."""
     touched = tmp_path / "touched"
+    bad_hosts = sized(on_fewest_hosts(BAD), soak=[{name: value} for name, value in BAD])
+    cases = [{"sf_fleet_wheel": str(some_wheel)} | values for values in bad_hosts]
     # The last host has nothing wrong and must stay untouched as well.
-    cases = [{"sf_fleet_wheel": str(some_wheel)} | {name: value} for name, value in BAD]
     hosts = inventory(
         tmp_path,
         [*cases, {"sf_fleet_wheel": str(some_wheel)}],
@@ -191,7 +203,12 @@ def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some
     )
     done = playbook(PLAYBOOKS / "site.yml", hosts)
     printed = " ".join(done.output.split())
-    unreported = [(name, value) for number, (name, value) in enumerate(BAD) if f"host-{number}: {name} " not in printed]
+    unreported = [
+        (name, value)
+        for number, values in enumerate(bad_hosts)
+        for name, value in values.items()
+        if f"host-{number}: {name} " not in printed
+    ]
 
     assert done.returncode != 0
     assert unreported == []
@@ -241,49 +258,46 @@ def test_bad_fence_entry_stops_rollout_and_shows_no_password(tmp_path: Path, som
     assert ("s3cret" in printed, touched.exists()) == (False, False)
 
 
-def test_bad_command_line_value_is_refused(tmp_path: Path, some_wheel: Path) -> None:
-    touched = tmp_path / "touched"
-    hosts = inventory(tmp_path, [{}], ansible_connection="enter", ansible_enter=f"touch {touched} --")
-    done = playbook(
-        PLAYBOOKS / "site.yml", hosts, "-e", f"sf_fleet_wheel={some_wheel}", "-e", "sf_node_disk_reservation_gb=lots"
-    )
-
-    assert done.returncode != 0
-    assert "host-0: sf_node_disk_reservation_gb (NODE_DISK_RESERVATION_GB)" in done.output
-    assert not touched.exists()
-
-
-def test_wrong_or_missing_secret_is_named_and_not_shown(tmp_path: Path, some_wheel: Path) -> None:
-    hosts = inventory(
-        tmp_path,
-        [{"sf_database_url": "mysql://fleet:hunter'2@db/fleet", "sf_auth_secret": "{{ vault_secret }}"}],
-        ["control"],
-        ansible_connection="enter",
-        ansible_enter="false",
-    )
-    done = playbook(PLAYBOOKS / "site.yml", hosts, "-e", f"sf_fleet_wheel={some_wheel}")
-
-    assert done.returncode != 0
-    assert "sf_database_url (DATABASE_URL) is a value that is not shown" in done.output
-    assert "sf_auth_secret (AUTH_SECRET) refers to a variable that is not defined" in done.output
-    assert "hunter" not in done.output
-
-
-def test_vault_values_are_checked_after_decryption(tmp_path: Path, some_wheel: Path) -> None:
-    password = tmp_path / "password"
-    password.write_text("hush")
-    option = f"--vault-password-file={password}"
+@pytest.fixture(scope="module")
+def refusal(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The output of a roll-out with bad values from a vault, from the inventory and from the command line."""
+    folder = tmp_path_factory.mktemp("refusal")
+    touched = folder / "touched"
+    wheel = folder / "sf_fleet-1.0-py3-none-any.whl"
+    wheel.touch()
+    wrong = {"sf_database_url": "mysql://fleet:hunter'2@db/fleet", "sf_auth_secret": "{{ vault_secret }}"}
+    groups = ["control", "hypervisors"]
+    hosts = inventory(folder, [{}, {}, wrong], groups, ansible_connection="enter", ansible_enter=f"touch {touched} --")
+    (folder / "password").write_text("hush")
+    option = f"--vault-password-file={folder}/password"
     command = [tool("ansible-vault"), "encrypt_string", option]
-    hosts = inventory(tmp_path, [{}, {}], ["control"], ansible_connection="enter", ansible_enter="false")
-    (tmp_path / "host_vars").mkdir()
+    (folder / "host_vars").mkdir()
     for host, secret in {"host-0": "x" * 32, "host-1": "hunter2"}.items():
         encrypted = subprocess.check_output([*command, "--name=sf_auth_secret", secret], stdin=subprocess.DEVNULL)
-        (tmp_path / f"host_vars/{host}.yml").write_bytes(encrypted)
-    done = playbook(PLAYBOOKS / "site.yml", hosts, option, "-e", f"sf_fleet_wheel={some_wheel}")
+        (folder / f"host_vars/{host}.yml").write_bytes(encrypted)
 
-    assert "host-0: sf_auth_secret" not in done.output
-    assert "host-1: sf_auth_secret (AUTH_SECRET) is a value that is not shown" in done.output
-    assert "hunter" not in done.output
+    values = ("-e", f"sf_fleet_wheel={wheel}", "-e", "sf_node_disk_reservation_gb=lots")
+    done = playbook(PLAYBOOKS / "site.yml", hosts, option, *values)
+
+    assert done.returncode != 0
+    assert not touched.exists()
+    return done.output
+
+
+def test_bad_command_line_value_is_refused(refusal: str) -> None:
+    assert "host-0: sf_node_disk_reservation_gb (NODE_DISK_RESERVATION_GB)" in refusal
+
+
+def test_wrong_or_missing_secret_is_named_and_not_shown(refusal: str) -> None:
+    assert "host-2: sf_database_url (DATABASE_URL) is a value that is not shown" in refusal
+    assert "host-2: sf_auth_secret (AUTH_SECRET) refers to a variable that is not defined" in refusal
+    assert "hunter" not in refusal
+
+
+def test_vault_values_are_checked_after_decryption(refusal: str) -> None:
+    assert "host-0: sf_auth_secret" not in refusal
+    assert "host-1: sf_auth_secret (AUTH_SECRET) is a value that is not shown" in refusal
+    assert "hunter" not in refusal
 
 
 def test_faults_of_the_whole_run_are_reported(tmp_path: Path) -> None:

@@ -147,7 +147,12 @@ def test_printed_commands_work_from_any_directory(
     commands = [line for line in printed if line.startswith(("fleet ", ". "))]
     away = tmp_path / "elsewhere"
     away.mkdir()
-    clean = {"HOME": str(tmp_path), "PATH": os.defpath, "LC_ALL": "C.UTF-8"}
+    clean = {
+        "HOME": str(tmp_path),
+        "PATH": os.defpath,
+        "LC_ALL": "C.UTF-8",
+        "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
+    }
 
     typed = subprocess.run(
         ["sh", "-ec", "\n".join(commands)],

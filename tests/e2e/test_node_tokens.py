@@ -284,7 +284,8 @@ def test_resources_daemon_publishes_with_either_credential(
     )
 
     command = [sys.executable, "-m", "daemons.resources", "--once", "--config", tmp_path / "config"]
-    ended = subprocess.run(command, env={}, capture_output=True, text=True, timeout=120, check=False)
+    environment = {"PYTHONPYCACHEPREFIX": sys.pycache_prefix or ""}
+    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
 
     assert (ended.returncode, ended.stderr.count("node.uses_database")) == (0, has_database), ended.stderr
     assert pair.caller.token not in ended.stderr

@@ -72,6 +72,7 @@ def run(plane, admin_key, tmp_path_factory):
             "PATH": f"{outside_tools.bin_folder(tool)}{os.pathsep}{os.defpath}",
             "HOME": str(home),
             "LC_ALL": "C.UTF-8",
+            "PYTHONPYCACHEPREFIX": sys.pycache_prefix or "",
             "SHAKENFIST_API_URL": f"{plane.url}/sf",
             "SHAKENFIST_NAMESPACE": "system",
             "SHAKENFIST_KEY": admin_key,

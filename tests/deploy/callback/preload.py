@@ -2,6 +2,7 @@
 
 import gc
 
+from ansible import constants
 from ansible.plugins import loader
 from ansible.plugins.callback import CallbackBase
 
@@ -18,3 +19,5 @@ class CallbackModule(CallbackBase):
         # A collection in a fork would copy every page that holds an object.
         gc.freeze()
         gc.set_threshold(20_000)
+        # By default, Ansible looks for the results of its forks a thousand times a second.
+        constants.DEFAULT_INTERNAL_POLL_INTERVAL = 0.01
