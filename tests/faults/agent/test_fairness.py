@@ -84,7 +84,10 @@ def forced_stop(rig: Rig, uuid: str):
     return change_power(rig.context, uuid, None, OperationKind.STOP, force=True)
 
 
-@pytest.mark.parametrize("flood", ["stop", "reboot", "download", "create", "delete"])
+@pytest.mark.parametrize(
+    "flood",
+    ["stop", "download", "create", *(pytest.param(kind, marks=pytest.mark.soak) for kind in ("reboot", "delete"))],
+)
 def test_flood_of_one_tenant_does_not_delay_another(rig: Rig, start_api, flood: str) -> None:
     images.add(rig.db, IMAGE)
     stopped, deleted = running(rig, "quiet", 2)

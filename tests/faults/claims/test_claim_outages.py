@@ -25,6 +25,7 @@ from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer
 from tests.support import claim_setup, fleet_setup
 from tests.support.row_locks import LOOK_SECONDS, lock_wait_seen, open_transaction
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.system
 
@@ -46,6 +47,9 @@ EVERYTHING = (
     "SELECT COUNT(*) AS keys_kept FROM idempotency_keys",
     "SELECT COUNT(*) AS told FROM events WHERE object_type IN ('namespace', 'claim')",
 )
+
+ACTIONS = ["grant", "change", "delete"]
+"""Outside the soak, each kind of crash meets another action."""
 
 
 def everything(rig: Rig) -> list[list[dict[str, Any]]]:
@@ -83,7 +87,7 @@ def asked(rig: Rig, what: str) -> tuple[str, str, Any]:
 DONE = {"grant": 201, "change": 200, "delete": 200}
 
 
-@pytest.mark.parametrize("what", ["grant", "change", "delete"])
+@pytest.mark.parametrize("what", sized(["change"], soak=ACTIONS))
 def test_api_killed_mid_action_leaves_nothing(rig: Rig, start_api: StartApi, what: str) -> None:
     rig.create()
     method, path, body = asked(rig, what)
@@ -105,7 +109,7 @@ def test_api_killed_mid_action_leaves_nothing(rig: Rig, start_api: StartApi, wha
     assert rig.differences() == []
 
 
-@pytest.mark.parametrize("what", ["grant", "change", "delete"])
+@pytest.mark.parametrize("what", sized(["grant"], soak=ACTIONS))
 def test_retry_sees_action_committed_by_killed_api(rig: Rig, start_api: StartApi, what: str) -> None:
     rig.create()
     method, path, body = asked(rig, what)
@@ -207,7 +211,7 @@ def test_database_outage_is_not_reported_as_missing_claim(
     assert everything(rig) == before
 
 
-@pytest.mark.parametrize("what", ["grant", "change", "delete"])
+@pytest.mark.parametrize("what", sized(["delete"], soak=ACTIONS))
 def test_database_killed_mid_action_rolls_it_back(breakable: tuple[Rig, Api], server: MariaDBServer, what: str) -> None:
     rig, api = breakable
     rig.create()

@@ -15,12 +15,14 @@ import pytest
 
 from fleet.model.lifecycle import InstanceState
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
-from tests.servers import HOST, MariaDBServer, RedisServer, free_port, wait_until
+from tests.servers import HOST, MariaDBServer, free_port, wait_until
+from tests.support.sizes import sized
 
 pytestmark = pytest.mark.system
 
 DAEMONS = ("worker", "reconciler", "resources")
 ALL = ("api", *DAEMONS)
+"""The daemons share most of their start-up code. Outside the soak, they take turns in its tests."""
 UNITS = Path(__file__).resolve().parents[3] / "systemd"
 INTERRUPTED_DAEMON = """
 import signal
@@ -36,8 +38,14 @@ raise SystemExit(Daemon(name="interrupted", summary="", needs=(), serve=serve).m
 
 
 @pytest.fixture
-def rig(tmp_path: Path, own_mariadb: MariaDBServer, own_redis: RedisServer) -> Iterator[Rig]:
-    made = Rig(tmp_path, own_mariadb.url(own_mariadb.create_database()), own_redis.url())
+def rig(tmp_path: Path, request: pytest.FixtureRequest, redis_url: str) -> Iterator[Rig]:
+    """Only a test that breaks MariaDB pays for a server of its own."""
+    if "own_mariadb" in request.fixturenames:
+        server = request.getfixturevalue("own_mariadb")
+        database_url = server.url(server.create_database())
+    else:
+        database_url = request.getfixturevalue("reset_ledger_url")
+    made = Rig(tmp_path, database_url, redis_url)
     (tmp_path / "blobs").mkdir()
     made.environment |= {
         "FLEET_BLOBS_PATH": str(tmp_path / "blobs"),
@@ -113,7 +121,7 @@ def test_daemons_wait_for_database_then_serve(rig: Rig, own_mariadb: MariaDBServ
     assert "Traceback" not in rig.logs()
 
 
-@pytest.mark.parametrize("daemon", ALL)
+@pytest.mark.parametrize("daemon", sized(["api", "worker"], soak=ALL))
 def test_daemon_that_waits_can_be_stopped(
     rig: Rig, own_mariadb: MariaDBServer, supervisor: socket.socket, daemon: str
 ) -> None:
@@ -148,7 +156,7 @@ def test_reconciler_resumes_after_database_outage(rig: Rig, own_mariadb: MariaDB
     assert reconciler.poll() is None
 
 
-@pytest.mark.parametrize("daemon", ALL)
+@pytest.mark.parametrize("daemon", sized(["api", "reconciler"], soak=ALL))
 def test_once_without_database_exits_with_message(tmp_path: Path, daemon: str) -> None:
     environment = {
         "FLEET_DATABASE_URL": "mysql+pymysql://root@127.0.0.1:1/nothing",
@@ -164,7 +172,7 @@ def test_once_without_database_exits_with_message(tmp_path: Path, daemon: str) -
     assert "Traceback" not in ended.stderr
 
 
-@pytest.mark.parametrize("daemon", ALL)
+@pytest.mark.parametrize("daemon", sized(["resources"], soak=ALL))
 def test_check_validates_configuration_and_starts_nothing(tmp_path: Path, daemon: str) -> None:
     config = tmp_path / "config"
     good = f"DATABASE_URL=sqlite:///{tmp_path}/l.db\nREDIS_URL=redis://127.0.0.1:1/0\nNODE_BACKEND=simulated\n"

@@ -277,6 +277,7 @@ def reconciling(db: Database, node_id: int) -> Callable[[], Any]:
 @pytest.mark.system
 @pytest.mark.parametrize("number", [*RETRIED, 2013])
 @pytest.mark.parametrize("make", [deleting, settling, publishing, cordoning, reconciling])
+@pytest.mark.matrix
 def test_every_unit_survives_conflict_at_every_step(
     maria: Database,
     injector: Injector,

@@ -176,6 +176,7 @@ DONE = (*("ci/a", "ci/b", "", "cj/a", "ci", ""), *("ci/a", "CI/a", "ci0", "ctl:a
         (EventFilter(by="*", object_type="instance", object_id="i1"), 6),
     ],
 )
+@pytest.mark.matrix
 def test_actor_filter_pages_list_each_match_once_in_both_orders(
     db: Database, monkeypatch: pytest.MonkeyPatch, limit: int, most: tuple[int, int], wanted: EventFilter, expected: int
 ) -> None:
