@@ -15,7 +15,7 @@ from tests.benchmarks.load import Load, drive, median_of
 from tests.benchmarks.stage import Stage, token_of, worker_rss_mb
 from tests.benchmarks.stage import stage as new_stage
 from tests.servers import MariaDBServer, free_port, wait_until
-from tests.support.batch_races import oversold_trials
+from tests.support.batch_races import oversold_storage_trials, oversold_trials
 
 CLIENTS = 16
 RACE_TRIALS = 1000
@@ -28,8 +28,13 @@ Pace = tuple[int, float]
 def races(server: MariaDBServer) -> list[Figure]:
     """Batches and single creates race for the last slots."""
     with new_stage(server) as built:
-        oversold = oversold_trials(built.database, RACE_TRIALS)
-    return [Figure(name=f"trials that oversold a node, of {RACE_TRIALS:,}", value=oversold, unit="", below=1)]
+        oversold = {"a node": oversold_trials(built.database, RACE_TRIALS)}
+    with new_stage(server) as built:
+        oversold["a shared storage"] = oversold_storage_trials(built.database, RACE_TRIALS)
+    return [
+        Figure(name=f"trials that oversold {what}, of {RACE_TRIALS:,}", value=count, unit="", below=1)
+        for what, count in oversold.items()
+    ]
 
 
 def one_client(stage: Stage, pace: Pace, below_ms: float) -> list[Figure]:

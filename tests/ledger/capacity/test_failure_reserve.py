@@ -88,6 +88,17 @@ def test_batch_counts_as_a_whole(db):
     assert apply(db, [plan(node, 10) for node in nodes[:2]]) == [Admitted(node) for node in nodes[:2]]
 
 
+def test_only_the_local_disks_of_a_batch_need_a_reserve(db):
+    shared = fleet_setup.node(db, cpus=10, disk_gb=1000, storage="nfs")
+    a, b = (fleet_setup.node(db, cpus=10, disk_gb=100) for _ in range(2))
+
+    def batch(local_gb):
+        return apply(db, [plan(shared, 1, disk_gb=500), plan(a, 1, disk_gb=50), plan(b, 1, disk_gb=local_gb)])
+
+    assert batch(51) == [Postponed()] * 3
+    assert batch(50) == [Admitted(shared), Admitted(a), Admitted(b)]
+
+
 @pytest.mark.parametrize("claimed", [False, True])
 def test_concurrent_creates_on_different_nodes_cannot_both_take_the_rest(maria, mariadb_ledger_url, claimed):
     ctx, (_, b, c) = three_nodes(maria)

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.apply import apply
-from fleet.ledger.capacity import charges
+from fleet.ledger.capacity import charges, storages
 from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import Difference, verify
 from fleet.ledger.db.database import Database
@@ -17,8 +17,9 @@ from fleet.ledger.nodes import node_registry, samples, view_rows
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.leases import LeaderLease
 from fleet.model.admission import Admitted, Refused, Stage
+from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.sample import SampleIn
-from tests.support import fleet_setup
+from tests.support import batch_races, fleet_setup
 from tests.support.fleet_setup import PLAIN, admit, admitted, ask, assert_exact
 from tests.support.sizes import sized
 from tests.support.views import resources
@@ -63,11 +64,44 @@ def test_disk_on_one_node_takes_room_from_other(db: Database) -> None:
     assert used(db) == [40, 40, 0]
 
 
-def test_plans_that_are_applied_together_cannot_bypass_storage_guard(db: Database) -> None:
-    outcomes = apply(db, [fleet_setup.plan_of(ask(node, disk_gb=60)) for node in three(db)])
+def test_batch_leaves_out_only_the_creates_for_which_their_storage_has_no_room(db: Database) -> None:
+    a, b, c = three(db)
+    d = fleet_setup.node(db, "d", cpus=100, disk_gb=100, storage="ceph")
+    disks = ((b, 60), (a, 41), (c, 60), (d, 100), (a, 40))
 
-    assert [type(outcome) for outcome in outcomes] == [Postponed, Postponed, Admitted]
-    assert used(db) == [0, 0, 60]
+    outcomes = apply(db, [fleet_setup.plan_of(ask(node, disk_gb=size)) for node, size in disks])
+
+    assert outcomes == [Admitted(b), Postponed(), Admitted(c), Admitted(d), Admitted(a)]
+    assert used(db) == [100, 100, 60, 100]
+
+
+def test_each_create_of_a_batch_meets_the_limit_of_its_own_node(db: Database) -> None:
+    a, b, _ = three(db)
+    fleet_setup.publish(db, "b", cpus=100, disk_gb=50, storage="nfs")
+
+    outcomes = apply(db, [fleet_setup.plan_of(ask(node, disk_gb=30)) for node in (a, b, a)])
+
+    assert outcomes == [Admitted(a), Postponed(), Admitted(a)]
+
+
+def test_create_that_fails_a_later_step_of_its_batch_returns_its_disk(db: Database) -> None:
+    a, b, _ = three(db)
+    asks = (ask(a, disk_gb=30, gpus=GpuRequest(1)), ask(b, disk_gb=20))
+
+    assert apply(db, [fleet_setup.plan_of(wanted) for wanted in asks]) == [Postponed(), Admitted(b)]
+    assert used(db) == [20, 20, 0]
+
+
+@pytest.mark.slow
+def test_racing_batches_and_single_creates_oversell_no_storage(maria: Database) -> None:
+    assert batch_races.oversold_storage_trials(maria, sized(8, soak=1000)) == 0
+
+
+@pytest.mark.slow
+def test_racers_oversell_the_storage_without_its_guard(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(storages, "GUARD", storages.ADD)
+
+    assert batch_races.oversold_storage_trials(maria, 2) == 2
 
 
 @pytest.mark.parametrize("arrives", [True, False])

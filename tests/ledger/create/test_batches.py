@@ -76,6 +76,17 @@ def test_each_create_sees_earlier_charges_and_its_decision_replays(db):
     fleet_setup.assert_exact(db)
 
 
+def test_batch_takes_no_more_than_the_measured_free_space_of_a_shared_storage(db):
+    ctx = placement_setup.context(db, scheduler_target_load="0", placement_strategy="spread")
+    for name in "abcd":
+        placement_setup.node(db, ctx, name, storage="nfs", disk_free_gb=100, disk_reservation_gb=0)
+
+    results = create_batch(ctx, [waiting(disk_gb=size) for size in (40, 40, 40, 20)])
+
+    assert [isinstance(result, Created) for result in results] == [True, True, False, True]
+    fleet_setup.assert_exact(db)
+
+
 def test_planned_charge_changes_view_as_admission_changes_ledger(db):
     ctx, ids = fleet(db, a=8)
     plan = fleet_setup.plan_of(ask(ids["a"], cpus=3, memory_mb=70, disk_gb=5, sleepy=True, demand=Decimal("1.8")))

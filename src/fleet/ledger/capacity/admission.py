@@ -14,8 +14,8 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
 
 Each step returns a value (`one_admission.py`).
 
-A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Rules and supplies add some. A
-batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Shared storage adds one, and rules
+and supplies add some. A batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -85,12 +85,13 @@ _CHARGE_NODE = """
     WHERE node_id = :node_id
 """
 # The demand clause leaves the request out on purpose: it asks whether the node is over its target already.
+# On shared storage, step 2 guards the disk.
 _GUARD = """
     AND state = 'active' AND scheduling IN :schedulings AND counted = 1 AND sample_at > {now} - :sample_age_max_us
     AND (:cpus <= :unchecked OR limit_cpus IS NULL OR used_cpus + :cpus <= limit_cpus)
     AND (:memory_mb <= :unchecked OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
-    AND (storage <> '') = :shared
-    AND (:shared = 1 OR :disk_gb <= :unchecked OR limit_disk_gb IS NULL OR used_disk_gb + :disk_gb <= limit_disk_gb)
+    AND (storage <> '' OR :disk_gb <= :unchecked OR limit_disk_gb IS NULL
+         OR used_disk_gb + :disk_gb <= limit_disk_gb)
     AND (:instances <= :unchecked OR limit_instances IS NULL OR used_instances + :instances <= limit_instances)
     AND (:target_load <= 0 OR :cpus <= :unchecked OR cpu_load_1 IS NULL OR cpu_schedulable IS NULL
          OR ROUND(cpu_load_1 + expected_demand - :target_load * cpu_schedulable, 3) <= 0)
@@ -107,7 +108,7 @@ HOLD_UNSIZED = Sql(f"""
         AND NOT {returning.AWAITS_COMPARISON} {{share}}
 """)
 # Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
-PAYER = Sql("SELECT uuid FROM namespace_claims WHERE active_namespace = :namespace AND expires_at > {now}")
+PAYERS = Sql("SELECT namespace, uuid FROM namespace_claims WHERE active_namespace IN :names AND expires_at > {now}")
 LOCK_CLAIM = Sql("SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", _SHORT_WAIT)
 CHARGE = Insert("""
     INSERT INTO charges (instance_uuid, role, node_id, namespace, payer, cpus, memory_mb, disk_gb, instances,
@@ -169,7 +170,10 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     breaks = _check_rules(conn, node) if node.has_rules_to_check else ()
 
     # Step 2. A guarded growth on a node with local disks changes no storage and no total.
-    if plan.guards is None or node.on_shared_storage or refunds.totals.storages:
+    if isinstance(growth, AddCharge) and node.is_guarded:
+        if not _charge_storages(conn, [node]):
+            raise GuardRefused(Stage.NODE)
+    elif plan.guards is None or node.mount is not None or refunds.totals.storages:
         row = node_rows.lock(conn, growth.node_id)
         refunds.totals.add_use(row, growth.added)
         storages.lock(conn, refunds.totals.storages)
@@ -207,7 +211,7 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
 
 def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Payment]:
     """Return the creates that are admitted. Each is judged with the earlier creates that have passed."""
-    # Steps 1 and 3. There is no step 2, because the guard matches no node with shared storage.
+    # Step 1
     charged = [node for node in _charge_nodes(conn, NODE_GUARD_WAITING, plans) if node.has_row]
     changes = {}
     if any(node.has_rules_to_check for node in charged):
@@ -215,10 +219,15 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
             node: locked_rules.change_of(conn, node.plan, may_be_watched=node.may_be_watched) for node in charged
         }
     rule_scope = RuleScope(conn, list(changes.values()), group_nodes_max=BATCH_GROUP_NODES_MAX)
-    stocks = LockedStocks(conn, _needs_of(charged), defers=True)
+
+    # Step 2
+    with_disk = _charge_storages(conn, charged)
+
+    # Step 3. The rules are judged here too, because only a create that gets its supplies is a neighbour of the next.
+    stocks = LockedStocks(conn, _needs_of(with_disk), defers=True)
     totals = TotalsChange()
     admitted = []
-    for node in charged:
+    for node in with_disk:
         verdict = locked_rules.judge(rule_scope, changes[node], node.plan.growth.arrival) if changes else ()
         if not isinstance(verdict, tuple):
             continue
@@ -230,7 +239,7 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
             rule_scope.add(changes[node])
     stocks.flush()
     passed = {admission.node for admission in admitted}
-    _refund_nodes(conn, [node.plan for node in charged if node not in passed])
+    _refund(conn, [node for node in charged if node not in passed], with_disk)
 
     # Steps 4 to 7
     batch = Batch(conn)
@@ -243,7 +252,7 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
 
 
 def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> list[NodeCharged]:
-    """Run a node statement for each plan. The same round trip reads the payers, and whether the tags have watchers."""
+    """Run a node statement for each plan. The same round trip reads storages, payers and the watchers of tags."""
     growths = [plan.growth for plan in plans]
     # The sort is stable: of two plans for one node, the earlier plan gets the capacity.
     lock_order = sorted(range(len(plans)), key=lambda index: growths[index].node_id)
@@ -257,13 +266,14 @@ def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> li
     batch = Batch(conn)
     for index in lock_order:
         statement.into(batch, _node_values(plans[index]))
-    for namespace in namespaces:
-        PAYER.into(batch, namespace=namespace)
+    storages.MOUNTS.into(batch, nodes={growth.node_id for growth in growths})
+    PAYERS.into(batch, names=namespaces)
     for namespace, digests in tags.items():
         watches.MAY_BE_WATCHED.into(batch, namespace=namespace, digests=digests)
     results = iter(batch.send())
     matched = {index for index in lock_order if next(results).matched == 1}
-    claims = {namespace: row[0] for namespace in namespaces if (row := next(results).row)}
+    mounts = {node_id: storages.Mount(storage, limit_gb) for node_id, storage, limit_gb in next(results).rows}
+    claims = {row[0]: row[1] for row in next(results).rows}
     watched = {namespace for namespace in tags if any(next(results).row or ())}
     return [
         NodeCharged(
@@ -272,6 +282,7 @@ def _charge_nodes(conn: Connection, statement: Sql, plans: Sequence[Plan]) -> li
             # Only a match holds the node's lock, which keeps new watchers away.
             may_be_watched=growth.arrival is not None and (growth.namespace in watched or index not in matched),
             has_row=index in matched,
+            mount=mounts.get(growth.node_id),
         )
         for index, growth in enumerate(growths)
     ]
@@ -291,8 +302,6 @@ def _charge_one_node(conn: Connection, plan: Plan) -> NodeCharged:
     guard = NODE_GUARD_WAITING if guards.wait else NODE_GUARD
     try:
         (node,) = _charge_nodes(conn, guard, [plan])
-        if not node.has_row and guard.run(conn, _node_values(plan), shared=1).rowcount == 1:
-            return replace(node, has_row=True, on_shared_storage=True)
     except DBAPIError as error:
         if error_number(error) in {LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT}:
             raise Rollback(Busy(node_id)) from error
@@ -312,17 +321,26 @@ def _node_values(plan: Plan) -> dict[str, Any]:
         "demand": growth.demand,
         "schedulings": growth.schedulings,
         "unchecked": growth.unchecked_up_to,
-        "shared": 0,  # matches no node with shared storage, so nothing can bypass the storage's guard
         "target_load": guards and guards.target_load,
         "sample_age_max_us": guards and guards.sample_age_max_seconds * 1_000_000,
     }
 
 
-def _refund_nodes(conn: Connection, plans: Sequence[Plan]) -> None:
-    """Undo step 1 for the creates that a batch leaves out."""
+def _charge_storages(conn: Connection, creates: Sequence[NodeCharged]) -> list[NodeCharged]:
+    """Step 2 for guarded creates, alone or in a batch. Return those whose disks have room."""
+    disks = {node: (node.mount, node.plan.growth.added.disk_gb) for node in creates if node.mount is not None}
+    has_room = dict(zip(disks, storages.take(conn, list(disks.values())), strict=True))
+    return [node for node in creates if node.mount is None or has_room[node]]
+
+
+def _refund(conn: Connection, left_out: Sequence[NodeCharged], with_disk: Collection[NodeCharged]) -> None:
+    """Undo step 1 for the creates that a batch leaves out, and step 2 for those that have passed it."""
     batch = Batch(conn)
-    for plan in plans:
-        NODE_FORCED.into(batch, _node_values(plan), **(-plan.growth.added).as_dict(), demand=-plan.growth.demand)
+    for node in left_out:
+        growth = node.plan.growth
+        NODE_FORCED.into(batch, _node_values(node.plan), **(-growth.added).as_dict(), demand=-growth.demand)
+        if node.mount is not None and node in with_disk:
+            storages.ADD.into(batch, name=node.mount.storage, disk_gb=-growth.added.disk_gb)
     batch.send()
 
 

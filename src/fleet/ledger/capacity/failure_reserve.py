@@ -60,7 +60,7 @@ def check(conn: Connection, admitted: Mapping[Admission, Payment], left_out: Col
     """Raise `Rollback` unless the written growths pass both guards of `SURVIVE=node`: the sum, then the proof."""
     guards = next(admission.plan.guards for admission in admitted if admission.keeps_reserve)
     assert guards is not None
-    _check_sum(conn, admitted, guards.sample_age_max_seconds, shared_disk=next(iter(admitted)).node.on_shared_storage)
+    _check_sum(conn, admitted, guards.sample_age_max_seconds)
     if guards.proof is None:
         return
     # The proof may have found room for a guest beside the tags of a plan that is left out.
@@ -69,9 +69,7 @@ def check(conn: Connection, admitted: Mapping[Admission, Payment], left_out: Col
     survival_proof.check(conn, guards.proof, len(admitted))
 
 
-def _check_sum(
-    conn: Connection, admitted: Mapping[Admission, Payment], sample_age_max_seconds: int, *, shared_disk: bool
-) -> None:
+def _check_sum(conn: Connection, admitted: Mapping[Admission, Payment], sample_age_max_seconds: int) -> None:
     """A limit that falls takes headroom just as use does."""
     lost = sum((admission.supplied.lost_for_good for admission in admitted), Amounts())
     paid = sum((admission.growth.paid for admission in admitted), lost)
@@ -83,8 +81,10 @@ def _check_sum(
     # A resize that moves is charged on two nodes now, but only its increase lasts.
     taken = sum((admission.growth.added + admission.supplied.lost.floored() for admission in admitted), Amounts())
     twice = (taken - paid).as_dict()
-    left = {name: n + twice[name] for name, n in reserve.headroom.items() if name != "disk_gb" or not shared_disk}
-    if over := exceeded(left, {name: reserve.used[name] - twice[name] for name in left}, paid):
+    left = {name: amount + twice[name] for name, amount in reserve.headroom.items()}
+    # A disk on shared storage survives its node, so it needs no reserve.
+    shared = Amounts(disk_gb=sum(admission.growth.paid.disk_gb for admission in admitted if admission.node.mount))
+    if over := exceeded(left, {name: reserve.used[name] - twice[name] for name in left}, paid - shared):
         raise Rollback(Refused(node_id, Stage.RESERVE, over))
     # Claims cannot use the reserve either, so the other namespaces must leave room for both.
     row = cluster.require(cluster.READ.first(conn))

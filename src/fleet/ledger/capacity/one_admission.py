@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from fleet.ledger.capacity import charges, locked_neighbours
+from fleet.ledger.capacity.storages import Mount
 from fleet.ledger.plan import AddCharge, Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
 from fleet.model.admission import NOTHING, Admitted, Charge
@@ -29,7 +30,7 @@ class NodeCharged:
     claim: str | None  # that of its namespace; read only for a first charge
     may_be_watched: bool  # a constraint of another instance may refer to its tags
     has_row: bool  # false: the statement matched no capacity row, so the node's counters are unchanged
-    on_shared_storage: bool = False
+    mount: Mount | None  # None: the node has local disks
 
     @property
     def has_rules_to_check(self) -> bool:

@@ -2,14 +2,18 @@
 
 A node's own row still sums its own charges. The storage's row is derived from the rows of its nodes: a transaction
 that changes one of them locks the storage after the nodes, and recounts it before it commits (`totals.py`).
+A recount reads all nodes of the storage, so a guarded create only adds its disk (`take`). That is exact: the new disk
+has no second charge, and its node is counted, so the storage's total stays.
+
 Each node compares the shared counter with its own limit, so a node that measures wrongly does not block the others.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from sqlalchemy import Connection
 
-from fleet.ledger.db.statements import Record, Sql
+from fleet.ledger.db.statements import Batch, Record, Sql
 from fleet.ledger.plan import Growth
 from fleet.model.resources import DimensionFigure
 
@@ -39,6 +43,36 @@ SET = Sql("""
         total_disk_gb = :total_disk_gb, updated_at = {now}
     WHERE name = :name
 """)
+# LENGTH keeps the database on the primary key.
+MOUNTS = Sql("""
+    SELECT node_id, storage, limit_disk_gb FROM scheduler_node_capacity WHERE node_id IN :nodes AND LENGTH(storage) > 0
+""")
+_ADD = """
+    UPDATE storages SET used_disk_gb = used_disk_gb + :disk_gb, pending_disk_gb = pending_disk_gb + :disk_gb,
+        updated_at = {now}
+    WHERE name = :name
+"""
+ADD = Sql(_ADD)
+GUARD = Sql(_ADD + "[AND :limit_gb >= used_disk_gb + :disk_gb]")
+
+
+class Mount(NamedTuple):
+    """The shared storage of a node, and that node's limit for it."""
+
+    storage: str
+    limit_gb: int | None
+
+
+def take(conn: Connection, disks: Sequence[tuple[Mount, int]]) -> list[bool]:
+    """Run the guard for new disks of these sizes in GiB, in one round trip. Return which of them have got their room."""
+    # The sort is stable: of two disks on one storage, the earlier disk gets the room.
+    lock_order = sorted(range(len(disks)), key=lambda index: disks[index][0].storage)
+    batch = Batch(conn)
+    for index in lock_order:
+        mount, disk_gb = disks[index]
+        GUARD.into(batch, name=mount.storage, limit_gb=mount.limit_gb, disk_gb=disk_gb)
+    results = dict(zip(lock_order, batch.send(), strict=True))
+    return [results[index].matched == 1 for index in range(len(disks))]
 
 
 def lock(conn: Connection, names: Iterable[str]) -> None:

@@ -159,7 +159,11 @@ class WideSelect(Sql):
 
 class StatementResult(NamedTuple):
     matched: int
-    row: Sequence[Any] | None  # the first row of a SELECT
+    rows: Sequence[Sequence[Any]]  # of a SELECT
+
+    @property
+    def row(self) -> Sequence[Any] | None:
+        return self.rows[0] if self.rows else None
 
 
 class Batch:
@@ -202,7 +206,7 @@ class Batch:
         try:
             cursor.execute(";\n".join(texts))
             while not results or cursor.nextset():
-                results.append(StatementResult(cursor.rowcount, cursor.fetchone() if cursor.description else None))
+                results.append(StatementResult(cursor.rowcount, cursor.fetchall() if cursor.description else ()))
         except pymysql.Error as error:
             failed = templates[min(len(results), len(templates) - 1)]
             raise DBAPIError.instance(failed, None, error, pymysql.Error, dialect=self.connection.dialect) from error
@@ -222,9 +226,9 @@ class Batch:
     def _run(self, statement: Sql, rows: list[Record]) -> StatementResult:
         results = [statement.run(self.connection, row) for row in rows]
         if not results[0].returns_rows:
-            return StatementResult(sum(result.rowcount for result in results), None)
+            return StatementResult(sum(result.rowcount for result in results), ())
         found = results[0].all()
-        return StatementResult(len(found), found[0] if found else None)
+        return StatementResult(len(found), found)
 
 
 def _literals(values: Record, escape: Callable[[Any], str]) -> dict[str, int | str]:

@@ -81,7 +81,7 @@ def _decide_in_turn(
             if around is None:
                 continue
             decided = ranking.decide(new.applicant, around)
-            if decided.refused:
+            if decided is None:
                 continue
             decisions[at] = decided
             neighbours.add(new.uuid, request, decided.frame.nodes.node_ids[decided.first_try.index])

@@ -58,9 +58,14 @@ class SharedRanking:
         self._ranked: list[_Ranked] = []
         self._taken: set[int] = set()  # the indexes of the nodes that were chosen since the ranking began
         self._needed: Counter[str] = Counter()  # by the creates that chose them
+        self._before = view.cluster.frame  # without any charge of the batch
+        self._planned_gb: Counter[str] = Counter()  # by shared storage
 
-    def decide(self, applicant: Applicant, around: DecisionView) -> Decided:
-        """Decide the next create, which will take its first node. `around` is the batch's view with its neighbours."""
+    def decide(self, applicant: Applicant, around: DecisionView) -> Decided | None:
+        """Decide the next create, which will take its first node. None: the batch has no node for it.
+
+        `around` is the batch's view with its neighbours.
+        """
         is_plain = not around.neighbours and _other_fields(applicant.request) == _UNSET
         decided = self._follow(applicant) if is_plain else None
         if decided is None:
@@ -69,14 +74,30 @@ class SharedRanking:
                 self._ranked = [_Ranked.of(decided)]
                 self._taken = set()
                 self._needed = Counter()
-        if not decided.refused:
-            at = decided.first_try.index
-            self._taken.add(at)
-            charge = decided.charge(at)
-            self._unseen.append(charge)
-            for need in charge.resources:
-                self._needed[need.name] += need.amount
+        if decided.refused:
+            return None
+        at = decided.first_try.index
+        charge = decided.charge(at)
+        if not self._plan_disk(at, charge.amounts.disk_gb):
+            return None
+        self._taken.add(at)
+        self._unseen.append(charge)
+        for need in charge.resources:
+            self._needed[need.name] += need.amount
         return decided
+
+    def _plan_disk(self, at: int, disk_gb: int) -> bool:
+        """Note a disk on the node's shared storage. False: the earlier creates leave no room for it.
+
+        A view shows a planned charge only on its own node, and the guard does not know the measured free space.
+        """
+        storage = self._before.nodes.attributes[at].storage
+        if not (storage and disk_gb):
+            return True
+        if self._planned_gb[storage] + disk_gb > min(self._before.headroom_disk[at], self._before.measured_disk[at]):
+            return False
+        self._planned_gb[storage] += disk_gb
+        return True
 
     def _has_shared_room(self, decided: Decided, at: int) -> bool:
         """Whether the node's shared pools have room for a create, even if all earlier ones have drawn on them."""
