@@ -10,7 +10,7 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import NodeRecord
 from fleet.model.supply import NO_NODE, Supply
-from fleet.placement.columns import CounterRow, Indexes, Ints, counter_row, matrices
+from fleet.placement.columns import LEDGER_AT, CounterRow, Indexes, Ints, StorageUse, counter_row, matrices
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes, NodeIndex, SampleColumns
 from fleet.placement.formats.document import read_document, write_document
 from fleet.placement.gpus import GpuTable
@@ -18,7 +18,9 @@ from fleet.placement.instances import InstanceRecord
 from fleet.placement.supplies import SupplyTable
 
 KEPT_FRAMES_MAX: Final = 4
-_LEDGER, _SAMPLE, _GPUS, _SUPPLIES = range(4)
+_PARTS: Final = range(5)
+_LEDGER, _SAMPLE, _GPUS, _SUPPLIES, _STORAGE = _PARTS
+_STORAGE_COLUMNS: Final = [LEDGER_AT[name] for name in StorageUse._fields]
 
 
 class ClusterView:
@@ -31,7 +33,7 @@ class ClusterView:
     def __init__(self, frame: FleetColumns) -> None:
         self.frame = frame
         self.version = self.layout_version = 1
-        self._changed_at: Ints = np.zeros((4, len(frame)), dtype=np.int64)  # version by part and node
+        self._changed_at: Ints = np.zeros((len(_PARTS), len(frame)), dtype=np.int64)  # version by part and node
         self._kept_frames: dict[int, FleetColumns] = {}
 
     @classmethod
@@ -128,12 +130,32 @@ class ClusterView:
             self._replace_counters(np.array(list(known)), np.array(list(known.values()), dtype=np.int64).T)
         return unknown
 
+    def update_storages(self, by_name: Mapping[str, StorageUse]) -> None:
+        """Show the counters of shared storages on all their nodes."""
+        if not by_name:
+            return
+        storages = self.frame.nodes.coded("storage")
+        nodes = np.flatnonzero(storages.where(by_name.__contains__))
+        if len(nodes) == 0:
+            return
+        by_code = np.array([by_name.get(name, StorageUse(0, 0)) for name in storages.values], dtype=np.int64)
+        fresh = self.frame.ledger[:, nodes]
+        fresh[_STORAGE_COLUMNS] = by_code[storages.codes[nodes]].T
+        if (ledger := self._patched(_STORAGE, self.frame.ledger, nodes, fresh)) is not None:
+            self.frame = replace(self.frame, ledger=ledger)
+
     def remove(self, node_id: int) -> None:
         if (gone := self.index_of_id(node_id)) >= 0:
             self._set_nodes([at for at in range(len(self)) if at != gone], [])
 
     def rows_changed_since(self, version: int) -> Indexes:
         return np.flatnonzero(np.maximum(self._changed_at[_LEDGER], self._changed_at[_SAMPLE]) > version)
+
+    def only_storage_changed_since(self, version: int) -> Indexes:
+        """Return the nodes that are not in `rows_changed_since`, but whose shared storage has changed."""
+        changed = self._changed_at[_STORAGE] > version
+        changed[self.rows_changed_since(version)] = False
+        return np.flatnonzero(changed)
 
     def samples_changed_since(self, version: int) -> Indexes:
         return np.flatnonzero(self._changed_at[_SAMPLE] > version)

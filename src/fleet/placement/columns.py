@@ -179,6 +179,13 @@ def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[in
     return list(row.values())
 
 
+class StorageUse(NamedTuple):
+    """The counters of a shared storage. Each of its nodes has them in the ledger columns of these names."""
+
+    used_disk_gb: int
+    pending_disk_gb: int
+
+
 class LocalCharge(NamedTuple):
     """A charge on node `at` that the cluster view has not read from the ledger yet."""
 

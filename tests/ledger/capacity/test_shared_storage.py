@@ -176,13 +176,16 @@ def test_node_joins_and_leaves_storage_with_its_disks(db: Database) -> None:
     assert (used(db), total(db)) == ([1, 6, 6], 150)
 
 
-def test_view_reads_node_whose_storage_changed(db: Database) -> None:
-    a, b, _ = three(db)
+def test_view_reads_a_changed_storage_without_its_other_nodes(db: Database) -> None:
+    a, _, _ = three(db)
     since = view_rows.changed(db, 0).now_us
     fleet_setup.tick(db)
     admitted(db, ask(a, disk_gb=60))
 
-    assert sorted((row[0], row[7], row[11]) for row in view_rows.changed(db, since).rows) == [(a, 60, 60), (b, 60, 60)]
+    changed = view_rows.changed(db, since)
+
+    assert [(row[0], row[7], row[11]) for row in changed.rows] == [(a, 60, 60)]
+    assert changed.storages == {"nfs": (60, 60)}
 
 
 def test_wrong_storage_counter_is_reported_and_corrected(db: Database, lease: LeaderLease) -> None:

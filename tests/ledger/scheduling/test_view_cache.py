@@ -18,7 +18,7 @@ from fleet.ledger.records import decisions
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.supply import Need
-from fleet.placement.formats.record import decode
+from fleet.placement.formats.record import decode, encode_base
 from fleet.services.base import view_cache
 from fleet.services.base.configuration import Configuration
 from fleet.services.base.view_cache import Cursor, DecisionView, ViewCache
@@ -201,3 +201,48 @@ def test_thorough_read_finds_late_commit_after_many_quick_reads() -> None:
 
     assert cursor.since(thorough=False) == 149_000_000 - rows.QUICK_OVERLAP_US
     assert cursor.since(thorough=True) == 100_000_000 - rows.THOROUGH_OVERLAP_US
+
+
+def quiet_nodes_on_storages(db: Database) -> list[int]:
+    """Return the ids of three nodes on `nfs` and one on `ceph`. Only a full read finds them until they change."""
+    node_ids = [fleet_setup.node(db, cpus=9, disk_gb=100, storage=name) for name in ("nfs", "nfs", "nfs", "ceph")]
+    for table in ("nodes", "scheduler_node_capacity"):
+        fleet_setup.execute(db, f"UPDATE {table} SET updated_at = 1")
+    return node_ids
+
+
+def test_disk_shows_on_all_nodes_of_its_storage_and_replays_without_a_new_base(
+    db: Database, cache: ViewCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(view_cache, "CHECKPOINT_ROWS", 1)
+    node_ids = quiet_nodes_on_storages(db)
+    before = cache.view()
+    fleet_setup.admitted(db, ask(node_ids[1], disk_gb=60))
+
+    after = cache.view(fresh_since=time.monotonic())
+
+    frame = after.cluster.frame
+    assert frame.counter("used_disk_gb").tolist() == frame.counter("pending_disk_gb").tolist() == [0, 60, 60, 60, 0]
+    assert after.base_id == before.base_id
+    assert np.array_equal(decode(encode_base(before.cluster), after.changes).frame.ledger, frame.ledger)
+
+
+def test_slow_read_does_not_bring_back_older_counters_of_a_storage(
+    db: Database, cache: ViewCache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node_ids = quiet_nodes_on_storages(db)
+    cache.view()
+    fleet_setup.admitted(db, ask(node_ids[0], disk_gb=10))
+    read = rows.changed
+
+    def overtaken(db: Database, since: int) -> rows.CounterChanges:
+        monkeypatch.setattr(rows, "changed", read)
+        outdated = read(db, since)
+        fleet_setup.execute(db, "UPDATE scheduler_node_capacity SET updated_at = 1")
+        fleet_setup.admitted(db, ask(node_ids[1], disk_gb=20))
+        cache.peek()
+        return outdated
+
+    monkeypatch.setattr(rows, "changed", overtaken)
+
+    assert cache.peek().frame.counter("used_disk_gb").tolist() == [0, 30, 30, 30, 0]

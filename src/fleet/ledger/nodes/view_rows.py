@@ -19,6 +19,7 @@ from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.node import CapacityRow, NodeRecord, Offer
 from fleet.model.supply import NO_NODE, Supply
+from fleet.placement.columns import StorageUse
 
 T = TypeVar("T")
 
@@ -29,19 +30,16 @@ PAGE_NODES = 500
 # In the order that `ClusterView.update_counters` expects.
 COUNTERS = """
     c.node_id, c.limit_cpus, c.limit_memory_mb, c.limit_disk_gb, c.limit_instances,
-    c.used_cpus, c.used_memory_mb, c.used_disk_gb, c.used_instances, c.expected_demand,
-    c.pending_memory_mb, c.pending_disk_gb, c.cpu_load_1, c.cpu_schedulable, c.state, c.scheduling, c.sample_at,
-    c.counted, c.sleepy_memory_mb
+    c.used_cpus, c.used_memory_mb, COALESCE(s.used_disk_gb, c.used_disk_gb), c.used_instances, c.expected_demand,
+    c.pending_memory_mb, COALESCE(s.pending_disk_gb, c.pending_disk_gb), c.cpu_load_1, c.cpu_schedulable, c.state,
+    c.scheduling, c.sample_at, c.counted, c.sleepy_memory_mb
 """
-_SHARED = COUNTERS.replace("c.used_disk_gb", "s.used_disk_gb").replace("c.pending_disk_gb", "s.pending_disk_gb")
-# This runs before nearly every decision, so each row is one JSON array (see `WideSelect`). At least one row returns,
-# for the time. LENGTH keeps the database on the index of `updated_at`. A changed storage changes all its nodes.
+# This runs before nearly every decision, so each row is one JSON array (see `WideSelect`), with its kind first.
 CHANGED = Sql(f"""
-    SELECT JSON_ARRAY({COUNTERS}, t.now_us) FROM (SELECT {{now}} AS now_us) t
-    LEFT JOIN scheduler_node_capacity c ON c.updated_at > :since AND LENGTH(c.storage) = 0
-    UNION ALL SELECT JSON_ARRAY({_SHARED}, {{now}})
-    FROM storages s JOIN scheduler_node_capacity c ON c.storage = s.name
-    WHERE s.updated_at > :since OR c.updated_at > :since
+    SELECT JSON_ARRAY('node', {COUNTERS})
+    FROM scheduler_node_capacity c LEFT JOIN storages s ON s.name = c.storage WHERE c.updated_at > :since
+    UNION ALL SELECT JSON_ARRAY('storage', name, used_disk_gb, pending_disk_gb) FROM storages WHERE updated_at > :since
+    UNION ALL SELECT JSON_ARRAY('now', {{now}})
 """)
 GPUS_CHANGED = Sql("""
     SELECT t.now_us, g.node_id FROM (SELECT {now} AS now_us) t LEFT JOIN (
@@ -71,6 +69,7 @@ SOME = Sql(f"{_RECORDS} AND n.id IN :nodes")
 @dataclass(frozen=True, slots=True)
 class CounterChanges:
     rows: Sequence[Sequence[Any]]
+    storages: Mapping[str, StorageUse]  # by name; `rows` lacks the nodes on which nothing else has changed
     now_us: int
 
 
@@ -94,7 +93,11 @@ class StockChanges(Generic[T]):
 def changed(db: Database, since: int) -> CounterChanges:
     with db.read() as conn:
         rows = json.loads(f"[{','.join(CHANGED.run(conn, since=since).scalars().all())}]")
-    return CounterChanges([row[:-1] for row in rows if row[0] is not None], int(rows[0][-1]))
+    return CounterChanges(
+        rows=[row[1:] for row in rows if row[0] == "node"],
+        storages={row[1]: StorageUse(*row[2:]) for row in rows if row[0] == "storage"},
+        now_us=next(int(row[1]) for row in rows if row[0] == "now"),
+    )
 
 
 def gpus_changed(db: Database, since: int) -> StockChanges[GpuInventory]:

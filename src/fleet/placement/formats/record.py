@@ -175,7 +175,9 @@ def encode_changes(view: ClusterView, since_version: int) -> bytes:
     before = view.kept_frame(since_version)
     writer = RecordWriter()
     header: dict[str, Any] = {"now_us": frame.now_us, "relative": before is not None}
-    if len(rows := view.rows_changed_since(since_version)):
+    # The other nodes of a changed storage all differ by the same amounts. Side by side, they compress to a few bytes.
+    rows = np.concatenate((view.rows_changed_since(since_version), view.only_storage_changed_since(since_version)))
+    if len(rows):
         header["ledger"] = _differences(writer, rows, frame.ledger, before.ledger if before else None)
     if len(rows := view.samples_changed_since(since_version)):
         header["sample"] = _differences(writer, rows, frame.sample.matrix, before.sample.matrix if before else None)

@@ -21,7 +21,7 @@ from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Need, Supply
 from fleet.placement import stocks
 from fleet.placement.cluster_view import ClusterView
-from fleet.placement.columns import CounterRow, LocalCharge
+from fleet.placement.columns import CounterRow, LocalCharge, StorageUse
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.record import append_taken, encode_base, encode_changes, neighbour_bytes, with_stock
 from fleet.placement.instances import InstanceIndex
@@ -159,6 +159,7 @@ class ViewCache:
         self._read_numbers = itertools.count(1)
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
+        self._storage_reads: dict[str, tuple[int, StorageUse]] = {}  # by name: the latest read, and what it found
         self._gpus = _OnDemand[GpuInventory](self._cluster.update_gpus)
         self._supplies = _OnDemand[tuple[Supply, ...]](self._cluster.update_supplies)
         self._supply_reader = SupplyReader()
@@ -292,7 +293,12 @@ class ViewCache:
                 for row in changed.rows
                 if not self._has_later_record(read, row[0]) and not self._counter_reads.has_later(read, row[0])
             }
+            later = self._later_storages(read)
+            storages = {name: use for name, use in changed.storages.items() if name not in later}
+            self._storage_reads |= {name: (read, use) for name, use in storages.items()}
+            self._cluster.update_storages(storages)
             unknown = self._cluster.update_counters(counters.values())
+            self._cluster.update_storages(later)  # a node's row includes the counters of its storage
             for node_id in unknown:
                 del counters[node_id]
             self._counter_reads.note(read, counters)
@@ -337,8 +343,12 @@ class ViewCache:
             self._record_reads.update(dict.fromkeys(latest, read))
             # A record includes counters, GPUs and supplies, which later reads may have found changed.
             self._cluster.update_counters(self._counter_reads.later(read, latest).values())
+            self._cluster.update_storages(self._later_storages(read))
             self._gpus.update(self._gpus.reads.later(read, latest))
             self._supplies.update(self._supplies.reads.later(read, latest))
+
+    def _later_storages(self, read: int) -> dict[str, StorageUse]:
+        return {name: use for name, (found_by, use) in self._storage_reads.items() if found_by > read}
 
     def _has_later_record(self, read: int, node_id: int) -> bool:
         return self._record_reads.get(node_id, 0) > read
