@@ -1,4 +1,4 @@
-"""Batches and single creates that race for the last room of nodes or a storage; the suite and the benchmark share it."""
+"""Batches and single creates that race for the last room of nodes or a storage, in tests and benchmarks."""
 
 from __future__ import annotations
 

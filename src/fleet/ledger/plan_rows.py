@@ -2,12 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from fleet.ledger.db.statements import Batch, Sql, StatementResult
+from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
 from fleet.ledger.records import decisions, disk_snapshots, events, instances, namespaces, operations, tasks
-
-# The shared lock lasts until the commit, so nothing is added to a namespace that is being deleted.
-HOLD_NAMESPACE = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
 
 
 def write(batch: Batch, plan: Plan) -> None:
@@ -32,7 +29,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             operations.change(batch, change)
     for namespace in sorted({plan.instance.namespace for plan in plans if plan.instance is not None}):
         required[len(batch)] = "namespace"
-        HOLD_NAMESPACE.into(batch, name=namespace)
+        namespaces.HOLD.into(batch, name=namespace)
     for plan in plans:
         if plan.instance is not None:
             assert isinstance(plan.charge, AddCharge), "a new instance needs a charge"

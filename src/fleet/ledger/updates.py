@@ -23,8 +23,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql, to_json
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Outdated, Rollback
-from fleet.ledger.plan_rows import HOLD_NAMESPACE
-from fleet.ledger.records import events, instances, operations, snapshot_schedules, watches
+from fleet.ledger.records import events, instances, namespaces, operations, snapshot_schedules, watches
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Busy, Charge
@@ -171,7 +170,7 @@ def _lock(conn: Connection, uuid: str, namespace: str | None) -> tuple[InstanceV
     for node_id in node_ids:
         node_rows.lock(conn, node_id)
     if namespace is not None:
-        HOLD_NAMESPACE.first(conn, name=namespace)
+        namespaces.HOLD.first(conn, name=namespace)
     charges.lock(conn, uuid)
     LOCK.first(conn, uuid=uuid)
     held = charges.of_instance(conn, uuid)

@@ -118,6 +118,36 @@ def test_creates_take_two_round_trips_and_one_commit(maria, injector, count):
     assert [step == "commit" for step in injector.steps if step != "next_result"] == [False, False, True]
 
 
+def test_round_trips_of_a_batch_from_terraform_do_not_grow_with_its_size(maria, injector, monkeypatch):
+    monkeypatch.setattr(view_cache, "QUICK_SECONDS", 3600.0)
+    ctx, _ = fleet(maria)
+    for name in "ab":
+        placement_setup.node(maria, ctx, name, storage="nfs")
+    fleet_setup.claim(maria, limit=(30, 30_000, 30))
+
+    def round_trips(count):
+        names = [f"web-{count}-{number}" for number in range(count)]
+        with injector.at(None):
+            results = create_batch(ctx, [waiting(key=name, name=name, unique_name=True, disk_gb=1) for name in names])
+        assert {type(result) for result in results} == {Created}
+        return len([step for step in injector.steps if step != "next_result"])
+
+    with_cold_caches = round_trips(2)
+
+    assert round_trips(24) <= with_cold_caches < 24
+    fleet_setup.assert_exact(maria)
+
+
+def test_only_the_creates_beyond_an_advisory_claim_are_over_it(db):
+    node_id = fleet_setup.node(db, cpus=8)
+    claim = fleet_setup.claim(db, limit=(2, 10, 0))
+
+    outcomes = apply(db, [fleet_setup.plan_of(ask(node_id)) for _ in range(3)])
+
+    assert [(outcome.payer, len(outcome.over_claim)) for outcome in outcomes] == [(claim, 0), (claim, 0), (claim, 1)]
+    fleet_setup.assert_exact(db)
+
+
 def test_refused_create_tries_next_node_without_affecting_batch(db):
     ctx, ids = fleet(db, a=4, b=100)
     fleet_setup.admitted(db, ask(ids["a"]))

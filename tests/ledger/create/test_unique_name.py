@@ -1,16 +1,22 @@
 """`unique_name` in a create."""
 
+from dataclasses import replace
+
 import pytest
 
-from fleet.ledger.capacity.admission import can_share
+from fleet.ledger.apply import apply
+from fleet.ledger.capacity import admission
+from fleet.ledger.plan import Postponed
 from fleet.ledger.records import instance_names, namespaces
 from fleet.model.errors import NameTaken
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
 from fleet.services.operations.create import Created
+from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.delete import delete_instance
 from tests.support import fleet_setup, rule_setup
 from tests.support.placement_setup import context, create, created, node, overtaken
+from tests.support.row_locks import Other, open_transaction
 
 UNIQUE = {"name": "web", "unique_name": True}
 TOO_LARGE = {"cpus": 2, "wait_for_capacity_seconds": 60}
@@ -32,7 +38,51 @@ def test_name_is_taken_only_in_its_namespace_and_until_the_delete(db):
     created(ctx, UNIQUE)
     created(ctx, name="web")
 
-    assert not can_share(request)
+
+def waiting(name, namespace=fleet_setup.NAMESPACE, *, unique=True):
+    return WaitingCreate(namespace, InstanceRequest(name=name, cpus=1, memory_mb=64, unique_name=unique))
+
+
+def test_only_a_create_whose_name_is_taken_leaves_its_batch(db):
+    ctx = context(db, scheduler_target_load="0")
+    node(db, ctx, "a")
+    namespaces.ensure(db, "other")
+    created(ctx, name="old")
+    free = [waiting("web"), waiting("old", "other"), waiting("db", unique=False), waiting("web", unique=False)]
+
+    results = create_batch(ctx, [*free, waiting("old"), waiting("web"), waiting("db")])
+
+    assert [type(result) for result in results[:4]] == [Created] * 4
+    for alone in results[4:]:
+        with pytest.raises(NameTaken):
+            alone()
+
+
+def test_name_that_is_given_after_the_decisions_of_a_batch_fails_only_its_create(db):
+    ctx = context(db)
+    node(db, ctx, "a")
+
+    late, other = create_batch(overtaken(ctx, lambda: created(ctx, name="web")), [waiting("web"), waiting("db")])
+
+    with pytest.raises(NameTaken):
+        late()
+    assert isinstance(other(), Created)
+    fleet_setup.assert_exact(db)
+
+
+def test_batch_waits_for_an_uncommitted_create_and_sees_its_name(maria, mariadb_ledger_url):
+    a, b = (fleet_setup.node(maria, cpus=8) for _ in range(2))
+
+    def plan(node_id, create):
+        nameless = fleet_setup.plan_of(fleet_setup.ask(node_id))
+        return replace(nameless, instance=replace(nameless.instance, request=create.request))
+
+    with open_transaction(maria) as conn:
+        admission.grow(conn, [plan(a, waiting("web", unique=False))])
+        batch = Other(mariadb_ledger_url, lambda db: apply(db, [plan(b, waiting("web")), plan(b, waiting("db"))]))
+        batch.stands(maria)
+
+    assert batch.result() == [Postponed()] * 2
 
 
 @pytest.mark.parametrize("size", [{}, TOO_LARGE], ids=["placed", "pending"])

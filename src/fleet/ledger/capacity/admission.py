@@ -18,6 +18,7 @@ A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT.
 and supplies add some. A batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -51,6 +52,7 @@ from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
     GuardRefused,
+    Outdated,
     Plan,
     RedirectCharge,
     ReserveCharge,
@@ -132,7 +134,7 @@ MOVE_CHARGE = Sql("""
 
 def can_share(request: InstanceRequest) -> bool:
     """Whether a create may share its transaction. These features lock rows that other creates need too."""
-    return not (request.unique_name or request.fixed_addresses or request.snapshot)
+    return not (request.fixed_addresses or request.snapshot)
 
 
 def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
@@ -246,7 +248,10 @@ def _grow_batch(conn: Connection, plans: Sequence[Plan]) -> dict[Admission, Paym
     for admission in admitted:
         if admission.plan.key is not None:
             idempotency.INSERT.into(batch, idempotency.row_of(*admission.plan.key))
-    paid = _write_creates(batch, admitted, claims_to_lock={node.claim for node in passed if node.claim})
+    new_instances = [admission.plan.instance for admission in admitted if admission.plan.instance is not None]
+    if not instance_names.reserve_all(batch, new_instances):
+        raise Rollback(Outdated("name"))
+    paid = _write_creates(batch, admitted)
     totals.apply(conn)
     return paid
 
@@ -376,33 +381,37 @@ def _add_charge(conn: Connection, admission: Admission) -> Payment:
         raise
 
 
-def _write_creates(
-    batch: Batch, admitted: Sequence[Admission], claims_to_lock: Collection[str] = ()
-) -> dict[Admission, Payment]:
-    """Send charges, rows and the cluster's guard in one round trip. Then charge the claims, one create at a time.
+def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admission, Payment]:
+    """Send the charges, the rows and each payer's guard for the sum of its creates in one round trip.
 
-    That charges the claims after the cluster. To keep the lock order, several creates must lock their claims first.
+    A claim that has ended or lacks room for its sum is then charged one create at a time. That comes after the
+    cluster's row, so the claims are locked before it. A single create needs neither that lock nor a sum.
     """
-    unclaimed = [admission for admission in admitted if admission.node.claim is None]
+    by_payer = defaultdict[str | None, list[Admission]](list)
     for admission in admitted:
+        by_payer[admission.node.claim].append(admission)
         CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.node.claim, holder=None)
     required = plan_rows.into(batch, *(admission.plan_with_events() for admission in admitted))
-    for claim in sorted(claims_to_lock):
-        LOCK_CLAIM.into(batch, uuid=claim)
-    if unclaimed:
-        total = sum((admission.growth.added for admission in unclaimed), Amounts())
-        unchecked = min(admission.growth.unchecked_up_to for admission in unclaimed)
-        payer.cluster_statement(unclaimed[0]).into(batch, total.as_dict(), unchecked=unchecked)
+    claim_guards = {}  # the position in the batch, by claim
+    if len(admitted) > 1:
+        for uuid in sorted(filter(None, by_payer)):
+            LOCK_CLAIM.into(batch, uuid=uuid)
+            claim_guards[uuid] = len(batch)
+            payer.charge_sum(batch, by_payer[uuid], uuid)
+    if None in by_payer:
+        payer.charge_sum(batch, by_payer[None], None)
+
     results = batch.send()
     plan_rows.check(required, results)
-    if unclaimed and results[-1].matched != 1:
+    if None in by_payer and results[-1].matched != 1:
         raise GuardRefused(Stage.CLUSTER)
-    return {
-        admission: payer.charge(batch.connection, admission, admission.node.claim)
-        if admission.node.claim
-        else Payment()
-        for admission in admitted
-    }
+    charged_claims = {uuid for uuid, position in claim_guards.items() if results[position].matched == 1}
+    paid = {}
+    for admission in admitted:
+        claim = admission.node.claim
+        has_paid = claim is None or claim in charged_claims
+        paid[admission] = Payment(claim) if has_paid else payer.charge(batch.connection, admission, claim)
+    return paid
 
 
 def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> Payment:

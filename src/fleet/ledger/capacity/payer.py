@@ -1,6 +1,6 @@
 """Charges the payer of a growth: the namespace's claim, or else the cluster's unclaimed capacity."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from sqlalchemy import Connection
 
@@ -8,7 +8,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.capacity.release import Credits
 from fleet.ledger.claims import claim_charges
-from fleet.ledger.db.statements import Sql, each
+from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Growth, GuardRefused
 from fleet.ledger.records import events
@@ -24,12 +24,23 @@ CLUSTER_FORCED = Sql(f"{_CHARGE} WHERE id = 1")
 CLEAR_PAYER = Sql("UPDATE charges SET payer = NULL WHERE instance_uuid = :instance_uuid AND role = 'primary'")
 
 
-def cluster_statement(admission: Admission) -> Sql:
+def _cluster_statement(admission: Admission) -> Sql:
     return CLUSTER_GUARD if admission.node.is_guarded else CLUSTER_FORCED
 
 
 def paid_by_cluster(paid: Mapping[Admission, Payment]) -> Amounts:
     return sum((admission.growth.paid for admission, payment in paid.items() if payment.claim is None), Amounts())
+
+
+def charge_sum(batch: Batch, creates: Sequence[Admission], claim: str | None) -> None:
+    """Add one statement that charges a payer for all these creates. It matches no row if they do not all fit."""
+    total = sum((admission.growth.paid for admission in creates), Amounts())
+    if claim is None:
+        unchecked = min(admission.growth.unchecked_up_to for admission in creates)
+        _cluster_statement(creates[0]).into(batch, total.as_dict(), unchecked=unchecked)
+    else:
+        exclusive = sum((admission.exclusive for admission in creates), Amounts())
+        claim_charges.charge_within_limits(batch, claim, total, exclusive)
 
 
 def charge(conn: Connection, admission: Admission, claim: str | None) -> Payment:
@@ -55,7 +66,7 @@ def charge(conn: Connection, admission: Admission, claim: str | None) -> Payment
             taken_over = growth.held
         refunds.finish()
         CLEAR_PAYER.run(conn, instance_uuid=growth.instance_uuid)
-    matched = cluster_statement(admission).run(conn, paid.as_dict(), unchecked=unchecked).rowcount
+    matched = _cluster_statement(admission).run(conn, paid.as_dict(), unchecked=unchecked).rowcount
     if not matched and admission.node.is_guarded:
         raise GuardRefused(Stage.CLUSTER)
     if taken_over is not None:

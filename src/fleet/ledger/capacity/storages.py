@@ -64,7 +64,7 @@ class Mount(NamedTuple):
 
 
 def take(conn: Connection, disks: Sequence[tuple[Mount, int]]) -> list[bool]:
-    """Run the guard for new disks of these sizes in GiB, in one round trip. Return which of them have got their room."""
+    """Run the guard for new disks of these sizes in GiB, in one round trip. Return which of them have room."""
     # The sort is stable: of two disks on one storage, the earlier disk gets the room.
     lock_order = sorted(range(len(disks)), key=lambda index: disks[index][0].storage)
     batch = Batch(conn)

@@ -8,7 +8,7 @@ Exclusive use (dedicated vCPUs and huge pages) counts against the limits, but ne
 from sqlalchemy import Connection
 
 from fleet.ledger.capacity import cluster
-from fleet.ledger.db.statements import Record, Sql, amounts_of, columns_of, each
+from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
 from fleet.ledger.plan import GuardRefused
 from fleet.ledger.records import events
 from fleet.model.admission import NOTHING, Stage
@@ -75,6 +75,12 @@ def charge(
     if statement is CHARGE_HARD and (row := LOCK.first(conn, uuid=uuid)) and row["covers"]:
         raise GuardRefused(Stage.CLAIM, uuid, net)
     return None
+
+
+def charge_within_limits(batch: Batch, uuid: str, amounts: Amounts, exclusive: Amounts) -> None:
+    """Add the hard guard for every dimension. If it matches, the claim has no overage, so nothing is left to do."""
+    values = amounts.as_dict() | columns_of(exclusive=exclusive, net=amounts + exclusive)
+    CHARGE_HARD.into(batch, values, uuid=uuid, unchecked=-1)
 
 
 def adjust(conn: Connection, row: Record, delta: Amounts, exclusive: Amounts) -> None:

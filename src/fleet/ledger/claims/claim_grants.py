@@ -20,8 +20,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import Trouble, classify, is_contended
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
-from fleet.ledger.plan_rows import HOLD_NAMESPACE
-from fleet.ledger.records import cluster_config, events, idempotency
+from fleet.ledger.records import cluster_config, events, idempotency, namespaces
 from fleet.model import custom_resources
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
 from fleet.model.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts, DimensionFigure
@@ -180,7 +179,7 @@ def change(
     def work(conn: Connection) -> Granted | ClaimRefused:
         # A claim never changes its namespace, so the first read needs no lock.
         row = claim_charges.READ.first(conn, uuid=uuid)
-        if row is None or not HOLD_NAMESPACE.first(conn, name=row["namespace"]):
+        if row is None or not namespaces.HOLD.first(conn, name=row["namespace"]):
             return ClaimRefused("not_found")
         claim_charges.fold_expired(conn, uuid)
         if (row := claim_charges.LOCK.first(conn, uuid=uuid)) is None:

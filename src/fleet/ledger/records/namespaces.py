@@ -37,6 +37,8 @@ LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND
 SNAPSHOTS = Sql("SELECT COUNT(*) FROM disk_snapshots WHERE namespace = :name AND state = 'ready'")
 # Locks the namespace. This serializes changes to its keys with each other and with its deletion.
 TOUCH = Sql("UPDATE namespaces SET created_at = created_at WHERE name = :name AND deleted_at IS NULL")
+# The shared lock lasts until the commit, so nothing is added to a namespace that is being deleted.
+HOLD = Sql("SELECT 1 FROM namespaces WHERE name = :name AND deleted_at IS NULL {share}")
 REPLACE_KEY = Sql("""
     REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
     VALUES (:namespace, :name, :key_hash, {now}, NULL)

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 from functools import cache, partial
 from typing import NamedTuple
 
-from fleet.ledger.records import idempotency
+from fleet.ledger.records import idempotency, instance_names
 from fleet.model.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest, with_default_disk, with_pools
@@ -100,16 +100,21 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
     creations = {}
     image_named = cache(partial(image_of, ctx))
     used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+    unique_names = [(namespace, request.name) for namespace, request, _ in creates if request.unique_name]
+    used_names = instance_names.taken(ctx.database, unique_names)
     for at, (namespace, request, key) in enumerate(creates):
         if key is not None:
             if (key.namespace, key.key) in used_keys:
                 continue
             used_keys.add((key.namespace, key.key))
+        if request.unique_name and (namespace, request.name) in used_names:
+            continue
+        used_names.add((namespace, request.name))
         with _SkipOnError():
             image = image_named(request.image)
             keyed = key.keyed() if key else None
             completed = with_pools(with_default_disk(request, image), ctx.configuration().new_disks_pool)
-            creations[at] = prepare(ctx, namespace, completed, image, keyed)
+            creations[at] = prepare(ctx, namespace, completed, image, keyed, is_name_checked=True)
     return creations
 
 

@@ -133,13 +133,15 @@ def prepare(
     keyed: Keyed | None = None,
     *,
     shakenfist_request: Mapping[str, Any] | None = None,
+    is_name_checked: bool = False,
     **further: Any,
 ) -> Creation:
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
     ctx.error_limit.check(namespace)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
-    if request.unique_name:  # the ledger checks it under a lock, but a full fleet would refuse before that
+    # The ledger checks the name under a lock, but a full fleet would refuse before that.
+    if request.unique_name and not is_name_checked:
         instance_names.require_free(ctx.database, namespace, request.name)
     uuid = ctx.new_uuid()
     instance = NewInstance(
