@@ -27,8 +27,8 @@ from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCert
 from fleet.client.credentials import URL_DEFAULT
 from fleet.client.errors import reason
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
-from fleet.model.names import SYSTEM
 from fleet.model.spelling import did_you_mean
+from fleet.names import SYSTEM
 
 COMMANDS: Final = {
     "instance": ("cli.commands.instance:app", "Create, inspect and control instances (alias: environment)."),

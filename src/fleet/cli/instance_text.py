@@ -12,7 +12,7 @@ from fleet.cli.session import CliContext
 from fleet.cli.state_text import describe_state, state_advice
 from fleet.model.guest_address import split_endpoint
 from fleet.model.labels import selector_text
-from fleet.model.names import qualified
+from fleet.names import qualified
 
 KEY_CHARACTERS_SHOWN: Final = 12
 NAT_PREFIX: Final = "192.168.122."  # of libvirt's network `default`

@@ -7,8 +7,8 @@ from fleet.cli.output import note
 from fleet.cli.session import CliContext
 from fleet.client import ClientError, NotFound
 from fleet.client.routes import segment
-from fleet.model.names import SYSTEM
 from fleet.model.spelling import did_you_mean, nearest
+from fleet.names import SYSTEM
 
 OWN_INSTANCES_MAX: Final = 500
 

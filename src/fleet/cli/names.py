@@ -19,7 +19,7 @@ from fleet.cli.question import agrees, has_terminal
 from fleet.cli.session import CliContext
 from fleet.client.routes import segment
 from fleet.model.labels import is_label
-from fleet.model.names import SYSTEM
+from fleet.names import SYSTEM
 
 
 def split(reference: str, namespace: str | None = None) -> tuple[str | None, str]:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from fleet.model.names import qualified
+from fleet.names import qualified
 
 PAUSE_ADVICE: Final = {
     "io_error": "Its node cannot write its disk, which is usually full. When there is room, resume it: {start}",

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from fleet.client.errors import InvalidArgument, MissingKey, reason
-from fleet.model.names import SYSTEM
+from fleet.names import SYSTEM
 
 URL_DEFAULT: Final = "http://127.0.0.1:13000"
 DEV_KEY: Final = Path("var/admin.key")

@@ -35,7 +35,7 @@ from fleet.client.errors import (
 from fleet.client.file_body import FileBody
 from fleet.client.response import Response, decoded
 from fleet.client.transport import Host, NoAnswer, chunks
-from fleet.model.names import SYSTEM
+from fleet.names import SYSTEM
 
 ANSWER_SECONDS: Final = 30.0
 FAILOVER_CONNECT_SECONDS: Final = 5.0

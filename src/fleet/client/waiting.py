@@ -8,7 +8,7 @@ from fleet.client.errors import ApiError, UnexpectedResponse, Unreachable, WaitF
 from fleet.client.records import Instance, Operation, Task
 from fleet.client.routes import segment
 from fleet.client.session import GATEWAY_STATUSES, Session
-from fleet.model.names import qualified
+from fleet.names import qualified
 
 WAIT_SECONDS: Final = 300
 DISK_WAIT_SECONDS: Final = 6 * 3600  # for work that copies a disk

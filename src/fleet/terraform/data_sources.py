@@ -16,9 +16,9 @@ from fleet.client import Client, Image, Instance, Node, NotFound
 from fleet.model.arch import parse_arch
 from fleet.model.image import Firmware
 from fleet.model.input_errors import invalid, shown
-from fleet.model.names import SYSTEM
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.spelling import did_you_mean, suggestion
+from fleet.names import SYSTEM
 from fleet.terraform import data_disks
 from fleet.terraform.attributes import BOOLEAN, NUMBER, NUMBER_MAP, TEXT, TEXT_MAP, TEXTS, Record, State, without_nulls
 from fleet.terraform.connection import Connection

@@ -24,9 +24,9 @@ from fleet.client import Accepted, ApiError, ConstraintsBroken, Instance, NameTa
 from fleet.model.custom_resources import without_zeros
 from fleet.model.disks import ROOT
 from fleet.model.input_errors import refusal_of
-from fleet.model.names import SYSTEM
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.sizes import Size
+from fleet.names import SYSTEM
 from fleet.terraform import data_disks, instance_arguments, protection
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body

@@ -18,8 +18,8 @@ from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.lists import ITEMS_MAX, PAGE, in_pages, too_long, whole_list
 from fleet.ledger.records.namespaces import NamespaceView
 from fleet.model.body_problems import StrictModel
-from fleet.model.names import SYSTEM
 from fleet.model.request import Name
+from fleet.names import SYSTEM
 from fleet.services.access import namespaces
 from fleet.services.access.namespaces import KeyRing
 

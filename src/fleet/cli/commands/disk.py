@@ -16,8 +16,8 @@ from fleet.cli.sizes import DISK, NEW_DISK, Change
 from fleet.cli.waiting import WaitOptions, wait_for
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.input_errors import shown
-from fleet.model.names import qualified
 from fleet.model.spelling import suggestion
+from fleet.names import qualified
 
 if TYPE_CHECKING:  # completion loads this module
     from fleet.client import DataDisk, DiskChange, Instance

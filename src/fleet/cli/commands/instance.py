@@ -33,7 +33,7 @@ from fleet.cli.waiting import WAIT_SECONDS, WaitOptions, await_address, wait_for
 from fleet.client import ApiError, ClientError, UnexpectedResponse, WaitError
 from fleet.client.routes import segment, without_none
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
-from fleet.model.names import qualified
+from fleet.names import qualified
 
 app = CommandGroup()
 app.add_typer(disk_commands, name="disk", help="List, add, grow and remove the data disks of an instance.")

@@ -26,8 +26,8 @@ from fleet.cli.secret_text import Bare, print_secret
 from fleet.cli.session import CliContext
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
-from fleet.model.names import SYSTEM
 from fleet.model.resources import DIMENSIONS
+from fleet.names import SYSTEM
 
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")

@@ -39,9 +39,9 @@ from fleet.client.routes import without_none
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import is_label
 from fleet.model.lifecycle import RestartPolicy
-from fleet.model.names import SYSTEM
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
 from fleet.model.spelling import suggestion
+from fleet.names import SYSTEM
 
 EXPLAIN_ROWS_MAX: Final = 10
 CAPACITY_ROWS_MAX: Final = 20

@@ -9,7 +9,7 @@ from pathlib import Path
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import namespaces
 from fleet.model.errors import FleetError
-from fleet.model.names import SYSTEM
+from fleet.names import SYSTEM
 from fleet.services.access.authentication import BARE_SECRET_RULE, FILE_KEY_PREFIX, hashed, is_bare_secret, matches
 from fleet.services.base.idempotency import new_secret
 from fleet.telemetry import get_logger

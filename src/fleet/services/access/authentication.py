@@ -26,8 +26,8 @@ from fleet.ledger.records import namespaces
 from fleet.ledger.records.namespaces import Credential, NamespaceView
 from fleet.ledger.records.secrets import shared
 from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
-from fleet.model.names import SYSTEM
 from fleet.model.request import is_name
+from fleet.names import SYSTEM
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
 from fleet.model.errors import NotFound
-from fleet.model.names import SYSTEM, qualified
+from fleet.names import SYSTEM, qualified
 from fleet.services.base.context import Context
 
 

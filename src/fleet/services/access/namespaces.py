@@ -11,7 +11,7 @@ from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.namespaces import KeySecret, KeyView, NamespaceView
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.input_errors import invalid
-from fleet.model.names import SYSTEM
+from fleet.names import SYSTEM
 from fleet.services.access.authentication import (
     BARE_SECRET_RULE,
     FILE_KEY_PREFIX,

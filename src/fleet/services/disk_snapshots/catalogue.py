@@ -13,9 +13,9 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
-from fleet.model.names import qualified
 from fleet.model.request import InstanceRequest
 from fleet.model.spelling import suggestion
+from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import sharing
 from fleet.services.disk_snapshots.store import DiskSnapshotStore

@@ -17,8 +17,8 @@ from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
-from fleet.model.names import qualified
 from fleet.model.operation import AWAITED_COPIES, DELETE_DISKS, KEEP_DISKS, OperationView, WorkResult
+from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations import awaited_copies, orphaned_disks, snapshot_schedule, stalls
 from fleet.services.operations.cancel import ending_plan

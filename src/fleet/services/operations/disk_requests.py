@@ -21,9 +21,9 @@ from fleet.model.errors import Conflict, InstanceProtected, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid, shown
 from fleet.model.lifecycle import OperationKind, OperationState, Origin
-from fleet.model.names import qualified
 from fleet.model.operation import NEXT_START, OperationView, deadline_behind
 from fleet.model.spelling import suggestion
+from fleet.names import qualified
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature

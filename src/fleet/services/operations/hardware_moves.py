@@ -19,8 +19,8 @@ from fleet.model.errors import Conflict, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import OperationKind
-from fleet.model.names import qualified
 from fleet.model.operation import LeasedOperation
+from fleet.names import qualified
 from fleet.services.base.features import require_feature
 
 STARTED: Final = "the guest was started before its move; stop it, and ask again"

@@ -27,7 +27,6 @@ from fleet.model.errors import Conflict, FencedOff, InstanceProtected
 from fleet.model.features import Feature
 from fleet.model.image import Image, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.names import qualified
 from fleet.model.operation import (
     DISKS_BEFORE,
     ONLY_DISKS,
@@ -37,6 +36,7 @@ from fleet.model.operation import (
     WorkResult,
     deadline_behind,
 )
+from fleet.names import qualified
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from fleet.model.input_errors import shown
-from fleet.model.names import SYSTEM
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.similar_tags import labels_named, similar_tag_warnings, tags_named
 from fleet.model.spelling import did_you_mean
+from fleet.names import SYSTEM
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_images, similar_nodes

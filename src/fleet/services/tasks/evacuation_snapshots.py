@@ -8,9 +8,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import disk_snapshots, instances
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
-from fleet.model.names import qualified
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
+from fleet.names import qualified
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots import catalogue, history

@@ -18,10 +18,10 @@ from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import IN_WAVE, Maintenance, MaintenanceState, Member, wave_size
-from fleet.model.names import qualified
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
+from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
 from fleet.services.base.similar_names import similar_nodes
