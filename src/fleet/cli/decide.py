@@ -1,4 +1,4 @@
-"""Makes a placement decision from a cluster view file and a request file."""
+"""Makes a placement decision from a saved cluster view and a request file."""
 
 import json
 from pathlib import Path

@@ -1,6 +1,6 @@
 """Concurrent creates, resizes, moves, forks, deletes and reconciliation: no drift and no exceeded limit.
 
-Like `test_soak.py`, but one layer higher: the product's walk chooses the nodes.
+Like `test_admission_soak.py`, but one layer higher: the product's walk chooses the nodes.
 """
 
 from __future__ import annotations

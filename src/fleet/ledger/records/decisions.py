@@ -1,4 +1,4 @@
-"""Stored decisions, and the base cluster views from which they replay."""
+"""Stored decisions, and the bases from which they replay."""
 
 import json
 from collections.abc import Mapping, Sequence

@@ -44,7 +44,7 @@ def leftovers(driver: LibvirtHypervisor) -> list[str]:
     domains = libvirt.open(driver.uri).listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
     found = ["reader" for domain in domains if domain.UUIDString() != UUID]
     found += ["job" for domain in domains if domain.jobInfo()[0] != libvirt.VIR_DOMAIN_JOB_NONE]
-    found += ["drafts" for path in (driver.folder / UUID).iterdir() if path.is_dir()]
+    found += ["transit" for path in (driver.folder / UUID).iterdir() if path.is_dir()]
     return found
 
 
@@ -80,7 +80,7 @@ def test_copy_shows_the_moment_of_its_start_and_boots_alone(
     assert ("backing-filename" in info, info["virtual-size"]) == (False, 2**30)
     assert copy.disks[ROOT].path.stat().st_size < MIB
     assert copy.disks[ROOT].path.stat().st_mode & 0o077 == 0
-    assert leftovers(driver) == ["drafts"]
+    assert leftovers(driver) == ["transit"]
     libvirt_host.run(["qemu-io", "-rU", "-f", "qcow2", "-c", "read -P 9 1M 64k", driver.folder / UUID / "disk.qcow2"])
 
     serial = tmp_path / "serial"
@@ -145,7 +145,7 @@ def test_guest_that_stops_meanwhile_is_copied_by_the_next_attempt(
 
     assert (caught.value.fault, caught.value.transient) == (Fault.REFUSED, True)
     assert driver.copy_out(UUID, no_progress, never).disks[ROOT].size_gb == 1
-    assert leftovers(driver) == ["drafts"]
+    assert leftovers(driver) == ["transit"]
 
 
 def test_restarted_worker_ends_what_a_killed_one_has_left(
@@ -154,7 +154,7 @@ def test_restarted_worker_ends_what_a_killed_one_has_left(
     def kill() -> None:
         raise SystemExit
 
-    for left in (["job", "drafts"], ["reader", "job", "drafts"]):
+    for left in (["job", "transit"], ["reader", "job", "transit"]):
         with pytest.MonkeyPatch.context() as patch:
             before_compressing(patch, kill)
             patch.setattr(DiskExport, "discard", lambda _: None)

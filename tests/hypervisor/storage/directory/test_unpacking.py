@@ -17,7 +17,7 @@ from fleet.storage.incoming import IncomingFile
 
 
 @pytest.fixture
-def draft(qemu_img: None, tmp_path: Path) -> Path:
+def received(qemu_img: None, tmp_path: Path) -> Path:
     """It has 4 MiB of data on a disk of 64 MiB."""
     with (tmp_path / "disk.raw").open("wb") as file:
         file.write(b"data" * MIB)
@@ -26,24 +26,24 @@ def draft(qemu_img: None, tmp_path: Path) -> Path:
     return tmp_path / "disk.qcow2"
 
 
-def test_disk_is_unpacked_only_if_its_data_has_room(draft: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_is_unpacked_only_if_its_data_has_room(received: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _folder: SimpleNamespace(free=10 * MIB))
     with pytest.raises(HypervisorError, match="no room for the unpacked snapshot in pool bulk"):
-        unpack_disk(draft, "bulk", 6 * MIB, no_progress, never)
-    assert draft.with_suffix(".unpacked").stat().st_size == 0
+        unpack_disk(received, "bulk", 6 * MIB, no_progress, never)
+    assert received.with_suffix(".unpacked").stat().st_size == 0
 
-    unpack_disk(draft, "bulk", 4 * MIB, no_progress, never)
+    unpack_disk(received, "bulk", 4 * MIB, no_progress, never)
 
-    checked = json.loads(subprocess.check_output(["qemu-img", "check", "--output=json", draft]))
+    checked = json.loads(subprocess.check_output(["qemu-img", "check", "--output=json", received]))
     assert (checked["allocated-clusters"], checked.get("compressed-clusters", 0)) == (64, 0)
-    assert draft.stat().st_mode & 0o777 == 0o600
-    subprocess.run(["qemu-img", "compare", "-q", draft, draft.with_suffix(".raw")], check=True)
+    assert received.stat().st_mode & 0o777 == 0o600
+    subprocess.run(["qemu-img", "compare", "-q", received, received.with_suffix(".raw")], check=True)
 
 
-def test_cluster_that_does_not_unpack_is_not_the_fault_of_the_node(draft: Path) -> None:
-    draft.write_bytes(draft.read_bytes().replace(b"\x28\xb5\x2f\xfd", b"junk"))
+def test_cluster_that_does_not_unpack_is_not_the_fault_of_the_node(received: Path) -> None:
+    received.write_bytes(received.read_bytes().replace(b"\x28\xb5\x2f\xfd", b"junk"))
     with pytest.raises(HypervisorError) as caught:
-        unpack_disk(draft, "bulk", 0, no_progress, never)
+        unpack_disk(received, "bulk", 0, no_progress, never)
     assert caught.value.by_request
 
 
