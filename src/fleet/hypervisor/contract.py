@@ -13,7 +13,7 @@ A method that removes or replaces a disk on shared storage raises DISK_LOCKED wh
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, pools_with_files, with_root
@@ -28,6 +28,7 @@ from fleet.model.load import GuestCounters
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
+from fleet.model.stored_request import StoredRequest
 from fleet.storage.incoming import IncomingFile
 
 SizeCheck = Callable[[int], None]  # gets the bytes that a growing file has; an error that it raises ends the work
@@ -72,7 +73,7 @@ class DomainSpec(HasRecord):
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
     panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
-    request: Mapping[str, Any] = field(default_factory=dict)  # stored in the domain for a rebuild of the ledger
+    request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
     revision: int | None = None  # this and the next two are stored likewise; compat(0.1.0): its API sends none
     protected: bool = False
     user_data_sha256: str = ""

@@ -10,6 +10,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_fi
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import RestartPolicy
+from fleet.model.stored_request import StoredRequest
 
 WITHOUT_PAGE_REPORTING = "guests_without_page_reporting"  # the metric that lists such guests by uuid and name
 GUESTS_LISTED_MAX = 100
@@ -61,7 +62,7 @@ class DomainRecord:
     """The part of an instance that an update can change, as its domain keeps it for a rebuild of the ledger."""
 
     name: str
-    request: Mapping[str, Any]  # without the name, the size and the user data
+    request: StoredRequest  # without the name, the size and the user data
     revision: int | None
     protected: bool = False
     user_data_sha256: str = ""
@@ -102,7 +103,7 @@ class Domain(HasRecord):
     paused_by: PauseReason | None = None  # None also for a pause that is part of a start, a save or a migration
     adopted: bool = False
     hypervisor_name: str = field(default="", compare=False)  # as virsh shows it
-    request: Mapping[str, Any] = field(default_factory=dict, compare=False)  # kept for rebuilding the ledger
+    request: StoredRequest = field(default_factory=StoredRequest, compare=False)  # kept for rebuilding the ledger
     image_sha256: str = field(default="", compare=False)
     pci_addresses: tuple[str, ...] = ()  # host devices that are passed through
     revision: int | None = field(default=None, compare=False)  # of its `DomainRecord`; None: it has none

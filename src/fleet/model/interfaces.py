@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_interface
 from typing import Any, Final
 
+from fleet.model.stored_request import StoredRequest
+
 MAC_PREFIX: Final = 0x0E  # locally administered, unicast
 
 
@@ -30,7 +32,7 @@ class Interface:
         return any(ip_address(gateway) in ip_interface(address).network for address in self.addresses)
 
 
-def interfaces_of(uuid: str, request: Mapping[str, Any]) -> tuple[Interface, ...]:
+def interfaces_of(uuid: str, request: StoredRequest) -> tuple[Interface, ...]:
     """Return the interfaces that version 2 gives to a stored request. One without networks has one interface."""
     interfaces = []
     for index, network in enumerate(request.get("networks") or [""]):
@@ -51,7 +53,7 @@ def version_1_macs(uuid: str, networks: int) -> list[str]:
     return ["52:54:00:" + _digest(uuid, index)[:3].hex(":") for index in range(networks or 1)]
 
 
-def guest_macs(uuid: str, request: Mapping[str, Any], facts: Mapping[str, Any], *, adopted: bool) -> list[str]:
+def guest_macs(uuid: str, request: StoredRequest, facts: Mapping[str, Any], *, adopted: bool) -> list[str]:
     """Return the MAC addresses of a guest's domain, as far as they follow from the report of its node."""
     if "macs" in facts:
         return list(facts["macs"])

@@ -19,6 +19,7 @@ from fleet.model.domain import DomainRecord
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import parse_stored_request
+from fleet.model.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.update import InstanceUpdate
 
 DESTRUCTIVE_KINDS: Final = frozenset(
@@ -47,15 +48,15 @@ def is_later(record: DomainRecord, revision: int) -> bool:
     return record.revision is not None and record.revision > revision
 
 
-def request_with(stored: Mapping[str, Any], record: DomainRecord) -> dict[str, Any]:
+def request_with(stored: StoredRequest, record: DomainRecord) -> StoredRequest:
     """Return a stored request with the updates in the record. What is charged stays, for the comparison of domains.
 
     Raises InvalidRequest, because the record comes from a node.
     """
     if is_later(record, REVISION_MAX):
         raise invalid("revision", "is no time")
-    request = {name: value for name, value in stored.items() if name not in _UPDATED_FIELDS}
-    request |= {name: value for name, value in record.request.items() if name in _UPDATED_FIELDS}
+    request = without_fields(stored, _UPDATED_FIELDS)
+    request |= only_fields(record.request, _UPDATED_FIELDS)
     request["name"] = record.name
     recorded_disks = record.request.get("data_disks") or []
     checked = parse_stored_request({**request, "data_disks": recorded_disks})
@@ -71,8 +72,8 @@ def with_later_updates(record: DomainRecord, present: DomainRecord, changed: Col
     if not changed:
         return record
     fields = {name.partition(".")[0] for name in changed}
-    request = {name: value for name, value in record.request.items() if name not in fields}
-    request |= {name: value for name, value in present.request.items() if name in fields}
+    request = without_fields(record.request, fields)
+    request |= only_fields(present.request, fields)
     return replace(
         record,
         name=present.name if "name" in fields else record.name,

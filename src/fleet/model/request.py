@@ -1,6 +1,7 @@
 """The request for an instance: one definition for the API, request files and `fleet decide`.
 
 A request holds rules and affinity parsed, and serializes them as they were given, so a stored request reads back equal.
+Each field declares its traits (`request_traits.py`), and `fields_with` derives the tables of the server from them.
 """
 
 import json
@@ -8,7 +9,7 @@ import re
 from collections.abc import Mapping
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 
 import pydantic
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, ValidationInfo
@@ -34,11 +35,13 @@ from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape,
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
+from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
 from fleet.model.resources import AMOUNT_MAX, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, SHUTDOWN_SECONDS_MAX
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
 from fleet.model.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
+from fleet.model.stored_request import StoredRequest
 from fleet.model.supply import Need
 
 CPUS_MAX = 1_000_000
@@ -143,6 +146,9 @@ Restart = Annotated[
 ShutdownSeconds = Annotated[
     int, Field(ge=1, le=SHUTDOWN_SECONDS_MAX, description="A stop or reboot cuts the power after this time")
 ]
+UserData = Annotated[str, AfterValidator(parse_user_data)]
+Metadata = Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)]
+StrategyName = Annotated[str, AfterValidator(_strategy)]
 SnapshotName = Annotated[str, AfterValidator(lambda text: text and _name(text))]
 SnapshotInterval = Annotated[int, AfterValidator(_snapshot_interval)]
 PageSize = Annotated[int, AfterValidator(_page_size)]
@@ -171,57 +177,104 @@ class Placement(StrictModel):
 class InstanceRequest(StrictModel):
     """The body of `POST /instances` and of a request file."""
 
-    name: Name = "instance"
-    namespace: Name | None = None
-    cpus: int = Field(ge=1, le=CPUS_MAX)
-    memory_mb: int = Field(ge=1, le=AMOUNT_MAX)
-    disk_gb: Amount = Field(
+    name: Annotated[Name, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = "instance"
+    namespace: Annotated[Name | None, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = None
+    cpus: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(ge=1, le=CPUS_MAX)
+    memory_mb: Annotated[int, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
+        ge=1, le=AMOUNT_MAX
+    )
+    disk_gb: Annotated[Amount, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
         default=0, description="If left out: the `min_disk_gb` of a registered image", json_schema_extra=without_default
     )
-    pool: PoolName = Field(
+    pool: Annotated[PoolName, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
         default=DEFAULT_POOL,
         description="The storage pool of the root disk. If left out: the cluster's `NEW_DISKS_POOL`",
         json_schema_extra=without_default,
     )
-    max_cpus: int = Field(default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth")
-    max_memory_mb: int = Field(default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged")
-    dedicated: bool = Field(default=False, description="Whole physical cores and their memory, from one NUMA cell")
-    huge_pages_mb: PageSize = Field(default=0, description="The size of its huge pages, 2 or 1024; 0: ordinary memory")
-    image: Text = ""
-    snapshot: SnapshotName = Field(default="", description="Start with its disk, in place of an image; a uuid or name")
-    snapshot_every_seconds: SnapshotInterval = Field(default=0, description="Take snapshots this often; 0: never")
-    snapshot_keep: SnapshotCount = Field(default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}")
-    data_disks: DataDisks = Field(default_factory=list)
-    ssh_keys: list[str] = Field(default_factory=list, max_length=SSH_KEYS_MAX)
-    user_data: Annotated[str, AfterValidator(parse_user_data)] = ""
-    networks: Networks = Field(default_factory=list)
-    fixed_addresses: dict[Name, FixedAddresses] = Field(
+    max_cpus: Annotated[int, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
+        default=0, ge=0, le=MAX_CPUS_MAX, description="The limit of live growth; 0: no live growth"
+    )
+    max_memory_mb: Annotated[int, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
+        default=0, ge=0, le=MAX_MEMORY_MB_MAX, description="Like `max_cpus`; neither is charged"
+    )
+    dedicated: Annotated[bool, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = Field(
+        default=False, description="Whole physical cores and their memory, from one NUMA cell"
+    )
+    huge_pages_mb: Annotated[PageSize, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = (
+        Field(default=0, description="The size of its huge pages, 2 or 1024; 0: ordinary memory")
+    )
+    image: Annotated[Text, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = ""
+    snapshot: Annotated[SnapshotName, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default="", description="Start with its disk, in place of an image; a uuid or name"
+    )
+    snapshot_every_seconds: Annotated[
+        SnapshotInterval, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = Field(default=0, description="Take snapshots this often; 0: never")
+    snapshot_keep: Annotated[SnapshotCount, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
+        default=0, description=f"Scheduled snapshots to keep; 0: {KEEP_DEFAULT}"
+    )
+    data_disks: Annotated[DataDisks, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.SIZE, Ranking.SHARED] = Field(
+        default_factory=list
+    )
+    ssh_keys: Annotated[list[str], Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NONE, Ranking.OWN] = Field(
+        default_factory=list, max_length=SSH_KEYS_MAX
+    )
+    user_data: Annotated[UserData, Fork.INHERITS, Domain.OMITS, Tenant.SEES, Role.NONE, Ranking.OWN] = ""
+    networks: Annotated[Networks, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = Field(
+        default_factory=list
+    )
+    fixed_addresses: Annotated[
+        dict[Name, FixedAddresses], Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN
+    ] = Field(
         default_factory=dict,
         max_length=NETWORKS_MAX,
         fail_fast=True,
         description="By the name of one of `networks`; admin only",
     )
-    tags: Tags = Field(default_factory=dict)
-    affinity: Affinity = None
-    metadata: Annotated[dict[str, Any] | None, PlainSerializer(_metadata_form)] = None
-    placement: Placement = Placement()
-    placement_rules: Rules = Field(default=(), description=RULES_DESCRIPTION)
-    region: Region = ""
-    arch: Arch = ""
-    gpus: int = Field(default=0, ge=0, le=CPUS_MAX)
-    gpu_kind: GpuKind = ""
-    gpu_profile: GpuProfile = ""
-    custom_resources: Requested = Field(default_factory=dict, description="Amounts of what nodes declare, by name")
-    strategy: Annotated[str, AfterValidator(_strategy)] = ""
-    sleep_after_idle_seconds: int = Field(default=0, ge=0, le=2**31)
-    restart: Restart = RestartPolicy.NO
-    shutdown_seconds: ShutdownSeconds = SHUTDOWN_SECONDS_DEFAULT
-    wait_for_capacity_seconds: int = Field(
-        default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long"
+    tags: Annotated[Tags, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.LABEL, Ranking.SHARED] = Field(
+        default_factory=dict
     )
-    make_room: bool = Field(default=False, exclude=True, description="Move other instances if needed; admin only")
-    unique_name: bool = Field(default=False, exclude=True, description="Refuse a name that the namespace already uses")
-    external: bool = Field(default=False, description="Only reserve capacity: the caller creates the machine")
+    affinity: Annotated[Affinity, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = None
+    # Placement reads only its affinity, which a restart forecast takes as `affinity`.
+    metadata: Annotated[Metadata, Fork.ADAPTS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = None
+    placement: Annotated[Placement, Fork.DROPS, Domain.KEEPS, Tenant.SEES_PART, Role.CONSTRAINT, Ranking.OWN] = (
+        Placement()
+    )
+    placement_rules: Annotated[Rules, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default=(), description=RULES_DESCRIPTION
+    )
+    region: Annotated[Region, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = ""
+    arch: Annotated[Arch, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = ""
+    gpus: Annotated[int, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.GPU, Ranking.OWN] = Field(
+        default=0, ge=0, le=CPUS_MAX
+    )
+    gpu_kind: Annotated[GpuKind, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.GPU, Ranking.OWN] = ""
+    gpu_profile: Annotated[GpuProfile, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.GPU, Ranking.OWN] = ""
+    custom_resources: Annotated[
+        Requested, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = Field(default_factory=dict, description="Amounts of what nodes declare, by name")
+    strategy: Annotated[StrategyName, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = ""
+    sleep_after_idle_seconds: Annotated[int, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.OWN] = (
+        Field(default=0, ge=0, le=2**31)
+    )
+    restart: Annotated[Restart, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED] = (
+        RestartPolicy.NO
+    )
+    shutdown_seconds: Annotated[
+        ShutdownSeconds, Fork.INHERITS, Domain.KEEPS, Tenant.SEES, Role.CONSTRAINT, Ranking.SHARED
+    ] = SHUTDOWN_SECONDS_DEFAULT
+    wait_for_capacity_seconds: Annotated[int, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = (
+        Field(default=0, ge=0, le=2**31, description="If no node has room, answer 202 and retry for this long")
+    )
+    make_room: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.OWN] = Field(
+        default=False, exclude=True, description="Move other instances if needed; admin only"
+    )
+    unique_name: Annotated[bool, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.SHARED] = Field(
+        default=False, exclude=True, description="Refuse a name that the namespace already uses"
+    )
+    external: Annotated[bool, Fork.DROPS, Domain.KEEPS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED] = Field(
+        default=False, description="Only reserve capacity: the caller creates the machine"
+    )
 
     @pydantic.field_validator("ssh_keys")
     @classmethod
@@ -257,7 +310,7 @@ class InstanceRequest(StrictModel):
             raise ValueError("must name each MAC address once")
         if not issubclass(cls, PlacementRequest):
             require_hosts(fixed)
-        return {network: one for network, one in fixed.items() if one.mac or one.addresses or one.dns or one.search}
+        return {network: one for network, one in fixed.items() if any(vars(one).values())}
 
     @pydantic.field_validator("max_cpus", "max_memory_mb")
     @classmethod
@@ -332,6 +385,9 @@ class InstanceRequest(StrictModel):
         if external and info.data.get("shutdown_seconds") not in {None, SHUTDOWN_SECONDS_DEFAULT}:
             raise ValueError("cannot be combined with shutdown_seconds: the caller stops the machine")
         return external
+
+    def stored(self) -> StoredRequest:
+        return cast(StoredRequest, self.model_dump(mode="json", exclude_defaults=True))
 
     @property
     def affinity_spec(self) -> AffinitySpec | None:
@@ -434,15 +490,37 @@ def guest_needs(facts: Mapping[str, Any]) -> dict[str, Any]:
 class PlacementRequest(InstanceRequest):
     """The input of a decision. Read stored requests with this class: it does not limit the size of `metadata`."""
 
-    reason: Reason = Field(default=Reason.CREATE, strict=False)
-    instance: str | None = None  # uuid of the instance that is placed again or forked
-    destinations: Destinations | None = None  # None: any node
-    image_needs: ImageNeeds | None = None  # None: no registered image
-    machine: Text = ""  # machine type of an existing guest
-    features: list[Text] = Field(default=[], fail_fast=True)  # that the domain of an existing guest needs
-    cpu_features: list[Text] = Field(default=[], fail_fast=True)  # that a migrating guest has seen
-    threads_per_core: int = Field(default=0, ge=0, le=hardware.CORE_THREADS_MAX)  # likewise; 0: any will do
-    device_names: list[Text] = Field(default=[], fail_fast=True)  # its `custom_resources` that must stay devices
+    reason: Annotated[Reason, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.OWN] = Field(
+        default=Reason.CREATE, strict=False
+    )
+    # The uuid of the instance that is placed again or forked.
+    instance: Annotated[str | None, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.LABEL, Ranking.OWN] = None
+    # None: any node.
+    destinations: Annotated[
+        Destinations | None, Fork.DROPS, Domain.OMITS, Tenant.SEES_NOTHING, Role.ONE_OFF, Ranking.OWN
+    ] = None
+    # None: no registered image.
+    image_needs: Annotated[
+        ImageNeeds | None, Fork.ADAPTS, Domain.OMITS, Tenant.SEES, Role.NODE_KIND, Ranking.SHARED
+    ] = None
+    # The machine type of an existing guest.
+    machine: Annotated[Text, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = ""
+    # What the domain of an existing guest needs.
+    features: Annotated[list[Text], Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default=[], fail_fast=True
+    )
+    # What a migrating guest has seen.
+    cpu_features: Annotated[list[Text], Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default=[], fail_fast=True
+    )
+    # Likewise; 0: any will do.
+    threads_per_core: Annotated[int, Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.ONE_OFF, Ranking.OWN] = Field(
+        default=0, ge=0, le=hardware.CORE_THREADS_MAX
+    )
+    # Its `custom_resources` that must stay devices.
+    device_names: Annotated[list[Text], Fork.DROPS, Domain.OMITS, Tenant.SEES, Role.CONSTRAINT, Ranking.OWN] = Field(
+        default=[], fail_fast=True
+    )
 
     @property
     def resource_needs(self) -> tuple[Need, ...]:
@@ -506,6 +584,16 @@ class PlacementRequest(InstanceRequest):
 
 
 _DEFAULTS: Final = PlacementRequest(cpus=1, memory_mb=1)  # a copy is several times cheaper than `model_construct`
+_TRAITS: Final = traits_of(PlacementRequest)
+
+
+def fields_with(*traits: Trait) -> frozenset[str]:
+    """Return the fields that have any of these traits."""
+    return frozenset(name for name, declared in _TRAITS.items() if not declared.isdisjoint(traits))
+
+
+NOT_FOR_PLACEMENT: Final = {name: getattr(_DEFAULTS, name) for name in fields_with(Role.NONE)}
+"""The fields that no decision gets, with their defaults."""
 
 
 def parse_placement_request(body: Any, *, stored: bool = False) -> PlacementRequest:

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Self
 
+from fleet.model.stored_request import StoredRequest
+
 MEMORY_STEP_MB: Final = 128  # Linux ignores an added memory module of any other multiple
 MAX_CPUS_MAX: Final = 255
 MAX_MEMORY_MB_MAX: Final = 512 * 1024  # with its slots, this fits the 40 address bits of QEMU's default CPU
@@ -48,7 +50,7 @@ def smaller(one: Size, other: Size) -> Size:
     return Size(*map(min, one, other))
 
 
-def live_size(current: Size, target: Size, request: Mapping[str, Any], *, simulated: bool = False) -> Size:
+def live_size(current: Size, target: Size, request: StoredRequest, *, simulated: bool = False) -> Size:
     """Return how close to `target` a running guest surely gets. `request` is its create request, which has the maxima.
 
     A real guest shrinks only if it cooperates, which its node finds out by trying.

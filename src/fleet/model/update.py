@@ -21,6 +21,7 @@ from fleet.model.request import (
     SnapshotInterval,
 )
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
+from fleet.model.stored_request import StoredRequest, only_fields, without_fields
 
 PLACEMENT_FIELDS: Final = frozenset({"tags", "placement.node", "placement.labels", "placement_rules", "affinity"})
 """The values that placement reads."""
@@ -60,7 +61,7 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
             raise ValueError("affinity and metadata.affinity mean the same; keep one of them")
         return self
 
-    def applied_to(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+    def applied_to(self, stored: StoredRequest) -> StoredRequest:
         """Return the stored request with these changes. Raises InvalidRequest if a new value is invalid."""
         given = self.model_fields_set
         body = self.model_dump(
@@ -91,8 +92,8 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
         except pydantic.ValidationError as error:
             raise refusal_of(problems_of(error)) from None
 
-        request = {name: value for name, value in stored.items() if name not in body}
-        request |= checked.model_dump(mode="json", include=set(body), exclude_defaults=True)
+        request = without_fields(stored, body)
+        request |= only_fields(checked.stored(), body)
         if "tags" in body:
             request["tags"] = checked.tags  # even if empty: caches of neighbours skip a request without this field
         if "affinity" in body and request.get("metadata"):  # a request may have its affinity in only one place
@@ -101,20 +102,20 @@ class InstanceUpdate(StrictModel, json_schema_extra=without_defaults):
             request["name"] = self.name
         return request
 
-    def _schedule(self, stored: Mapping[str, Any]) -> dict[str, int]:
+    def _schedule(self, stored: StoredRequest) -> dict[str, object]:
         """The end of a schedule takes its number along."""
         given = self.model_dump(include=self.model_fields_set.intersection(SCHEDULE_FIELDS))
         has_ended = given.get("snapshot_every_seconds") == 0
         return {name: 0 if has_ended else stored.get(name, 0) for name in SCHEDULE_FIELDS} | given
 
 
-def affinity_of(stored: Mapping[str, Any]) -> Mapping[str, Any] | None:
+def affinity_of(stored: StoredRequest) -> Mapping[str, Any] | None:
     """Return the affinity of a stored request as it was given, from either of its two places."""
     affinity: Mapping[str, Any] | None = stored.get("affinity")
     return (stored.get("metadata") or {}).get("affinity") if affinity is None else affinity
 
 
-def changeable_values(stored: Mapping[str, Any]) -> dict[str, Any]:
+def changeable_values(stored: StoredRequest) -> dict[str, Any]:
     """Return what an update can change in a stored request, in a form in which equal values compare equal."""
     placement = stored.get("placement") or {}
     return {

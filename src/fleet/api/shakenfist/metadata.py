@@ -1,6 +1,5 @@
 """`/sf/instances/{uuid}/metadata`. Its keys `tags` and `affinity` are those that placement reads."""
 
-from collections.abc import Mapping
 from typing import Any
 
 from starlette.responses import Response
@@ -16,6 +15,7 @@ from fleet.api.shakenfist.instance_view import metadata_of
 from fleet.ledger.records import shakenfist_requests
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import invalid
+from fleet.model.stored_request import StoredRequest
 from fleet.model.update import InstanceUpdate
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -32,7 +32,7 @@ class ValueBody(StrictModel):
 class _NewTags(InstanceUpdate):
     """Replaces all tags under the locks of the update. Removing those of an earlier read would race with others."""
 
-    def applied_to(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+    def applied_to(self, stored: StoredRequest) -> StoredRequest:
         return super().applied_to({**stored, "tags": {}})
 
 

@@ -35,6 +35,7 @@ from fleet.model.image import Image
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
 from fleet.model.shutdown import CutCause
 from fleet.model.sizes import GuestSizes, Size
+from fleet.model.stored_request import only_fields
 from fleet.model.units import GIB
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.incoming import check_disk, receive_file
@@ -354,7 +355,7 @@ class SimulatedHypervisor(Hypervisor):
                 return
             if not domain.owned:
                 raise refused(f"domain {uuid} ({domain.name}) was not made by fleet")
-            kept = {name: value for name, value in domain.request.items() if name in {"namespace", *Size._fields}}
+            kept = only_fields(domain.request, {"namespace", *Size._fields})
             state.domains[uuid] = replace(
                 domain,
                 name=record.name,

@@ -11,6 +11,7 @@ from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
 from fleet.model.domain import Domain, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors
 from fleet.model.sizes import GuestSizes, Size, live_size
+from fleet.model.stored_request import without_fields
 
 FORMAT: Final = 1
 # compat(0.1.0-preview): it rejects any other field in a domain's entry, and must read the file after a rollback.
@@ -46,7 +47,12 @@ class SimulatedState:
     def sizes(self, uuid: str) -> GuestSizes:
         domain = self.get(uuid)
         current = Size(domain.vcpus, domain.memory_mb, domain.disk_gb)
-        return GuestSizes(current, Size(*map(domain.request.get, Size._fields, current)))
+        target = Size(
+            domain.request.get("cpus", current.cpus),
+            domain.request.get("memory_mb", current.memory_mb),
+            domain.request.get("disk_gb", current.disk_gb),
+        )
+        return GuestSizes(current, target)
 
     def resize(self, uuid: str, target: Size) -> None:
         """The domain's request keeps the amounts that wait for the next start."""
@@ -55,8 +61,9 @@ class SimulatedState:
         size = target = target._replace(disk_gb=max(target.disk_gb, current.disk_gb))
         if domain.state.holds_capacity:
             size = live_size(current, target, domain.request, simulated=True)
-        request = {name: value for name, value in domain.request.items() if name not in Size._fields}
-        request |= {} if size == target else target._asdict()
+        request = without_fields(domain.request, Size._fields)
+        if size != target:
+            request |= {"cpus": target.cpus, "memory_mb": target.memory_mb, "disk_gb": target.disk_gb}
         self.domains[uuid] = replace(
             domain, vcpus=size.cpus, memory_mb=size.memory_mb, disk_gb=size.disk_gb, request=request
         )

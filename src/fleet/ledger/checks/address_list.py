@@ -21,6 +21,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import addresses, events
 from fleet.ledger.records.addresses import EVERY_NETWORK, Address, Holder
 from fleet.model.interfaces import guest_macs
+from fleet.model.stored_request import StoredRequest
 
 DUPLICATE: Final = "two instances have the same address"
 INSTANCES_PER_TRANSACTION: Final = 50
@@ -44,7 +45,7 @@ class Unlisted:
     namespace: str
     name: str
     adopted: bool
-    request: Mapping[str, Any]
+    request: StoredRequest
     facts: Mapping[str, Any]
     listed: str
     updated_at_us: int

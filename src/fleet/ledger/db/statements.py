@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hint
 import pymysql
 from sqlalchemy import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError
+from typing_extensions import is_typeddict
 
 from fleet.ledger.db.database import COMMITTED, Database
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
@@ -296,6 +297,8 @@ def _fields(cls: type) -> list[tuple[str, str, Callable[[Any], Any] | None, bool
     for name, hint in get_type_hints(cls).items():
         optional = type(None) in get_args(hint)
         kind = get_args(hint)[0] if optional else hint
+        if is_typeddict(kind):
+            kind = Mapping
         convert = kind if isinstance(kind, EnumType) else converters.get(get_origin(kind) or kind)
         fields.append((name, name.removesuffix("_us"), convert, optional))
     return fields

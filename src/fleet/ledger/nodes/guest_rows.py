@@ -13,6 +13,7 @@ from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, WideSelect
 from fleet.ledger.nodes.neighbours import TERMINATING
 from fleet.model.lifecycle import Origin
+from fleet.model.stored_request import StoredRequest
 
 ROWS_PER_READ: Final = 1000
 # The driver needs far longer for a thousand rows than for one long text.
@@ -59,7 +60,7 @@ class GuestRow:
     gpus: int
     gpu_kind: str
     gpu_profile: str
-    request: Mapping[str, Any]
+    request: StoredRequest
     guest: Mapping[str, Any]
     holdings: str | None  # as stored
 

@@ -7,8 +7,8 @@ A row counts until no guest of its instance can run any more (`_IS_FREE`). It is
 again, or by the reconciler. So it does not matter which release has deleted the instance.
 """
 
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
@@ -18,6 +18,7 @@ from fleet.model.errors import AddressTaken
 from fleet.model.fixed_addresses import without_prefix
 from fleet.model.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest
+from fleet.model.stored_request import StoredRequest
 
 EVERY_NETWORK: Final = ""  # the scope of a MAC address
 FREED_MAX: Final = 1000  # in one transaction
@@ -64,7 +65,7 @@ class Holder(NamedTuple):
     is_free: bool  # the instance is gone, and its row is not removed yet
 
 
-def named_in(request: Mapping[str, Any]) -> set[Address]:
+def named_in(request: StoredRequest) -> set[Address]:
     """Return the addresses that a stored request names."""
     named: set[Address] = set()
     for network, fixed in request.get("fixed_addresses", {}).items():
@@ -75,10 +76,10 @@ def named_in(request: Mapping[str, Any]) -> set[Address]:
 
 
 def named_by(request: InstanceRequest) -> set[Address]:
-    return named_in(request.model_dump(include={"fixed_addresses"}))
+    return named_in(request.stored()) if request.fixed_addresses else set()
 
 
-def insert_chosen(target: Connection | Batch, uuid: str, request: Mapping[str, Any]) -> None:
+def insert_chosen(target: Connection | Batch, uuid: str, request: StoredRequest) -> None:
     """Add the MAC addresses that fleet chooses for a new instance. They come from its uuid, so no one can name them."""
     macs = {Address(EVERY_NETWORK, interface.mac) for interface in interfaces_of(uuid, request)}
     for address in macs - named_in(request):

@@ -10,6 +10,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Sql, each, to_json
 from fleet.model.disks import DEFAULT_POOL, disks_of_request, gb_by_pool
+from fleet.model.request import fields_with
+from fleet.model.request_traits import Role
 
 SUMMARY_MAX = 2000
 
@@ -63,7 +65,7 @@ NEWEST = Sql(f"{_PERIOD} [AND d.created_at <= :at AND (d.created_at < :at OR d.i
 OLDEST = Sql(f"""
     {_PERIOD} [AND d.created_at >= :at AND (d.created_at > :at OR d.id >= :id)] ORDER BY d.created_at, d.id LIMIT :limit
 """)
-_SIZE_FIELDS = ("cpus", "memory_mb", "disk_gb", "gpus", "gpu_kind", "gpu_profile", "data_disks", "pool")
+_SIZE_FIELDS = sorted(fields_with(Role.SIZE, Role.GPU))
 # Whole requests can be large, so the database extracts the fields.
 _SIZE = ", ".join(f"JSON_EXTRACT(d.request, '$.{name}')" for name in _SIZE_FIELDS)
 RECENT_CREATES = Sql(f"""

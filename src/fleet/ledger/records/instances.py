@@ -30,6 +30,7 @@ from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import GuestSizes, Size
+from fleet.model.stored_request import StoredRequest
 
 ERROR_CHARACTERS_MAX = 2000
 PAGE_BYTES_MAX = 4 * 2**20  # of stored JSON; the instance that passes this limit ends the page
@@ -127,7 +128,7 @@ class InstanceView:
     memory_mb: int
     disk_gb: int
     image: str
-    request: Mapping[str, Any]  # the body of the create, with its updates
+    request: StoredRequest  # the body of the create, with its updates
     state: InstanceState
     node_id: int | None
     node: str | None
@@ -181,7 +182,7 @@ class InstanceView:
 
     @property
     def shutdown_seconds(self) -> int:
-        return int(self.request.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT))
+        return self.request.get("shutdown_seconds", SHUTDOWN_SECONDS_DEFAULT)
 
     @property
     def size(self) -> Size:
@@ -383,7 +384,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
     values["descent"] = descents.to_column(new.descent)
     values["disk_ids"] = to_json(new.disk_ids) if new.disk_ids else None
-    body = request.model_dump(mode="json", exclude_defaults=True)
+    body = request.stored()
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)
     if new.origin is Origin.CREATED and not request.external:

@@ -12,7 +12,8 @@ from fleet.ledger.records import decisions, request_history
 from fleet.model.backtest import BacktestRequest
 from fleet.model.errors import InvalidRequest, NotFound
 from fleet.model.input_errors import invalid
-from fleet.model.request import PlacementRequest
+from fleet.model.request import PlacementRequest, fields_with
+from fleet.model.request_traits import Role
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.formats.record import time_of_changes
 from fleet.placement.seeded_random import SEED_MAX, name_hash
@@ -22,8 +23,8 @@ from fleet.simulation.backtest.history import History, PastRequest, Resident
 from fleet.simulation.scenario import SECOND_US
 
 VIEWS: Final = 24  # from which the model learns what nodes measure
-# The other fields of a request make no difference to the model, and would only fill the cache.
-UNUSED_FIELDS: Final = ("name", "tags", "ssh_keys", "user_data", "instance")
+# These fields of a request make no difference to the model, and would only fill the cache.
+UNUSED_FIELDS: Final = fields_with(Role.NONE, Role.LABEL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

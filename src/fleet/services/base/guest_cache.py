@@ -17,7 +17,8 @@ from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool
 from fleet.model.errors import InvalidRequest
 from fleet.model.hardware import is_device, options_of
 from fleet.model.lifecycle import Origin
-from fleet.model.request import PlacementRequest, Reason, guest_needs, image_needs, parse_placement_request
+from fleet.model.request import PlacementRequest, Reason, fields_with, guest_needs, image_needs, parse_placement_request
+from fleet.model.request_traits import Role
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, Amounts
 from fleet.model.supply import totals_of
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
@@ -29,10 +30,7 @@ from fleet.services.base.view_cache import ViewCache
 REUSE_SECONDS: Final = 0.5  # a proof by the bound may rest on guests that were read this long ago
 RECOUNT_SECONDS: Final = 10.0  # for what raises no generation: a worker's abilities, a sample that grows stale
 # A restart does not depend on these fields of a request.
-_IGNORED: Final = {
-    *("name", "tags", "metadata", "ssh_keys", "user_data", "wait_for_capacity_seconds", "unique_name"),
-    *("instance", "destinations", "threads_per_core"),
-}
+_IGNORED: Final = fields_with(Role.NONE, Role.LABEL, Role.ONE_OFF)
 
 
 class GuestReader:

@@ -23,8 +23,10 @@ from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
 from fleet.model.maintenance import NODE_IN_MAINTENANCE
 from fleet.model.operation import OperationView, WorkResult, deadline_behind
-from fleet.model.request import InstanceRequest, PlacementRequest, Reason
+from fleet.model.request import InstanceRequest, PlacementRequest, Reason, fields_with
+from fleet.model.request_traits import Fork
 from fleet.model.sizes import GuestSizes, Size, larger, smaller
+from fleet.model.stored_request import only_fields
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
@@ -55,23 +57,7 @@ FORCED: Final = "fork forced past the capacity guard"
 DEADLINE_SECONDS: Final = 3600
 DEADLINE_SECONDS_PER_GB: Final = 60
 NAME_KEPT_CHARACTERS: Final = 58  # leaves room for `-fork`
-_INHERITED: Final = (
-    "image",
-    "ssh_keys",
-    "user_data",
-    "networks",
-    "tags",
-    "region",
-    "arch",
-    "sleep_after_idle_seconds",
-    "restart",
-    "shutdown_seconds",
-    "max_cpus",
-    "max_memory_mb",
-    "custom_resources",
-    "dedicated",
-    "huge_pages_mb",
-)
+_INHERITED: Final = fields_with(Fork.INHERITS)
 
 COPIES_MAX: Final = 2  # concurrent forks on one node; its worker needs slots for other operations too
 
@@ -81,8 +67,7 @@ COPIES_MAX: Final = 2  # concurrent forks on one node; its worker needs slots fo
 
 def fork_request(source: InstanceView, name: str | None = None) -> InstanceRequest:
     """Describe a copy of the instance in the size of its next start, without its pin, labels, rules and affinity."""
-    body = {field: source.request[field] for field in _INHERITED if field in source.request}
-    body |= source.sizes.target._asdict()
+    body = {**only_fields(source.request, _INHERITED), **source.sizes.target._asdict()}
     metadata = {key: value for key, value in (source.request.get("metadata") or {}).items() if key != "affinity"}
     name = name or f"{source.name[:NAME_KEPT_CHARACTERS]}-fork"
     return PlacementRequest.model_validate({**body, "name": name, "metadata": metadata or None})

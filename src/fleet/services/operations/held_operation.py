@@ -43,6 +43,9 @@ from fleet.model.operation import (
     StoredOperation,
     WorkResult,
 )
+from fleet.model.request import fields_with
+from fleet.model.request_traits import Domain
+from fleet.model.stored_request import without_fields
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, node_call
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
@@ -62,8 +65,7 @@ SCHEDULED_CANCELLED: Final = "cancelled; its schedule takes another snapshot lat
 OVERDUE: Final = "it was not done by its deadline"
 BEING_DELETED: Final = "its instance is being deleted"
 GONE: Final = frozenset({InstanceState.DELETING, InstanceState.DELETED})
-# User data may hold secrets, and the domain itself shows the other fields.
-NOT_KEPT_IN_DOMAIN: Final = frozenset({"user_data", "name", "cpus", "memory_mb", "disk_gb", "snapshot"})
+NOT_KEPT_IN_DOMAIN: Final = fields_with(Domain.OMITS)
 
 
 def _cut_text(text: str) -> str:
@@ -353,7 +355,7 @@ def current_kind(leased: LeasedOperation) -> OperationKind:
 def record_of(instance: InstanceView) -> DomainRecord:
     return DomainRecord(
         name=instance.name,
-        request={name: value for name, value in instance.request.items() if name not in NOT_KEPT_IN_DOMAIN},
+        request=without_fields(instance.request, NOT_KEPT_IN_DOMAIN),
         revision=instance.revision,
         protected=instance.protected,
         user_data_sha256=instance.user_data_sha256 or "",

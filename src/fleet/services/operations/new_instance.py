@@ -19,7 +19,14 @@ from fleet.model.image import Image
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.node import WITHOUT_DRIVER
-from fleet.model.request import InstanceRequest, PlacementRequest, image_needs, with_default_disk, with_pools
+from fleet.model.request import (
+    NOT_FOR_PLACEMENT,
+    InstanceRequest,
+    PlacementRequest,
+    image_needs,
+    with_default_disk,
+    with_pools,
+)
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
@@ -190,7 +197,7 @@ def placement_request(
     namespace: str, request: InstanceRequest, image: Image | None, **further: Any
 ) -> PlacementRequest:
     """Return the placement request. It is stored with the decision, so keys and user data are left out."""
-    return PlacementRequest.of(request, namespace, image_needs=image_needs(image), ssh_keys=[], user_data="", **further)
+    return PlacementRequest.of(request, namespace, image_needs=image_needs(image), **NOT_FOR_PLACEMENT, **further)
 
 
 def image_of(ctx: Context, name: str) -> Image | None:

@@ -21,6 +21,7 @@ from fleet.model.lifecycle import Origin
 from fleet.model.request import parse_placement_request
 from fleet.model.sizes import Size, larger
 from fleet.model.stock import Stock
+from fleet.model.stored_request import only_fields
 from fleet.model.supply import Need
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -65,8 +66,8 @@ def refit_of(
     reserved = larger(instance.size, target)
     changes_cell = options != instance.hardware_options
     if any(options.values()):
-        conflicting = {"max_cpus", "max_memory_mb", "external"} & instance.request.keys()
-        parse_placement_request(target._asdict() | options | {name: instance.request[name] for name in conflicting})
+        conflicting = only_fields(instance.request, {"max_cpus", "max_memory_mb", "external"})
+        parse_placement_request({**target._asdict(), **options, **conflicting})
         reserved = target._replace(disk_gb=reserved.disk_gb)
         changes_cell = changes_cell or (target.cpus, target.memory_mb) != (instance.cpus, instance.memory_mb)
     if instance.external or not (changes_cell or _changes_devices(db, instance, resources)):

@@ -12,7 +12,8 @@ from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
 from fleet.model.node import NodeState
-from fleet.model.request import PlacementRequest, parse_stored_request
+from fleet.model.request import PlacementRequest, fields_with, parse_stored_request
+from fleet.model.request_traits import Role
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.node_pools import SpawnPool, full_pool, is_too_small, lacks_only_reserve
 from fleet.services.base.context import Context
@@ -22,18 +23,7 @@ from fleet.telemetry import get_logger, logged_errors
 POLL_SECONDS: Final = 1.0
 RUNNING_SECONDS: Final = providers.SECONDS_MAX + 30  # leaves the provider's thread time to report its own time-out
 UNSUITABLE_SECONDS: Final = 86_400  # the provider would only deliver the same kind of node again
-_STORED: Final = {
-    "namespace",
-    "cpus",
-    "memory_mb",
-    "disk_gb",
-    "data_disks",
-    "arch",
-    "image",
-    "image_needs",
-    "external",
-    "sleep_after_idle_seconds",
-}
+_STORED: Final = set(fields_with(Role.SIZE, Role.NODE_KIND))
 
 _log = get_logger(__name__)
 

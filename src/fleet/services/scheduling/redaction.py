@@ -18,6 +18,8 @@ from typing import Any, Final
 from fleet.model import storage_pools
 from fleet.model.admission import Stage
 from fleet.model.disks import disks_of_request
+from fleet.model.request import fields_with
+from fleet.model.request_traits import Tenant
 from fleet.model.resources import CORES, HUGE_PAGES, noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
 from fleet.placement.explain.explanation import refusal_counts
@@ -124,19 +126,11 @@ def _dimensions(document: Document) -> Any:
 
 # Requests
 
+_REQUEST_PARTS: Final = {"placement": fields(labels=whole)}
 _REQUEST: Final[Mapping[str, View]] = {
-    **dict.fromkeys(("name", "namespace", "instance", "reason", "strategy", "external"), plain),
-    **dict.fromkeys((*_SIZES, "max_cpus", "max_memory_mb", "gpus", "gpu_kind", "gpu_profile"), plain),
-    **dict.fromkeys(("image", "ssh_keys", "user_data", "networks", "region", "arch", "machine"), plain),
-    **dict.fromkeys(("cpu_features", "dedicated", "huge_pages_mb", "threads_per_core", "device_names"), plain),
-    "custom_resources": whole,
-    "data_disks": whole,
-    **dict.fromkeys(("snapshot", "snapshot_every_seconds", "snapshot_keep", "shutdown_seconds"), plain),
-    **dict.fromkeys(("sleep_after_idle_seconds", "wait_for_capacity_seconds", "restart", "features"), plain),
-    **dict.fromkeys(("tags", "affinity", "metadata", "placement_rules", "fixed_addresses", "image_needs"), whole),
-    # The admin may have named the destinations of a move.
-    "placement": fields(labels=whole),
-    "destinations": blank,
+    **dict.fromkeys(fields_with(Tenant.SEES), whole),
+    **{name: _REQUEST_PARTS[name] for name in fields_with(Tenant.SEES_PART)},
+    **dict.fromkeys(fields_with(Tenant.SEES_NOTHING), blank),
 }
 
 # Remedies

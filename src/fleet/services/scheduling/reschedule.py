@@ -26,6 +26,7 @@ from fleet.model.hardware import Assignment, locked_mb_of
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import (
     CPUS_MAX,
+    NOT_FOR_PLACEMENT,
     PlacementRequest,
     Reason,
     guest_needs,
@@ -33,6 +34,7 @@ from fleet.model.request import (
     parse_placement_request,
 )
 from fleet.model.resources import AMOUNT_MAX, Amounts
+from fleet.model.stored_request import without_fields
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
@@ -173,7 +175,7 @@ def scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
 
 def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
     """Return the parts of the create request that placement reads, and the needs of the image and the guest."""
-    body = {name: value for name, value in instance.request.items() if name not in {"ssh_keys", "user_data"}}
+    body: dict[str, Any] = dict(without_fields(instance.request, NOT_FOR_PLACEMENT))
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)

@@ -17,23 +17,16 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from fleet.ledger.plan import AddCharge
-from fleet.model.request import PlacementRequest
+from fleet.model.request import PlacementRequest, fields_with
+from fleet.model.request_traits import Ranking
 from fleet.placement.choice import choose, takeable
 from fleet.placement.pipeline import decide_on
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import DecisionView
 from fleet.services.scheduling.decided import Applicant, Decided, decide
 
-# The fields that a create may set. A new field is left out until someone has checked that it cannot make a charge on
-# one node matter for another. Hardware and custom resources belong to one node; `_has_shared_room` covers pools.
-PLAIN_FIELDS: Final = frozenset(
-    {
-        *("name", "namespace", "tags", "metadata", "cpus", "memory_mb", "disk_gb", "max_cpus", "max_memory_mb"),
-        *("image", "image_needs", "networks", "region", "arch", "restart", "external", "wait_for_capacity_seconds"),
-        *("snapshot_every_seconds", "snapshot_keep", "custom_resources", "dedicated", "huge_pages_mb", "data_disks"),
-        "shutdown_seconds",
-    }
-)
+# Hardware and custom resources belong to one node; `_has_shared_room` covers pools.
+PLAIN_FIELDS: Final = fields_with(Ranking.SHARED)
 _other_fields: Final = attrgetter(*(PlacementRequest.model_fields.keys() - PLAIN_FIELDS))
 _UNSET: Final = _other_fields(PlacementRequest(cpus=1, memory_mb=1))
 

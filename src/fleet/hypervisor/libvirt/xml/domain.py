@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DomainSpec
@@ -28,6 +28,7 @@ from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.sizes import MEMORY_STEP_MB, Size
+from fleet.model.stored_request import StoredRequest
 
 STATS_SECONDS: Final = 10
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
@@ -141,7 +142,7 @@ def domain_xml(
     return ET.tostring(domain, encoding="unicode")
 
 
-def set_size(domain: ET.Element, size: Size, request: Mapping[str, Any], host: Host) -> None:
+def set_size(domain: ET.Element, size: Size, request: StoredRequest, host: Host) -> None:
     """Replace the vCPUs and memory of a definition, with empty sockets and slots up to the request's maxima."""
     remove(domain, "memory", "currentMemory", "maxMemory", "vcpu", "vcpus", "cpu/numa", "devices/memory")
     maxima = request if host.arch == "x86_64" else {}  # QEMU's other machines cannot hot-plug as fleet defines them
@@ -161,7 +162,7 @@ def set_size(domain: ET.Element, size: Size, request: Mapping[str, Any], host: H
         add(add(cpu, "numa"), "cell", id="0", cpus=f"0-{sockets - 1}", memory=str(size.memory_mb), unit="MiB")
 
 
-def set_next_size(domain: ET.Element, size: Size, request: Mapping[str, Any], host: Host) -> None:
+def set_next_size(domain: ET.Element, size: Size, request: StoredRequest, host: Host) -> None:
     """Resize a stored definition. `put_hardware` must follow: the topology and the CPU set depend on the vCPUs."""
     set_size(domain, size, request, host)
     metadata_of(domain).update(disk_gb=str(size.disk_gb), next_cpus=str(size.cpus), next_memory_mb=str(size.memory_mb))
@@ -227,7 +228,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
     paths = [element.get("file") for element in domain.iterfind("devices/disk//source")]
     paths += [domain.findtext("os/kernel"), domain.findtext("os/initrd")]
     memory_mb = int(domain.findtext("memory", "0")) // 1024  # libvirt always writes KiB
-    request = json.loads(metadata.get("request", "{}"))
+    request: StoredRequest = json.loads(metadata.get("request", "{}"))
     plugged = domain.find("vcpu[@current]")
     vcpus = int(domain.findtext("vcpu", "1") if plugged is None else plugged.attrib["current"])
     hardware = hardware_xml.hardware_in(metadata)
