@@ -13,7 +13,7 @@ from websockets.sync.client import connect
 
 from fleet.api.routers.page import ROOT
 from fleet.cli.commands.instance import create
-from fleet.cli.commands.placement import API_NAMES
+from fleet.cli.field_names import API_NAMES
 from fleet.cli.flags import spread
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry

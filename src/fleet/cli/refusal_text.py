@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
+from fleet.cli.field_names import API_NAMES
 from fleet.cli.outcome import CliRefusal
 from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
 from fleet.model.spelling import did_you_mean
@@ -35,11 +36,8 @@ FLAGS: Final = {
     "min_disk_gb": "--min-disk (GiB)",
     "initrd_url": "--initrd",
     "initrd_sha256": "--initrd",
-    "snapshot_every_seconds": "--snapshot-every",
     "snapshot_keep": "--snapshot-keep",
-    "shutdown_seconds": "--shutdown-timeout",
-    "sleep_after_idle_seconds": "--sleep-after",
-    "wait_for_capacity_seconds": "--wait-for-capacity",
+    **{field: f"--{option.replace('_', '-')}" for option, field in API_NAMES.items() if field.endswith("_seconds")},
 }
 LISTABLE: Final = {"namespace", "node", "instance", "image", "snapshot", "decision", "operation"}
 REFUSALS: Final = (ApiError, UnexpectedResponse, WaitError)

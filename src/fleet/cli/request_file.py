@@ -4,11 +4,12 @@ import contextlib
 import json
 import re
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from fleet.cli.data_disk_option import parse_disks
+from fleet.cli.field_names import API_NAMES
 from fleet.cli.network_option import network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import note
@@ -18,40 +19,29 @@ from fleet.config.plain_file import read_plain, syntax_hints
 from fleet.model.affinity import RESERVED as AFFINITY_LISTS
 from fleet.model.guest import USER_DATA_BYTES_MAX
 from fleet.model.ssh_key import KEY_START, is_private_key, key_entries, parse_ssh_key
+from fleet.model.stored_request import StoredRequest
 
 KEY_FILE_BYTES_MAX: Final = 1024**2
-HARDWARE: Final = ("dedicated", "huge_pages", "huge_pages_mb")
-TOP_LEVEL: Final = (
-    *("name", "namespace", "image", "tags", "affinity", "metadata", "placement_rules", "arch", "strategy"),
-    *("restart", "shutdown_seconds"),
-    *("sleep_after_idle_seconds", "wait_for_capacity_seconds", "user_data", "networks", "ssh_keys", "unique_name"),
-    *("snapshot", "snapshot_every_seconds", "snapshot_keep", "custom_resources", "data_disks"),
-    *HARDWARE,
+FIELD_OF_KEY: Final = API_NAMES | {"storage": "disk_gb", "gpu": "gpus", "host": "node"}
+RESOURCES: Final = (
+    *("cpus", "memory", "disk", "storage", "max_cpus", "max_memory", "region"),
+    *("gpu", "gpus", "gpu_kind", "gpu_profile"),
 )
-KEYS: Final = {
-    "": (*TOP_LEVEL, "resources", "placement"),
-    "resources.": (
-        *("cpus", "memory", "disk", "storage", "data_disks", "region"),
-        *("gpu", "gpus", "gpu_kind", "gpu_profile", "custom_resources"),
-        *HARDWARE,
-    ),
+AT_BOTH_LEVELS: Final = ("pool", "data_disks", "custom_resources", "dedicated", "huge_pages", "huge_pages_mb")
+_NESTED: Final = {"fixed_addresses", *(FIELD_OF_KEY.get(key, key) for key in RESOURCES)}
+# Any other field is a key of the top level. `InstanceRequest` would make each create wait for the import of pydantic.
+_TOP_LEVEL: Final = {name: kind for name, kind in StoredRequest.__annotations__.items() if name not in _NESTED}
+KEYS: Final[Mapping[str, Collection[str]]] = {
+    "": {*_TOP_LEVEL, *AT_BOTH_LEVELS, "resources", "make_room", "unique_name"},
+    "resources.": (*RESOURCES, *AT_BOTH_LEVELS),
     "placement.": ("node", "host", "labels"),
-}
-API_NAMES: Final = {
-    "memory": "memory_mb",
-    "disk": "disk_gb",
-    "storage": "disk_gb",
-    "gpu": "gpus",
-    "host": "node",
-    "huge_pages": "huge_pages_mb",
 }
 RULE_FIELDS: Final = ("resource", "operator", "tags", "within", "any_of", "all_of")
 # `_convert` reads the sizes and the disks from text too.
 TEXT_FIELDS: Final = (
-    *("name", "namespace", "image", "snapshot", "tags", "placement", "placement_rules", "arch", "strategy", "restart"),
-    *("user_data", "networks", "ssh_keys", "data_disks"),
-    *(f"resources.{name}" for name in ("cpus", "memory", "disk", "storage", "data_disks", "region")),
-    *(f"resources.{name}" for name in ("gpu", "gpus", "gpu_kind", "gpu_profile")),
+    *(name for name, kind in _TOP_LEVEL.items() if kind in {str, Sequence[str], Mapping[str, str]}),
+    *("placement", "placement_rules", "data_disks"),
+    *(f"resources.{name}" for name in (*RESOURCES, "pool", "data_disks")),
     *(f"{section}.{name}" for section in ("affinity", "metadata.affinity") for name in AFFINITY_LISTS),
 )
 EXAMPLES: Final = {
@@ -102,11 +92,11 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
             except ValueError as error:
                 errors.append(f"networks: {error}")
         else:
-            field = API_NAMES.get(key, str(key))
+            field = FIELD_OF_KEY.get(key, str(key))
             try:
                 converted = _convert(field, value)
                 if body.setdefault(field, converted) != converted:
-                    first = next(other for other in section if API_NAMES.get(other, other) == field)
+                    first = next(other for other in section if FIELD_OF_KEY.get(other, other) == field)
                     errors.append(f"{prefix}{key}: means the same as {first}, but differs; keep one of them")
             except (ValueError, Misused) as error:
                 errors.append(f"{prefix}{key}: {error}")
@@ -114,13 +104,15 @@ def to_body(section: Any, prefix: str = "") -> tuple[dict[str, Any], list[str]]:
 
 
 def _convert(field: str, value: Any) -> Any:
-    if field in {"memory_mb", "disk_gb"}:
-        return size_mib(str(value)) if field == "memory_mb" else size_gib(str(value))
+    if field in {"memory_mb", "max_memory_mb"}:
+        return size_mib(str(value))
+    if field == "disk_gb":
+        return size_gib(str(value))
     if field == "data_disks":
         return [] if value is None else parse_disks(value)
     if field == "huge_pages_mb":
         return page_size_mb(str(value))
-    if field in {"cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():
+    if field in {"cpus", "max_cpus", "gpus"} and (digits := str(value).removesuffix(".0")).isdecimal():
         return int(digits)
     if field == "restart" and str(value).lower() in {"no", "off", "false"}:
         return "no"

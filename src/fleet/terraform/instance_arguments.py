@@ -2,11 +2,11 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import pydantic
-from tf.types import Map, Set, Unknown
+from tf.types import Map, Set, TfType, Unknown
 
 from fleet.model.affinity import parse_affinity
 from fleet.model.arch import parse_arch
@@ -20,9 +20,9 @@ from fleet.model.guest import parse_user_data, user_data_digest
 from fleet.model.input_errors import invalid, refusal_of
 from fleet.model.request import InstanceRequest
 from fleet.model.rules import parse_rules, trim_tags
-from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.sizes import Size
 from fleet.model.ssh_key import key_entries, parse_ssh_key
+from fleet.model.update import InstanceUpdate
 from fleet.terraform import data_disks
 from fleet.terraform.attributes import (
     BOOLEAN,
@@ -46,8 +46,9 @@ JSON_ARGUMENTS: Final = ("placement_rules", "metadata")
 PLACEMENT_FIELDS: Final = {"pin": "node", "node_labels": "labels"}
 MERGED_ARGUMENTS: Final = ("tags", "node_labels", "metadata")  # an update sets and removes single keys of these
 HARDWARE: Final = ("dedicated", "huge_pages_mb")
-RESIZED: Final = (*Size._fields, *HARDWARE, "custom_resources", "data_disks")
-NOT_IN_REQUEST: Final = ("protected", "wait_for_address")
+REQUESTED: Final = {*InstanceRequest.model_fields, *PLACEMENT_FIELDS}
+UPDATED: Final = {*InstanceUpdate.model_fields, *PLACEMENT_FIELDS}  # any other change in place is an operation
+NOT_OFFERED: Final = ("external", "make_room", "unique_name")
 CHECKED_AGAINST_OTHERS: Final = (
     "fixed_addresses",
     "gpu_profile",
@@ -55,7 +56,14 @@ CHECKED_AGAINST_OTHERS: Final = (
     "snapshot_every_seconds",
     "snapshot_keep",
 )
-ADDRESSES: Final = Record(mac=TEXT, addresses=TEXTS, gateways=TEXTS, dns=TEXTS, search=TEXTS)
+_TYPES: Final[Mapping[object, TfType]] = {
+    str: TEXT,
+    int: NUMBER,
+    bool: BOOLEAN,
+    list[str]: TEXTS,
+    dict[str, str]: TEXT_MAP,
+}
+ADDRESSES: Final = Record(**{name: TEXTS if default == [] else TEXT for name, default in FixedAddresses()})
 
 
 def _keys(keys: list[str | None]) -> set[str]:
@@ -101,7 +109,7 @@ def _keep(count: int) -> int:
     return count or KEEP_DEFAULT
 
 
-ARGUMENTS: Final = (
+_LISTED: Final = (
     Argument("name", TEXT, Change.IN_PLACE, "Unique in the namespace"),
     Argument("cpus", NUMBER, Change.IN_PLACE, "vCPUs"),
     Argument("memory_mb", NUMBER, Change.IN_PLACE, "Memory in MiB"),
@@ -125,8 +133,6 @@ ARGUMENTS: Final = (
     Argument("pin", TEXT, Change.IN_PLACE, "The node that it must run on; a change migrates it", ""),
     Argument("protected", BOOLEAN, Change.IN_PLACE, "It cannot be deleted, rebuilt or restored", False),
     Argument("restart", TEXT, Change.IN_PLACE, "`on-failure` starts the guest again after a crash", "no"),
-    Argument("shutdown_seconds", NUMBER, Change.IN_PLACE, "Its time to shut down", SHUTDOWN_SECONDS_DEFAULT),
-    Argument("snapshot_every_seconds", NUMBER, Change.IN_PLACE, "Take snapshots this often", 0),
     Argument("snapshot_keep", NUMBER, Change.IN_PLACE, "Scheduled snapshots to keep", 0, _keep),
     Argument("image", TEXT, Change.REPLACES, "The name of the image that it boots", Unknown),
     Argument("snapshot", TEXT, Change.REPLACES, "The snapshot that it starts from, in place of an image", ""),
@@ -137,8 +143,6 @@ ARGUMENTS: Final = (
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
     Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
     Argument("pool", TEXT, Change.REFUSED, "The storage pool of the root disk; default: the cluster's", Unknown),
-    Argument("max_cpus", NUMBER, Change.REFUSED, "The limit of live growth", 0),
-    Argument("max_memory_mb", NUMBER, Change.REFUSED, "The limit of live growth", 0),
     Argument("gpus", NUMBER, Change.REFUSED, "Cards, or slices with `gpu_profile`", 0),
     Argument("gpu_kind", TEXT, Change.REFUSED, "A part of the card's name", "", parse_kind),
     Argument("gpu_profile", TEXT, Change.REFUSED, "A MIG profile", "", parse_profile),
@@ -149,6 +153,24 @@ ARGUMENTS: Final = (
     Argument("wait_for_capacity_seconds", NUMBER, Change.IGNORED, "If no node has room, retry for this long", 0),
     Argument("wait_for_address", BOOLEAN, Change.IGNORED, "The create ends when `addresses` has an entry", False),
 )
+
+
+def _derived() -> Iterator[Argument]:
+    """Any other field of a simple type is an argument as the API declares it."""
+    handled = {*NOT_OFFERED, *(argument.name for argument in _LISTED)}
+    for name, field in InstanceRequest.model_fields.items():
+        if name not in handled and field.annotation in _TYPES:
+            yield Argument(
+                name=name,
+                type=_TYPES[field.annotation],
+                change=Change.IN_PLACE if name in UPDATED else Change.REFUSED,
+                description=field.description or "",
+                default=field.get_default(call_default_factory=True),
+                meaning=without_nulls,
+            )
+
+
+ARGUMENTS: Final = (*_LISTED, *_derived())
 
 
 def check(config: Mapping[str, Any], model: type[InstanceRequest]) -> None:
@@ -174,7 +196,7 @@ def request_body(values: Mapping[str, Any]) -> dict[str, Any]:
     given = {
         argument.name: _field_value(argument.name, values[argument.name])
         for argument in ARGUMENTS
-        if argument.name not in NOT_IN_REQUEST and values.get(argument.name, argument.default) != argument.default
+        if argument.name in REQUESTED and values.get(argument.name, argument.default) != argument.default
     }
     if given.get("data_disks") == []:  # compat(0.2.0): it refuses even an empty list
         del given["data_disks"]
@@ -186,7 +208,7 @@ def update_body(prior: State, planned: State) -> dict[str, Any]:
     changes = {}
     for argument in ARGUMENTS:
         name = argument.name
-        if argument.change is not Change.IN_PLACE or name in RESIZED or planned[name] == prior[name]:
+        if argument.change is not Change.IN_PLACE or name not in UPDATED or planned[name] == prior[name]:
             continue
         if name in MERGED_ARGUMENTS:
             changes[name] = dict.fromkeys(argument.meaning(prior[name])) | argument.meaning(planned[name])

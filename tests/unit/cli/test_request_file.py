@@ -35,6 +35,12 @@ def test_shutdown_timeout_reaches_the_request(tmp_path):
     assert read_request(tmp_path / "web")["shutdown_seconds"] == 900
 
 
+def test_maxima_and_plain_fields_reach_the_request(tmp_path):
+    (tmp_path / "web").write_text("image: 24.10\nexternal: yes\nresources: {max_cpus: 8, max_memory: 16G}")
+
+    assert read_request(tmp_path / "web") == {"image": "24.10", "external": True, "max_cpus": 8, "max_memory_mb": 16384}
+
+
 def test_node_and_host_must_agree():
     _, errors = to_body({"placement": {"node": "a", "host": "b"}})
 

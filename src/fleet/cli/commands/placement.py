@@ -12,10 +12,11 @@ from fleet.cli.completion import instance_option, node_option, nodes, pools, sna
 from fleet.cli.data_disk_option import DATA_DISK, option_disks
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
+from fleet.cli.field_names import API_NAMES
 from fleet.cli.flags import pairs
 from fleet.cli.loss_report import show_survival
 from fleet.cli.names import find_snapshot, resolve_instance, split
-from fleet.cli.network_option import network_fields
+from fleet.cli.network_option import LISTS, network_fields
 from fleet.cli.outcome import Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.recovery_forecast import print_obstacles, read_forecast, show_forecast
@@ -50,26 +51,10 @@ REASONS: Final = ("resize", "migrate", "evacuate")
 HARDWARE_LIMITS: Final = ("gpus", CORES, HUGE_PAGES, CELL_MEMORY, LOCKED_MEMORY, "NUMA cells")
 CHANGEABLE: Final = ("cpus", "memory", "disk", "dedicated", "huge_pages", "node")
 NETWORK_HELP: Final = (
-    "A network to join; repeatable; default: the node's first. The admin may add address, gateway, dns, search and "
+    f"A network to join; repeatable; default: the node's first. The admin may add {', '.join(LISTS)} and "
     "mac, as in lan,address=192.0.2.50/24,gateway=192.0.2.1"
 )
 DEDICATED: Final = Option("--dedicated/--no-dedicated", help="Whole physical cores, and memory from their NUMA cell")
-API_NAMES: Final = {
-    "memory": "memory_mb",
-    "max_memory": "max_memory_mb",
-    "disk": "disk_gb",
-    "data_disk": "data_disks",
-    "huge_pages": "huge_pages_mb",
-    "ssh_key": "ssh_keys",
-    "tag": "tags",
-    "label": "labels",
-    "rules": "placement_rules",
-    "resource": "custom_resources",
-    "snapshot_every": "snapshot_every_seconds",
-    "shutdown_timeout": "shutdown_seconds",
-    "sleep_after": "sleep_after_idle_seconds",
-    "wait_for_capacity": "wait_for_capacity_seconds",
-}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -170,7 +155,7 @@ class InstanceOptions(ConstraintOptions, GuestOptions):
         if body.get("snapshot"):
             return body
         if body.get("image"):
-            if "disk_gb" not in body and not self.external:
+            if "disk_gb" not in body and not body.get("external"):
                 body["disk_gb"] = max(IMAGE_DEFAULTS["disk_gb"], min_disk_of(body["image"]))
             return IMAGE_DEFAULTS | body
         missing = [f"--{name}" for name in ("cpus", "memory") if name not in given]

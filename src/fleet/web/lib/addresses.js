@@ -1,12 +1,13 @@
 // The form field for `fixed_addresses`: one network per line, in the syntax of `--network`.
 
 const LISTS = { address: "addresses", gateway: "gateways", dns: "dns", search: "search" };
+export const LIST_KEYS = Object.keys(LISTS);
 
 function parseSettings(settings) {
   const fixed = {};
   for (const setting of settings) {
-    const [, key, value] = setting.match(/^(address|gateway|dns|search|mac)=(.+)$/) ?? [];
-    if (!key) throw new Error(`${setting} is not address=, gateway=, dns=, search= or mac= with a value`);
+    const [, key, value] = setting.match(`^(${LIST_KEYS.join("|")}|mac)=(.+)$`) ?? [];
+    if (!key) throw new Error(`${setting} is not ${LIST_KEYS.join("=, ")}= or mac= with a value`);
     if (key === "mac" && fixed.mac) throw new Error("An interface has only one mac");
     if (key === "mac") fixed.mac = value;
     else fixed[LISTS[key]] = [...(fixed[LISTS[key]] ?? []), value];

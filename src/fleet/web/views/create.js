@@ -4,7 +4,7 @@ import { hardwareFields } from "../actions/hardware.js";
 import { previewPlacement, remedies } from "../actions/placement.js";
 import { scheduleFields } from "../actions/schedule.js";
 import { shutdownField } from "../actions/shutdown.js";
-import { FIXED_ADDRESSES, withFixedNetworks } from "../lib/addresses.js";
+import { FIXED_ADDRESSES, LIST_KEYS, withFixedNetworks } from "../lib/addresses.js";
 import { get, idempotentPost, session } from "../lib/api.js";
 import { DATA_DISKS } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
@@ -85,7 +85,7 @@ const fieldGroups = (admin, linked) => ({
       label: "Fixed addresses",
       type: FIXED_ADDRESSES,
       placeholder: "lan,address=192.0.2.50/24,gateway=192.0.2.1,dns=192.0.2.1",
-      hint: "One network per line, with address, gateway, dns, search and mac. Repeat a key for more values.",
+      hint: `One network per line, with ${LIST_KEYS.join(", ")} and mac. Repeat a key for more values.`,
     },
   ],
   "Scheduled snapshots": scheduleFields(),

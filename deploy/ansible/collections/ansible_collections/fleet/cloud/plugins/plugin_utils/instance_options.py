@@ -32,12 +32,14 @@ SETTINGS: Final = (
     "snapshot_keep",
 )
 """These change in place, and an update takes their whole value."""
-FIXED: Final = (
-    *("image", "ssh_keys", "networks", "fixed_addresses", "max_cpus", "max_memory_mb", "region", "arch"),
-    *("gpus", "gpu_kind", "gpu_profile", "sleep_after_idle_seconds", "external"),
-)
-"""These cannot change. Nor can `user_data`, of which the API returns only a digest."""
 ONLY_AT_CREATION: Final = ("snapshot", "strategy", "wait_for_capacity_seconds")
+WITH_OWN_RULE: Final = ("name", "namespace", "tags", "metadata", "user_data", "custom_resources", "pool", "data_disks")
+
+
+def fixed_options(run: ModuleRun) -> list[str]:
+    """Any other field of a request cannot change. Nor can `user_data`, of which the API returns only a digest."""
+    handled = {*SIZES, *HARDWARE, *SETTINGS, *ONLY_AT_CREATION, *WITH_OWN_RULE}
+    return [name for name in InstanceRequest.model_fields if name in run.options and name not in handled]
 
 
 def size_of(instance: Instance) -> dict[str, int]:
@@ -66,9 +68,11 @@ def changeable(instance: Instance) -> dict[str, Any]:
 
 def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, Any]:
     """Return the body of a create. A replacement takes over what the play leaves out."""
+    fixed = fixed_options(run)
     values: dict[str, Any] = {}
     if replaced is not None:
-        former = size_of(replaced) | changeable(replaced) | {name: replaced.raw[name] for name in (*FIXED, "strategy")}
+        former = size_of(replaced) | changeable(replaced)
+        former |= {name: replaced.raw.get(name) for name in (*fixed, "strategy")}
         values = {name: value for name, value in former.items() if value and name != "protected"}
         if replaced.pool:  # compat(0.3.0): its API has none
             values["pool"] = replaced.pool
@@ -76,7 +80,7 @@ def new_request(run: ModuleRun, replaced: Instance | None = None) -> dict[str, A
             values.pop("image", None)
         if run.options["snapshot_every_seconds"] == 0:
             values.pop("snapshot_keep", None)
-    values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *FIXED, *ONLY_AT_CREATION)
+    values |= run.given("name", "metadata", "node", "user_data", *SIZES, *SETTINGS, *fixed, *ONLY_AT_CREATION)
     if values.get("shutdown_seconds") == SHUTDOWN_SECONDS_DEFAULT:  # compat(0.3.0): it refuses the field
         del values["shutdown_seconds"]
     values |= run.given("pool")
@@ -140,11 +144,11 @@ def _wanted_mappings(run: ModuleRun, tags: Mapping[str, str]) -> dict[str, dict[
 
 def fixed_differences(run: ModuleRun, instance: Instance) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the values that differ and cannot change in place: those of the instance, and those of the play."""
-    wanted = _as_stored(run.given("user_data", *FIXED), instance)
+    wanted = _as_stored(run.given("user_data", *fixed_options(run)), instance)
     before = {}
     after = {}
     for name, value in wanted.items():
-        current = instance.raw[name]
+        current = instance.raw.get(name)  # an earlier API lacks a new field
         is_unknown = not current and instance.origin != "created"  # an adopted or rebuilt guest has no full request
         if not is_unknown and _comparable(name, current) != _comparable(name, value):
             before[name] = current
