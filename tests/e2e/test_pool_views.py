@@ -59,7 +59,8 @@ def test_metric_tells_an_offline_pool_from_a_full_one(served: Served) -> None:
 
 
 def test_tenant_learns_only_the_names(owner: As) -> None:
-    assert owner.get("/storage-pools").json()["items"] == [{"name": "default"}, {"name": "bulk"}, {"name": "fast"}]
+    listed = [(pool["name"], pool["gets_new_disks"]) for pool in owner.get("/storage-pools").json()["items"]]
+    assert listed == [("default", True), ("bulk", False), ("fast", False)]
 
 
 def test_capacity_counts_data_disks(fleet: Fleet) -> None:

@@ -51,10 +51,12 @@ def rig(tmp_path: Path, mariadb_url: str, redis_url: str) -> Iterator[Rig]:
     made.close()
 
 
-def use_libvirt(rig: Outage, uris: dict[str, str], *, shared: bool) -> None:
+def use_libvirt(rig: Outage, uris: dict[str, str], *, shared: bool, **pools: Any) -> None:
     """Give the rig's nodes their drivers, and let them report and answer as workers do."""
     folder = rig.folder if shared else None
-    drivers: Any = {n: open_driver(uri, rig.folder / n, migration_uri=uri, shared=folder) for n, uri in uris.items()}
+    drivers: Any = {
+        n: open_driver(uri, rig.folder / n, migration_uri=uri, shared=folder, **pools) for n, uri in uris.items()
+    }
     rig.drivers = drivers.get
     for name, driver in drivers.items():
         node_registry.report_worker(rig.db, name, asdict(driver.abilities()))

@@ -77,7 +77,9 @@ class Contents:
         dead = self._world.nodes[evacuation.node]
         # A node that was removed and registered again may not have reported its storage yet.
         peers = [node for node in self._world.nodes.values() if node is not dead and not node.was_removed]
-        if dead.was_removed or not any(node.host.folders is dead.host.folders for node in peers):
+        reached = {(name, pool.storage) for node in peers for name, pool in node.host.pools.items() if pool.storage}
+        mounts = {(name, pool.storage) for name, pool in dead.host.pools.items() if pool.storage}
+        if dead.was_removed or not mounts or mounts - reached:
             self._without_peer.add(evacuation.id)
         for move in evacuation.moves:
             action = move.details["action"]

@@ -11,7 +11,7 @@ from tests.overlap.ledger import Row
 from tests.overlap.violation import Violation
 
 GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_disks, i.unconfirmed_disks, c.holdings,
-        c.disk_gb - i.disk_gb AS charged_gb
+        c.disk_gb AS charged_gb, i.disk_gb, COALESCE(i.request ->> 'pool', 'default') AS pool
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     WHERE i.state IN ('running', 'stopped')"""
 # The operations that may have given up the data of a disk. The row of an open one differs at each step.
@@ -75,6 +75,7 @@ class DataDisks:
 
 def _check_charge(instance: Row, listed: dict[tuple[str, str], int]) -> None:
     surplus = Counter({DEFAULT_POOL: instance["charged_gb"]})
+    surplus[instance["pool"]] -= instance["disk_gb"]
     for holding in holdings_of(instance["holdings"]):
         if holding.name.startswith("pool/"):
             surplus[holding.name.removeprefix("pool/")] += holding.amount

@@ -52,5 +52,9 @@ def _check_no_loss(world, node):
     for instance in world.instances():
         guest = node.host.guests.get(instance["uuid"])
         runs_here = guest and guest.state is DomainState.RUNNING and instance["node_id"] == node.node_id
-        if runs_here and instance["state"] == "running" and (guest.adopted or not node.storage):
+        if (
+            runs_here
+            and instance["state"] == "running"
+            and (guest.adopted or not node.host.root_pool(instance["uuid"]).storage)
+        ):
             raise Violation("a node was fenced automatically", f"{instance['name']} cannot restart from {node.name}")

@@ -53,7 +53,7 @@ class Guest:
     def define(self, disk) -> None:
         disks = {present.name: present for present in self.spec.disks} | {disk.name: disk}
         root, *data_disks = disks.values()
-        self.spec = replace(self.spec, disk_gb=root.size_gb, data_disks=tuple(data_disks))
+        self.spec = replace(self.spec, disk_gb=root.size_gb, pool=root.pool, data_disks=tuple(data_disks))
 
     def release_disks(self) -> None:
         self.holds_disks = False
@@ -69,6 +69,7 @@ class Guest:
             memory_mb=self.live.memory_mb,
             disk_gb=self.spec.disk_gb,
             owned=self.owned,
+            pool=self.spec.pool,
             data_disks=self.spec.data_disks,
             detached_disks=tuple(sorted(self.detached)) if self.is_active else (),
             has_free_port=self.has_free_port,

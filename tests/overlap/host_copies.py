@@ -31,7 +31,7 @@ class HostCopies(HostDisks):
             raise refused("the source lacks a disk")
         for disk in spec.disks:
             self.put_file(spec.uuid, disk, self.file(source, disk))
-        self.folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
+        self.pools[spec.pool].folders[spec.uuid].own_disk = self.guests[source].spec.own_disk
 
     def copy_out(self, uuid, progress, cancelled, check_size, *, names=(ROOT,)):
         self.require_online(*(disk.pool for disk in self._existing(uuid).spec.disks if disk.name in names))
@@ -95,4 +95,4 @@ class HostCopies(HostDisks):
         for disk in disks:
             self.put_file(uuid, disk, files[disk.name])
         if ROOT in files:
-            self.folders[uuid].own_disk = True
+            self.pools[spec.pool].folders[uuid].own_disk = True

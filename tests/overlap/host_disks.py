@@ -23,6 +23,12 @@ class HostDisks(Hypervisor):
             if pool != DEFAULT_POOL and self.pools[pool].is_offline:
                 raise StorageOffline(f"pool {pool} at /{pool} does not answer")
 
+    def root_pool(self, uuid):
+        """Return the pool that its domain names for the root disk, or else the pool that has such a file."""
+        if uuid in self.guests:
+            return self.pools[self.guests[uuid].spec.pool]
+        return next((pool for pool in self.pools.values() if ROOT in pool.files(uuid)), self.pools[DEFAULT_POOL])
+
     def file(self, uuid, disk) -> Disk | None:
         return self.pools[disk.pool].files(uuid).get(disk.name)
 

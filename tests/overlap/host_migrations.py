@@ -123,7 +123,7 @@ class HostMigrations(HostDisks):
         present = destination.guests.get(spec.uuid)
         if not destination.is_on or destination.disk(spec.uuid) is None or (present and present.is_active):
             raise refused("the destination does not take the guest")
-        if destination.folders[spec.uuid].own_disk != original.spec.own_disk:
+        if destination.pools[original.spec.pool].folder(spec.uuid).own_disk != original.spec.own_disk:
             raise refused("the destination has prepared another kind of disk")
         for disk in original.spec.disks:
             target = destination.file(spec.uuid, disk)

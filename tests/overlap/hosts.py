@@ -59,13 +59,17 @@ class Host(HostCopies, HostMigrations):
     def folders(self) -> dict[str, Folder]:
         return self.pools[DEFAULT_POOL].folders
 
+    def all_folders(self) -> list[tuple[str, Folder]]:
+        return [entry for pool in self.pools.values() for entry in pool.folders.items()]
+
     # What happens without a worker.
 
     def power_off(self, lease_seconds: int = LEASE_SECONDS) -> None:
         self.is_on = False
         for uuid, guest in list(self.guests.items()):
-            if self.pools[DEFAULT_POOL].storage and guest.state is DomainState.RUNNING and uuid in self.folders:
-                self.folders[uuid].lock = (self.name, self.clock() + lease_seconds)
+            pool = self.root_pool(uuid)
+            if pool.storage and guest.state is DomainState.RUNNING and uuid in pool.folders:
+                pool.folders[uuid].lock = (self.name, self.clock() + lease_seconds)
             self.halt(uuid, StopCause.HOST)
             if not guest.is_saved:  # libvirt forgets why a guest stopped
                 guest.stopped_by = StopCause.HOST
@@ -74,7 +78,7 @@ class Host(HostCopies, HostMigrations):
         self.is_on = True
         for uuid in list(self.transfers):
             self.advance_transfer(uuid)  # they ended with the power
-        for folder in self.folders.values():
+        for _name, folder in self.all_folders():
             if folder.lock and folder.lock[0] == self.name:
                 folder.lock = None
 
@@ -102,7 +106,7 @@ class Host(HostCopies, HostMigrations):
             del self.guests[uuid]
 
     def disk(self, uuid: str) -> Disk | None:
-        return self.folders[uuid].disk if uuid in self.folders else None
+        return self.root_pool(uuid).files(uuid).get(ROOT)
 
     def history(self, uuid: str) -> History | None:
         disk = self.disk(uuid)
@@ -175,11 +179,13 @@ class Host(HostCopies, HostMigrations):
         for disk in spec.disks_with_data:
             if disk.name not in spec.unconfirmed_disks and self.file(spec.uuid, disk) is None:
                 raise refused(f"disk {disk.name} is not on this node")
-        has_own_disk = self.disk(spec.uuid) is not None and self.folders[spec.uuid].own_disk
+        folder = self.pools[spec.pool].folders.get(spec.uuid, Folder())
+        has_own_disk = folder.disk is not None and folder.own_disk
         if spec.own_disk and not has_own_disk:
             raise refused("the disk comes from a snapshot and is not on this node")
         spec = replace(spec, own_disk=has_own_disk)
         self._mark_creating(spec)
+        self.pools[DEFAULT_POOL].folder(spec.uuid)  # its home
         for disk in spec.disks:
             self.write_blank(spec.uuid, disk)
         failure = refused("QEMU did not start") if self.refuses_to_boot else None
@@ -321,10 +327,11 @@ class Host(HostCopies, HostMigrations):
         return self.guests[uuid]
 
     def _lock_conflict(self, uuid: str) -> HypervisorError | None:
-        sharing = [host for host in self.peers.values() if host is not self and host.folders is self.folders]
+        folders = self.root_pool(uuid).folders
+        sharing = [host for host in self.peers.values() if host is not self and host.root_pool(uuid).folders is folders]
         if self.meets_live_locks and any(uuid in host.guests and host.guests[uuid].is_active for host in sharing):
             return HypervisorError(Fault.DISK_LOCKED, LOCKED, by_request=True)
-        lock = self.folders.get(uuid, Folder()).lock
+        lock = folders.get(uuid, Folder()).lock
         if lock is None or self.clock() >= lock[1]:
             return None
         return HypervisorError(Fault.DISK_LOCKED, LOCKED, by_request=True)

@@ -205,11 +205,11 @@ class Invariants:
             return False
         holders = [node for node in self._world.nodes.values() if node.host.history(uuid) == self.needed[uuid]]
         # Only its domain shows that a copy on shared storage is complete. Nodes that just see the files cannot use it.
-        owned = [node.host.folders for node in holders if uuid in node.host.guests]
+        owned = [node.host.root_pool(uuid).folders for node in holders if uuid in node.host.guests]
         holders = [
             node
             for node in holders
-            if uuid in node.host.guests or not any(node.host.folders is folders for folders in owned)
+            if uuid in node.host.guests or not any(node.host.root_pool(uuid).folders is folders for folders in owned)
         ]
         if not holders or not all(node.was_removed for node in holders):
             return False
@@ -229,7 +229,7 @@ class Invariants:
         """A disk on a dead node or one that was set aside still exists."""
         newest: dict[str, History] = {}
         for node in self._world.nodes.values():
-            for name, folder in node.host.folders.items():
+            for name, folder in node.host.all_folders():
                 uuid = name.partition(".")[0]
                 known = newest.get(uuid, self.needed.get(uuid))
                 if known is not None and folder.disk is not None and continues(folder.disk.history, known):

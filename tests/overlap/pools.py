@@ -94,7 +94,8 @@ class Pool:
 
     def mark_creating(self, uuid: str) -> None:
         if self.storage:
-            self._mark(uuid, "copy" if self._is_free(uuid) else "domain")
+            is_taken_over = self.folder(uuid).mark in {("shared", self.host), ("domain", self.host)}
+            self._mark(uuid, "copy" if self._is_free(uuid) and not is_taken_over else "domain")
 
     def mark_receiving(self, uuid: str, names: Iterable[str], *, shared: bool) -> None:
         if shared and not all(name in self.files(uuid) for name in names):

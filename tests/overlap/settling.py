@@ -13,6 +13,7 @@ from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import FORCED
 from fleet.model.sizes import GuestSizes
+from fleet.model.supply import totals_of
 from fleet.placement.formats.record import decode_decision
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
@@ -190,9 +191,10 @@ def _check_instance(world: World, instance) -> None:
     if instance.has_cores_or_pages and instance.is_off:  # its start gives it the size of its charge
         size = instance.size._replace(disk_gb=sizes.current.disk_gb)
         sizes = GuestSizes(size, size)
-    data_gb = sum(disk.size_gb for disk in guest.spec.data_disks if disk.pool == DEFAULT_POOL)
+    data_gb = sum(disk.size_gb for disk in guest.spec.data_disks if disk.pool == guest.spec.pool)
     charged = [
-        (charge.node_id, charge.size.cpus, charge.size.memory_mb, charge.size.disk_gb - data_gb) for charge in charges
+        (charge.node_id, charge.size.cpus, charge.size.memory_mb, _gb_in(charge, guest.spec.pool) - data_gb)
+        for charge in charges
     ]
     if instance.sizes != sizes or instance.size != sizes.charged or charged != [(node.node_id, *sizes.charged)]:
         raise Violation("a size differs from the domain", f"{shown}: {instance.sizes}, {charged}; it has {sizes}")
@@ -201,7 +203,12 @@ def _check_instance(world: World, instance) -> None:
     held = amounts_of(charges[0].holdings)
     if held != instance.custom_resources:
         raise Violation("a charge differs from the request", f"{shown}: it holds {held} of {instance.custom_resources}")
-    if not guest.adopted and has_own_disk(instance) != node.host.folders[instance.uuid].own_disk:
+    if not guest.adopted and instance.uuid not in node.host.folders:
+        raise Violation("a guest has lost its home", shown)
+    if (
+        not guest.adopted
+        and has_own_disk(instance) != node.host.root_pool(instance.uuid).folders[instance.uuid].own_disk
+    ):
         raise Violation("the ledger has the wrong kind of disk", f"{shown}: {instance.guest}")
     is_outdated = needed is not None and node.host.history(instance.uuid) != needed
     if is_outdated and not world.invariants.newest_disk_was_given_up(instance.uuid):
@@ -291,3 +298,7 @@ def _delete_everything(world: World) -> None:
             left = {column: value for column, value in dict(row).items() if column.startswith(prefixes) and value}
             if left:
                 raise Violation("a counter is not zero", f"{table}: {left}")
+
+
+def _gb_in(charge, pool: str) -> int:
+    return charge.amounts.disk_gb if pool == DEFAULT_POOL else totals_of(charge.holdings)[f"pool/{pool}"]

@@ -18,8 +18,9 @@ DIMENSIONS = ("cpus", "memory_mb", "disk_gb")
 AT_REST = """SELECT i.uuid, i.name, i.node_id, i.cpus, i.memory_mb, i.disk_gb, i.next_size,
         c.exclusive_cpus + c.exclusive_memory_mb > 0 AS has_cores_or_pages, c.cpus + c.exclusive_cpus AS charged_cpus,
         c.memory_mb + c.exclusive_memory_mb AS charged_memory_mb,
-        c.disk_gb - (SELECT TOTAL(value ->> 'size_gb') FROM json_each(i.request, '$.data_disks')
-            WHERE value ->> 'pool' IS NULL) AS charged_disk_gb
+        CASE WHEN i.request ->> 'pool' IS NOT NULL THEN i.disk_gb  -- `data_disks.py` compares it with the holdings
+        ELSE c.disk_gb - (SELECT TOTAL(value ->> 'size_gb') FROM json_each(i.request, '$.data_disks')
+            WHERE value ->> 'pool' IS NULL) END AS charged_disk_gb
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid
     WHERE i.state IN ('running', 'stopped', 'lost')
         AND NOT EXISTS (SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.finished_at IS NULL)"""

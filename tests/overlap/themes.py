@@ -74,10 +74,13 @@ LEFTOVERS = replace(
     weights={"create_with_disks": 2, "purge": 4},
     promptness=(0.3, 0.7),
 )
+ROOT_POOLS = Theme(
+    weights={"create_in_pool": 3, "add_disk": 0.5, "remove_disk": 0.5}, create="create_in_pool", has_pools=True
+)
 _BY_LAST_DIGIT = (
     HARDWARE,
     DATA_DISKS,
-    GENERAL,
+    ROOT_POOLS,
     GENERAL,
     RARE_COMMANDS,
     FAILING_COPIES,

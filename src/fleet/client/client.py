@@ -71,7 +71,7 @@ class Client(Session):
         return next((pool["name"] for pool in listed if pool.get("gets_new_disks")), "default")
 
     def storage_pools(self) -> list[str]:
-        """Return the names of the pools that a data disk can be in."""
+        """Return the names of the pools that a disk can be in."""
         return [pool["name"] for pool in self.get("/storage-pools")["items"]]
 
     def get_cluster_resources(self) -> dict[str, Any]:

@@ -32,6 +32,14 @@ def create_with_disks(world, name, sleepy=""):
     world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request)).uuid
 
 
+@step(0, choices.new_names)
+def create_in_pool(world, name):
+    """Its root disk is in `bulk`, so `default` has only its home."""
+    require(name not in world.uuids)
+    request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, pool=BULK)
+    world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request)).uuid
+
+
 @step(0, choices.guests, one_of("data", "logs", "new", "new"), one_of(DEFAULT_POOL, BULK))
 def add_disk(world, name, disk, pool_name=DEFAULT_POOL):
     placed(change_disk(world.ctx, instance_named(world, name).uuid, None, AddDisk(Disk(disk, 1, pool_name))))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -14,12 +14,13 @@ from fleet.ledger.records import images
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
+from fleet.model.storage_pools import PoolSample
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.power import change_power
 from tests.faults.operation_steps import begin, carry_on, clean, forked, running
 from tests.faults.sites import Outage
 from tests.hypervisor import libvirt_rig
-from tests.hypervisor.libvirt_driver import put_firmware
+from tests.hypervisor.libvirt_driver import marked_pool, put_firmware
 from tests.hypervisor.libvirt_rig import NAMES, cached_image, use_libvirt
 from tests.servers import wait_until
 
@@ -123,3 +124,36 @@ def test_shared_variables_survive_migration_and_evacuation_until_delete(rig, uri
     assert b"of this guest" in read_variables(folder)
     assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
     assert not folder.exists()
+
+
+@pytest.mark.parametrize("storage", [None, "nfs"])
+def test_variables_follow_a_root_disk_in_a_shared_pool(rig, uris, host_packages, storage):
+    """`storage` is that of `default`, which has only the guest's home."""
+    for name in NAMES:
+        put_firmware(host_packages, rig.folder / name)
+    use_libvirt(rig, uris, shared=bool(storage), fast=marked_pool(rig.folder / "fast", "nfs-2"))
+    pool = PoolSample(storage="nfs-2", total_gb=100, foreign_gb=0)
+    metrics = {"storage": storage, "storage_pools": {"fast": asdict(pool)}}
+    rig.publish(**metrics)
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    created = rig.create(image="i", memory_mb=96, disk_gb=1, pool="fast", placement={"node": "n1"})
+    assert carry_on(rig, created.operation_id) is WorkResult.DONE
+    uuid = created.uuid
+    folder = rig.folder / "fast" / uuid
+    inode = (folder / "disk.qcow2").stat().st_ino
+    move(rig, uuid, "n2")
+    power(rig, uuid, OperationKind.STOP)
+    write_mark(folder, b"of this guest")
+    rig.elect()
+
+    assert rig.run(rig.evacuate("n2")).state == "done"
+    assert rig.driver("n1").has_own_copy(uuid) == (storage is None)  # a failed start would delete such a home
+    rig.revive("n2", **metrics)
+    power(rig, uuid, OperationKind.START)
+
+    assert (rig.states("n1"), rig.states("n2")) == ({"i": "running"}, {})
+    assert str(folder / VARIABLES) in domain_of(rig, uris, uuid).XMLDesc(0)
+    assert b"of this guest" in read_variables(folder)
+    assert (folder / "disk.qcow2").stat().st_ino == inode
+    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert not list(rig.folder.rglob(f"{uuid}*"))
