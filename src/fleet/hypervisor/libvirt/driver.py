@@ -167,7 +167,7 @@ class LibvirtHypervisor(Hypervisor):
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features.append(Feature.SHUTDOWN_TIMEOUT)
-            features.append(Feature.LEFTOVERS)
+            features += [Feature.LEFTOVERS, Feature.ROOT_POOL]
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
