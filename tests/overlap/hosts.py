@@ -147,6 +147,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.CUSTOM_RESOURCES,
                 Feature.HARDWARE,
                 Feature.DATA_DISKS,
+                Feature.ROOT_POOL,
                 Feature.LEFTOVERS,
             ),
             updates=True,

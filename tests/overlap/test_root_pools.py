@@ -1,10 +1,9 @@
 """Guests whose root disk is in `bulk`, on hosts that share only some of their pools."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from fleet.ledger.records import cluster_config, instances
+from fleet.model.fence_devices import FenceDevice
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.new_instance import with_image
@@ -39,7 +38,7 @@ def test_guest_restarts_on_a_node_that_shares_only_its_pool(world, default):
     do(world, f"node n2 2; pool n2 nfs; node n3 2 {default}")
     losses = loss_report.report(world.ctx, "node", 3)["items"]
     assert [(one["to"], one["lost_disks"]) for loss in losses for one in loss["instances"]] == [("n2", [])]
-    assert "n1" not in Forecaster(world.ctx, {"n1": SimpleNamespace(automatic=True)}).find()
+    assert "n1" not in Forecaster(world.ctx, {"n1": FenceDevice("n1", {})}).find()
 
     do(world, "power_off n1; evacuate n1; lead; wait 120; lead; run n2 a.evacuate")
 

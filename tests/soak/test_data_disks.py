@@ -57,6 +57,33 @@ def test_single_disks_are_restored_while_the_others_stay(trial):
     trial.fleet("ctl verify-ledger")
 
 
+def test_root_disk_stays_in_its_pool_with_its_data(trial):
+    trial.fleet("ctl set-config NEW_DISKS_POOL bulk")
+    db = trial.create("db", "--node host-a")
+    trial.fleet("ctl unset-config NEW_DISKS_POOL")
+    write = "dd of=/dev/vda bs=1M seek=1000 conv=fsync"
+    read = "dd if=/dev/vda bs=1M skip=1000 count=1 | head -n1"
+    db.run(f"echo early | {write}")
+    trial.fleet("snapshot create db --name early --wait")
+    db.run(f"echo late | {write}")
+
+    trial.fleet("instance migrate db --to host-b --wait")
+    trial.fleet("instance resize db --disk 2G --wait")
+    trial.fleet("instance fork db --name twin --wait")
+    trial.fleet("instance stop db --force --wait")
+    trial.fleet("instance restore db --snapshot early --wait")
+    trial.fleet("instance start db --wait")
+    trial.fleet(f"instance create copy --snapshot early --ssh-key {trial.key}.pub --wait")
+
+    for name, word, size_gb in (("db", "early", 2), ("twin", "late", 2), ("copy", "early", 1)):
+        guest = trial.guest(name)
+        assert guest.run(f"{read}; blockdev --getsize64 /dev/vda").split() == [word, str(size_gb * 2**30)]
+        assert [path.parts[-3] for path in trial.state.rglob(f"{guest.uuid}/disk*.qcow2")] == ["bulk"]
+        trial.fleet("ctl verify-ledger")
+        trial.fleet(f"instance delete {name} --wait")
+        assert not list(trial.state.rglob(f"{guest.uuid}/*"))
+
+
 def inode_of(trial, guest, disk):
     (path,) = trial.state.rglob(f"{guest.uuid}/data.{disk}.qcow2")
     return path.stat().st_ino

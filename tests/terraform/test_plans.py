@@ -82,16 +82,23 @@ def test_change_of_cores_or_pages_is_a_resize_that_needs_a_stopped_guest(change,
 DATA = {"size_gb": 10, "pool": "bulk"}
 
 
-@pytest.mark.parametrize("disks", [None, {"data": DATA | {"snapshot": True}, "logs": None}])
+@pytest.mark.parametrize("disks", [None, {"data": DATA | {"snapshot": True}, "logs": None}, {"data": {"size_gb": 10}}])
 def test_disks_that_are_left_out_or_respelled_plan_nothing(disks) -> None:
-    assert INSTANCE.plan_update(stored(data_disks={"data": DATA}), config(data_disks=disks)).changed == []
+    assert INSTANCE.plan_update(stored(pool="bulk", data_disks={"data": DATA}), config(data_disks=disks)).changed == []
+
+
+def test_create_leaves_an_omitted_pool_to_the_cluster() -> None:
+    disks = {"data": {"size_gb": 1}, "logs": {"size_gb": 1, "pool": "default"}}
+
+    body = request_body(INSTANCE.plan_create(config(data_disks=disks)).state)
+
+    assert [fields.get("pool") for fields in (body, *body["data_disks"])] == [None, None, "default"]
 
 
 @pytest.mark.parametrize(
     ("disks", "message"),
     [
         ({"data": DATA | {"size_gb": 9}}, "cannot shrink"),
-        ({"data": {"size_gb": Unknown}}, "cannot move to default"),
         ({}, "is protected"),
         (Unknown, "which disks stay"),
         ({"data": Unknown}, "which disks stay"),
