@@ -40,7 +40,7 @@ def test_guest_restarts_on_a_node_that_shares_only_its_pool(world, default):
     assert [(one["to"], one["lost_disks"]) for loss in losses for one in loss["instances"]] == [("n2", [])]
     assert "n1" not in Forecaster(world.ctx, {"n1": FenceDevice("n1", {})}).find()
 
-    do(world, "power_off n1; evacuate n1; lead; wait 120; lead; run n2 a.evacuate")
+    do(world, "power_off n1; wait 120; evacuate n1; lead; wait 20; lead; run n2 a.evacuate")
 
     assert (instance(world).node, instance(world).state) == ("n2", "running")
     settle_and_check(world)
@@ -60,12 +60,12 @@ def test_survive_keeps_room_for_a_root_disk_in_a_local_pool(world):
 
 def test_failed_evacuation_leaves_a_shared_home(world):
     create(world, default="nfs")
-    do(world, "node n2 2 nfs; pool n2 nfs; power_off n1; evacuate n1; lead; wait 120; lead")
+    do(world, "node n2 2 nfs; pool n2 nfs; power_off n1; wait 120; evacuate n1; lead; wait 20; lead")
     world.nodes["n2"].host.refuses_to_boot = True
 
     do(world, "run n2 a.evacuate")
 
-    assert instance(world).state == "lost"
+    assert "QEMU did not start" in world.operations("failed")[0]["error"]
     assert world.uuids["a"] in world.nodes["n1"].host.folders
 
 

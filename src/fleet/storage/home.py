@@ -41,7 +41,7 @@ class GuestHome:
         """Whether it has only a seed, console logs and empty markers, because the guest's disks are elsewhere."""
         if not self.seed.exists():
             return False
-        others = (path for path in self.folder.iterdir() if path != self.seed and not path.name.startswith(CONSOLE_LOG))
+        others = (path for path in self.folder.iterdir() if path != self.seed and not path.match("console.*"))
         return all(path.is_file() and not path.stat().st_size for path in others)
 
     def occupied_blocks(self) -> int:
