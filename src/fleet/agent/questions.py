@@ -12,7 +12,7 @@ from fleet.agent.attach import Consoles
 from fleet.agent.domain_reports import measured_domains
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
-from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.queue.questions import Message
 from fleet.services.operations.node_queries import LIMIT_MAX
@@ -44,6 +44,8 @@ def answer_question(
         return _domains(drivers(question["node"]), question)
     except HypervisorError as error:
         return {"error": error.detail, "transient": error.transient}
+    except StorageOffline as offline:
+        return {"error": str(offline), "transient": True}
 
 
 def _load(blobs_path: str, question: Message) -> Message:

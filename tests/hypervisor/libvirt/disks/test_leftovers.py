@@ -11,6 +11,7 @@ import pytest
 from fleet.hypervisor.libvirt import adoption
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.nodes import node_registry
+from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.leftovers import Leftover
 from fleet.model.operation import WorkResult
@@ -22,7 +23,7 @@ from tests.faults.operation_steps import begin, carry_on
 from tests.faults.sites import Outage
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.host_pair import GUEST, UUID
-from tests.hypervisor.libvirt_driver import open_driver
+from tests.hypervisor.libvirt_driver import marked_pool, open_driver
 from tests.hypervisor.libvirt_rig import cached_image, use_libvirt
 from tests.support.operation_requests import cancel_operation
 
@@ -250,4 +251,18 @@ def test_migration_sets_an_old_copy_aside_and_the_cache_keeps_its_image(uris, ho
     (kept,) = driver.folder.iterdir()
     hosts[0].run(["qemu-io", "-c", "read -P 7 0 4k", kept / "disk.qcow2"])
     shutil.rmtree(kept)
+    assert driver.images.evict(min_age_seconds=0) > 0
+
+
+def test_cache_keeps_the_image_of_a_disk_aside_in_a_further_pool_even_offline(uris, tmp_path):
+    driver = open_driver(uris["n1"], tmp_path / "n1", bulk=marked_pool(tmp_path / "bulk"))
+    with driver.images.holding(cached_image(tmp_path)) as image:
+        driver.pools["bulk"].volumes(UUID).create(ROOT, 1, image=image.disk)
+    driver.set_aside(UUID, "old", "bulk")
+    assert driver.images.evict(min_age_seconds=0) == 0
+
+    (tmp_path / "bulk").rename(tmp_path / "unmounted")
+    assert driver.images.evict(min_age_seconds=0) == 0
+
+    marked_pool(tmp_path / "bulk")
     assert driver.images.evict(min_age_seconds=0) > 0
