@@ -55,6 +55,7 @@ GROUP = 8
 RACKS = 125
 CARDS = 8
 NAMESPACES = 4
+TENANTS = [f"tenant-{number}" for number in range(NAMESPACES)]
 EQUAL = "equal requests"
 MIXED = f"{len(SIZES)} sizes from {NAMESPACES} namespaces"
 POOL_GB = 1_000_000  # more than all creates of a run take
@@ -69,6 +70,7 @@ class Variant:
     reset: Callable[[], None] = lambda: None
     bodies: Bodies = plain
     certificate: Path | None = None  # None: plain HTTP
+    sends_keys: bool = False
 
     def drive(self, clients: int, seconds: float) -> Load:
         return drive(
@@ -79,6 +81,7 @@ class Variant:
             warm_s=0.0,
             bodies=self.bodies,
             certificate=self.certificate,
+            sends_keys=self.sends_keys,
         )
 
 
@@ -206,7 +209,7 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
         return []
     with ExitStack() as stack:
         started = {
-            name: start(stack, stack.enter_context(stage(server)), 1000, command, namespaces=NAMESPACES)
+            name: start(stack, stack.enter_context(stage(server)), 1000, command, tenants=TENANTS)
             for name, command in ((FLEET, ()), (PEER, peer.daemon("api")))
         }
         equal = {name: replace(variant, tokens=variant.tokens[:1]) for name, variant in started.items()}
@@ -227,13 +230,17 @@ def beside_peer(server: MariaDBServer, pace: Pace) -> list[Figure]:
 
 
 def start(
-    stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = (), *, namespaces: int = 0
+    stack: ExitStack, built: Stage, nodes: int, api_command: tuple[str, ...] = (), *, tenants: Sequence[str] = ()
 ) -> Variant:
-    """Without `namespaces`, the admin makes the creates."""
     built.grow(nodes)
     plane = stack.enter_context(built.service(api_command=api_command))
+    return variant_of(plane, built, tenants)
+
+
+def variant_of(plane: LocalControlPlane, built: Stage, tenants: Sequence[str]) -> Variant:
+    """Create the namespaces of the tenants. Without tenants, the admin makes the creates."""
     processes = [*serving(plane), psutil.Process(plane.processes.children["redis"].pid)]
-    tokens = [_token_of_new(plane, f"tenant-{number}") for number in range(namespaces)] or [token_of(plane.client())]
+    tokens = [_token_of_new(plane, namespace) for namespace in tenants] or [token_of(plane.client())]
     return Variant(port=plane.port, tokens=tokens, processes=processes, reset=built.forget_instances)
 
 
@@ -275,7 +282,10 @@ def in_turns(server: MariaDBServer, variants: dict[str, Variant], clients: int, 
 
 def _summary(name: str, turns: list[Load], spent_seconds: list[float]) -> Measured:
     loads = [joined(of_round) for of_round in by_round(turns)]
-    costs_ms = [1000 * sum(spent) / len(load.times) for spent, load in zip(by_round(spent_seconds), loads, strict=True)]
+    costs_ms = [
+        1000 * sum(spent) / (len(load.times) + load.late)
+        for spent, load in zip(by_round(spent_seconds), loads, strict=True)
+    ]
     median = median_of(loads)
     rates = [round(load.per_second, 1) for load in loads]
     return Measured(

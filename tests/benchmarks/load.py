@@ -8,6 +8,7 @@ import itertools
 import json
 import multiprocessing
 import random
+import secrets
 import ssl
 import statistics
 import time
@@ -40,6 +41,7 @@ class Load:
     seconds: float
     times: Sequence[float]
     other: Counter[str] = field(default_factory=Counter)
+    late: int = 0  # creates that ended after the measured time; they have cost processor time too
 
     @property
     def per_second(self) -> float:
@@ -85,10 +87,11 @@ def drive(
     warm_s: float = 1.0,
     bodies: Bodies = plain,
     certificate: Path | None = None,
+    sends_keys: bool = False,
 ) -> Load:
     """Run clients for `warm_s` unmeasured and `seconds` measured. They get the tokens in turn.
 
-    With a certificate, they use TLS.
+    With a certificate, they use TLS. With `sends_keys`, each request has an idempotency key, as from the Python client.
     """
     context = multiprocessing.get_context("fork")
     signals = _Signals(context.Barrier(clients + 1), context.Event(), warm_s)
@@ -104,7 +107,11 @@ def drive(
             tls = ssl.create_default_context(cafile=certificate)
             connection = http.client.HTTPSConnection(HOST, port, timeout=ANSWER_SECONDS_MAX, context=tls)
         token = tokens[number % len(tokens)]
-        process = context.Process(target=_client, args=(connection, token, signals, theirs, asked), daemon=True)
+        process = context.Process(
+            target=functools.partial(_client, sends_keys=sends_keys),
+            args=(connection, token, signals, theirs, asked),
+            daemon=True,
+        )
         process.start()
         theirs.close()
         ends.append(ours)
@@ -114,21 +121,23 @@ def drive(
     signals.over.set()
     times: list[float] = []
     other: Counter[str] = Counter()
+    late = 0
     for end in ends:
         if not end.poll(ANSWER_SECONDS_MAX * 2):
             raise TimeoutError("a client did not come back")
-        found, counted = end.recv()
+        found, counted, own_late = end.recv()
+        late += own_late
         times += found
         other.update(counted)
     for process in processes:
         process.join(ANSWER_SECONDS_MAX)
-    return Load(seconds, times, other)
+    return Load(seconds, times, other, late)
 
 
 def joined(turns: Sequence[Load]) -> Load:
     times = [seconds for turn in turns for seconds in turn.times]
     other = sum((turn.other for turn in turns), Counter())
-    return Load(sum(turn.seconds for turn in turns), times, other)
+    return Load(sum(turn.seconds for turn in turns), times, other, sum(turn.late for turn in turns))
 
 
 def median_of(rounds: Sequence[Load]) -> Load:
@@ -143,28 +152,36 @@ def _client(
     signals: _Signals,
     answers: Connection,
     asked: Iterator[Mapping[str, Any]],
+    *,
+    sends_keys: bool,
 ) -> None:
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     connection.connect()
     times: list[float] = []
     other: Counter[str] = Counter()
     signals.gate.wait(START_SECONDS_MAX)
+    late = 0
     begin = time.perf_counter() + signals.warm_s
     while not signals.over.is_set():
         body = json.dumps(next(asked)).encode()
+        if sends_keys:
+            headers["Idempotency-Key"] = secrets.token_hex(16)
         started = time.perf_counter()
         connection.request("POST", "/instances", body, headers)
         response = connection.getresponse()
         content = response.read()
         ended = time.perf_counter()
-        if started < begin or signals.over.is_set():
+        if signals.over.is_set():
+            late = 1 if response.status == CREATED else 0
+            break
+        if started < begin:
             continue
         if response.status == CREATED:
             times.append(ended - started)
         else:
             other[_code(response.status, content)] += 1
     connection.close()
-    answers.send((times, other))
+    answers.send((times, other, late))
 
 
 def _code(status: int, content: bytes) -> str:

@@ -44,6 +44,7 @@ from tests.benchmarks import (
     reliefs,
     snapshots,
     starts,
+    storage_creates,
     survival,
     views,
     whole_creates,
@@ -80,6 +81,8 @@ NAMES = (
     "creates",
     "larger-fleet",
     "peer",
+    "shared-storage",
+    "tools-and-pools",
     "races",
     "creates-1000",
     "rules",
@@ -147,6 +150,10 @@ class Bench:
                 self._measure(lambda: hardware.plain_creates(server, self._pace))
             if "peer" in self._only:
                 self._measure(lambda: create_comparison.beside_peer(server, self._pace))
+            if "shared-storage" in self._only:
+                self._measure(lambda: storage_creates.beside_local_disks(server, self._pace))
+            if "tools-and-pools" in self._only:
+                self._measure(lambda: storage_creates.other_requests(server, self._pace))
             if "survive-creates" in self._only:
                 self._measure(lambda: survival.creates(server, self._pace))
             if "recovery-forecast" in self._only:

@@ -66,12 +66,13 @@ class Stage:
     names: list[str] = field(default_factory=list)
     hardware: dict[str, HardwareOffer] = field(default_factory=dict)  # by node
     pools: dict[str, PoolSample] = field(default_factory=dict)  # of every node
+    metrics: Mapping[str, Any] = field(default_factory=lambda: METRICS)  # of every node
 
-    def grow(self, to: int) -> None:
+    def grow(self, to: int, backend: str = "simulated") -> None:
         """Grow the fleet to `to` nodes, all with a fresh sample."""
         for number in range(self.nodes, to):
             name = f"node-{number:05d}"
-            declared = {"backend": "simulated", "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
+            declared = {"backend": backend, "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
             node_registry.register(self.database, NodeIn(name=name, declared=declared))
             self.names.append(name)
         self.nodes = max(self.nodes, to)
@@ -81,7 +82,7 @@ class Stage:
         """Publish a sample for every node, so that none goes stale during a measurement."""
         config = cluster_config.load(self.database)
         pools = {name: asdict(pool) for name, pool in self.pools.items()}
-        metrics = {**METRICS, storage_pools.METRIC: pools} if pools else METRICS
+        metrics = {**self.metrics, storage_pools.METRIC: pools} if pools else self.metrics
         fresh = [SampleIn(name, metrics, hardware=self.hardware.get(name)) for name in self.names]
         samples.publish(self.database, fresh, config)
 
@@ -94,6 +95,8 @@ class Stage:
         statements += [
             "UPDATE scheduler_node_capacity SET updated_at = {now}, " + ", ".join(f"{name} = 0" for name in of_nodes),
             "UPDATE node_resources SET used = 0, updated_at = {now} WHERE used > 0",
+            "UPDATE storages SET used_disk_gb = 0, pending_disk_gb = 0, updated_at = {now}",
+            "UPDATE namespace_claims SET " + ", ".join(f"{name} = 0" for name in used),
             "UPDATE cluster_capacity SET " + ", ".join(f"unclaimed_{name} = 0" for name in used),
         ]
         self.database.unit(lambda conn: [Sql(statement).run(conn) for statement in statements])

@@ -1,0 +1,130 @@
+"""Mixed creates on shared storage, plain and as fleet's own clients send them, beside plain creates on local disks.
+
+Each variant has 1,000 nodes and an API of its own. The clients' requests meet a fleet as in production: libvirt nodes,
+a registered image, and a hard claim for each namespace.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from dataclasses import asdict, replace
+from typing import Any
+
+from fleet.client import Client
+from fleet.hypervisor.contract import Abilities
+from fleet.ledger.capacity import cluster
+from fleet.ledger.nodes import node_registry
+from fleet.ledger.records import cluster_config
+from fleet.model.features import Feature
+from fleet.model.storage_pools import PoolSample, resource_name
+from fleet.model.units import GIB
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
+from tests.benchmarks.create_comparison import NAMESPACES, TENANTS, Measured, Variant, in_turns, start, variant_of
+from tests.benchmarks.creates import CLIENTS, Pace
+from tests.benchmarks.figures import Figure
+from tests.benchmarks.load import Bodies, mixed
+from tests.benchmarks.peer import PEER, peer_release
+from tests.benchmarks.stage import METRICS, Stage, stage
+from tests.servers import MariaDBServer
+
+LOCAL = "local disks"
+LOCAL_OF_PEER = f"local disks, {PEER}"
+SHARED = "shared storage"
+FROM_PYTHON = "shared storage, from the Python client"
+FROM_TOOLS = "shared storage, from Terraform and Ansible"
+IN_POOL = "root disk in a shared pool, from the Python client"
+NODES = 1000
+STORAGE_GB = NODES * METRICS["disk_total_gb"]
+ON_STORAGE = {**METRICS, "storage": "nfs", "disk_total_gb": STORAGE_GB, "disk_free_gb": STORAGE_GB}
+IMAGE = "debian"
+POOL = "bulk"
+SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
+
+
+def beside_local_disks(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    peer = peer_release()
+    with ExitStack() as stack:
+        variants = {
+            LOCAL: _plain(stack, server, METRICS),
+            SHARED: _plain(stack, server, ON_STORAGE),
+            FROM_PYTHON: _as_in_production(stack, server, from_python),
+        }
+        if peer is not None:
+            variants[LOCAL_OF_PEER] = _plain(stack, server, METRICS, peer.daemon("api"))
+        measured = in_turns(server, variants, CLIENTS, pace)
+    figures = [figure for pair in measured.values() for figure in pair]
+    figures.append(_cost_ratio(measured, SHARED, LOCAL, at_most=1.25))
+    figures.append(_cost_ratio(measured, FROM_PYTHON, LOCAL, at_most=1.5))
+    if peer is not None:
+        figures.append(_cost_ratio(measured, LOCAL, LOCAL_OF_PEER, at_most=1.05))
+    return figures
+
+
+def other_requests(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    with ExitStack() as stack:
+        variants = {
+            LOCAL: _plain(stack, server, METRICS),
+            FROM_TOOLS: _as_in_production(stack, server, from_tools),
+            IN_POOL: _as_in_production(stack, server, in_pool, with_pool=True),
+        }
+        measured = in_turns(server, variants, CLIENTS, pace)
+    figures = [figure for pair in measured.values() for figure in pair]
+    return [*figures, _cost_ratio(measured, FROM_TOOLS, LOCAL), _cost_ratio(measured, IN_POOL, LOCAL)]
+
+
+def from_python(client: int, nth: int) -> dict[str, Any]:
+    return {**mixed(client, nth), "name": f"web-{client}-{nth}", "image": IMAGE, "ssh_keys": [SSH_KEY]}
+
+
+def from_tools(client: int, nth: int) -> dict[str, Any]:
+    """Both tools ask for a unique name. Ansible, here every other client, also names its namespace and placement."""
+    body = {**from_python(client, nth), "unique_name": True}
+    if client % 2 == 1:
+        body |= {"namespace": TENANTS[client % NAMESPACES], "tags": {}, "placement": {"node": None, "labels": {}}}
+    return body
+
+
+def in_pool(client: int, nth: int) -> dict[str, Any]:
+    return {**from_python(client, nth), "pool": POOL}
+
+
+def _plain(
+    stack: ExitStack, server: MariaDBServer, metrics: Mapping[str, Any], api_command: tuple[str, ...] = ()
+) -> Variant:
+    built = stack.enter_context(stage(server))
+    built.metrics = metrics
+    return replace(start(stack, built, NODES, api_command, tenants=TENANTS), bodies=mixed)
+
+
+def _as_in_production(stack: ExitStack, server: MariaDBServer, bodies: Bodies, *, with_pool: bool = False) -> Variant:
+    built = stack.enter_context(stage(server))
+    cluster_config.store(built.database, "CLAIM_ENFORCEMENT", "hard")
+    built.metrics = {**ON_STORAGE, "blobs_free_gb": 500}
+    if with_pool:
+        built.pools[POOL] = PoolSample(storage="ceph", total_gb=STORAGE_GB, free_gb=STORAGE_GB, foreign_gb=0)
+    built.grow(NODES, backend="libvirt")
+    abilities = asdict(Abilities(version="libvirt 9.0", networks=("default",), features=tuple(Feature)))
+    for name in built.names:
+        node_registry.report_worker(built.database, name, abilities)
+    plane = stack.enter_context(built.service())
+    variant = variant_of(plane, built, TENANTS)
+    with closing(plane.client()) as admin:
+        image_file = built.folder / "image.qcow2"
+        write_empty_qcow2(image_file, 2 * GIB)
+        admin.images.add(IMAGE, image_file, arch="amd64")
+        _claim_equal_parts(admin, built)
+    return replace(variant, bodies=bodies, sends_keys=True)
+
+
+def _claim_equal_parts(admin: Client, built: Stage) -> None:
+    total = cluster.view(built.database).total
+    limits = {f"limit_{name}": (amount or 0) // NAMESPACES for name, amount in total.items()}
+    quotas = {resource_name(pool): STORAGE_GB // NAMESPACES for pool in built.pools}
+    for namespace in TENANTS:
+        admin.claims.create(namespace, **limits, limit_resources=quotas, expires_in_seconds=None)
+
+
+def _cost_ratio(measured: Mapping[str, Measured], name: str, other: str, at_most: float | None = None) -> Figure:
+    ratio = measured[name].processor_time.value / measured[other].processor_time.value
+    return Figure(name=f"processor time of a mixed create: {name} / {other}", value=ratio, unit="", at_most=at_most)
