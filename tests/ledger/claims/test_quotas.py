@@ -53,6 +53,17 @@ def test_hard_quota_refuses_and_other_names_are_unlimited(db):
     fleet_setup.assert_exact(db)
 
 
+@pytest.mark.parametrize("others", [(), ("a" * 40, "b" * 40, "c" * 40)], ids=["short", "long with an equal start"])
+def test_use_counts_equal_and_unequal_holdings(db, others):
+    ctx, claim = limited(db, licence=10)
+    supply_setup.node(ctx, "n3", licence=10, **dict.fromkeys(others, 10))
+
+    for amount in (2, 2, 3):
+        created(ctx, custom_resources={**dict.fromkeys(others, 1), "licence": amount})
+
+    assert claim_views.get(db, NAMESPACE, claim).used_resources == {"licence": 7}
+
+
 def test_quota_reserves_nothing(db):
     ctx, _ = limited(db, licence=1000)
     (other,) = claim_setup.new_namespaces(db, 1)

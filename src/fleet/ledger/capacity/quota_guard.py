@@ -7,7 +7,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.capacity import payer
 from fleet.ledger.capacity.one_admission import Admission, Payment
-from fleet.ledger.claims import claim_charges, claim_views, quotas
+from fleet.ledger.claims import claim_views, quotas
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import AddCharge, Guards, Rollback
 from fleet.model.admission import Refused, Stage
@@ -33,8 +33,8 @@ def check(conn: Connection, paid: Mapping[Admission, Payment]) -> Exceeded:
 
 
 def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -> Exceeded:
-    claim = claim_charges.LOCK.first(conn, uuid=uuid)
-    if claim is None or not claim["covers"]:
+    claim = quotas.LOCK.first(conn, uuid=uuid)
+    if claim is None:
         return {}
     added = sum((admission.added_resources for admission in admissions), Counter[str]())
     limits_of_each = [_limits(claim, admission.plan.guards) for admission in admissions]

@@ -18,8 +18,8 @@ from fleet.model.resources import EXCLUSIVE_DIMENSIONS, Amounts
 DELETED = "namespace claim deleted, capacity returned"
 PAID_BY_CLUSTER = "(payer IS NULL OR payer NOT IN (SELECT uuid FROM namespace_claims WHERE folded = 0))"
 
-_COVERS = "coverage_state = 'active' AND expires_at > {now}"
-_READ = f"SELECT k.*, {_COVERS} AS covers, expires_at <= {{now}} AS ended FROM namespace_claims k WHERE uuid = :uuid"
+COVERS = "coverage_state = 'active' AND expires_at > {now}"
+_READ = f"SELECT k.*, {COVERS} AS covers, expires_at <= {{now}} AS ended FROM namespace_claims k WHERE uuid = :uuid"
 READ = Sql(_READ)
 LOCK = Sql(_READ + " {for_update}")
 LOCK_UNFOLDED = Sql(_READ + " AND folded = 0 {for_update}")
@@ -32,9 +32,9 @@ _ADD = f"""
         {each("exclusive_# = {greatest}(0, exclusive_# + :exclusive_#)", EXCLUSIVE_DIMENSIONS)}, updated_at = {{now}}
     WHERE uuid = :uuid"""
 ADJUST = Sql(_ADD)
-CHARGE_ADVISORY = Sql(f"{_ADD} AND {_COVERS}")
+CHARGE_ADVISORY = Sql(f"{_ADD} AND {COVERS}")
 CHARGE_HARD = Sql(f"""
-    {_ADD} AND {_COVERS}
+    {_ADD} AND {COVERS}
     AND (:net_cpus <= :unchecked OR used_cpus + exclusive_cpus + :net_cpus <= limit_cpus)
     AND (:net_memory_mb <= :unchecked OR used_memory_mb + exclusive_memory_mb + :net_memory_mb <= limit_memory_mb)
     AND (:net_disk_gb <= :unchecked OR used_disk_gb + :net_disk_gb <= limit_disk_gb)

@@ -5,10 +5,12 @@ second to get the lock sees both.
 """
 
 import json
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Mapping
+from typing import Final
 
 from fleet.ledger.capacity.charges import holdings_of
+from fleet.ledger.claims.claim_charges import COVERS
 from fleet.ledger.db.statements import Record, Source, Sql, to_json
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import GPUS
@@ -16,9 +18,19 @@ from fleet.model.resources import DimensionFigure
 from fleet.model.storage_pools import resource_name
 from fleet.model.supply import totals_of
 
-CHARGES = Sql("""
-    SELECT instance_uuid, gpus, holdings FROM charges
-    WHERE namespace = :namespace AND (gpus > 0 OR holdings IS NOT NULL)
+LOCK = Sql(f"SELECT namespace, limit_resources FROM namespace_claims WHERE uuid = :uuid AND {COVERS} {{for_update}}")
+GROUPED_CHARACTERS_MAX: Final = 120  # MariaDB groups a short text in memory, but a whole JSON column on disk
+# Equal charges travel as one row: a namespace can have thousands of disks in a pool, but few sizes. An incoming
+# charge has a row of its own, with what the primary charge of its instance holds.
+CHARGES = Sql(f"""
+    SELECT g.alike, c.gpus, c.holdings, COALESCE(p.gpus, 0) AS primary_gpus, p.holdings AS primary_holdings
+    FROM (
+        SELECT MIN(id) AS id, COUNT(*) AS alike FROM charges
+        WHERE namespace = :namespace AND (gpus > 0 OR holdings IS NOT NULL)
+        GROUP BY gpus, SUBSTR(holdings, 1, {GROUPED_CHARACTERS_MAX}),
+            CASE WHEN role = 'incoming' OR LENGTH(holdings) > {GROUPED_CHARACTERS_MAX} THEN charges.id END) g
+    JOIN charges c ON c.id = g.id
+    LEFT JOIN charges p ON c.role = 'incoming' AND p.instance_uuid = c.instance_uuid AND p.role = 'primary'
 """)
 
 
@@ -40,10 +52,16 @@ def column_of(limits: Mapping[str, int]) -> str | None:
 
 def use(source: Source, namespace: str, limits: Mapping[str, int]) -> dict[str, int]:
     """Return what a namespace holds of the resources in `limits`. A moving instance counts with its larger charge."""
-    by_instance = defaultdict[str, Counter[str]](Counter)
+    used = dict.fromkeys(limits, 0)
     for row in CHARGES.all(source, namespace=namespace) if limits else ():
-        by_instance[row["instance_uuid"]] |= totals_of(holdings_of(row["holdings"])) + Counter({GPUS: row["gpus"]})
-    return {name: sum(held[name] for held in by_instance.values()) for name in limits}
+        added = _totals(row["gpus"], row["holdings"]) - _totals(row["primary_gpus"], row["primary_holdings"])
+        for name in used:
+            used[name] += row["alike"] * added[name]
+    return used
+
+
+def _totals(gpus: int, holdings: str | None) -> Counter[str]:
+    return totals_of(holdings_of(holdings)) + Counter({GPUS: gpus})
 
 
 def figures(
