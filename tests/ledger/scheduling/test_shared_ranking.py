@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import decisions, instances, namespaces
+from fleet.model import storage_pools
 from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.walk_outcome import WalkOutcome
@@ -177,3 +178,17 @@ def test_backtest_gives_each_create_a_seed_of_its_own(db):
     history = window.read(db, BacktestRequest(history_seconds=3600), (), now_us(db)).history
 
     assert len({past.seed for past in history.requests}) == 3
+
+
+def test_creates_from_terraform_and_ansible_share_a_ranking_on_shared_storage(db):
+    ctx, _ = fleet(db, count=0)
+    pools = {storage_pools.METRIC: {"bulk": {"storage": "ceph", "total_gb": 100, "free_gb": 100, "foreign_gb": 0}}}
+    for number in range(NODES):
+        placement_setup.node(db, ctx, f"n{number}", cpus=8, storage="nfs", **pools)
+    key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g"
+    terraform = {"unique_name": True, "disk_gb": 1, "image": "debian", "ssh_keys": [key], "user_data": "#!/bin/sh"}
+    ansible = {**terraform, "pool": "bulk", "tags": {}, "placement": {"node": None, "labels": {}}}
+
+    rows = placed(ctx, [waiting(name="a"), waiting(name="b", **terraform), waiting(name="c", **ansible)])
+
+    assert [taken_before(row) for row in rows] == [0, 1, 2]
