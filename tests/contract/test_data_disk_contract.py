@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from fleet.hypervisor.contract import Hypervisor
+from fleet.hypervisor.contract import DiskMoveSpec, Hypervisor
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
-from fleet.model.disks import ROOT, Disk
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.progress import never, no_progress
 from tests.hypervisor.host_pair import GUEST, UUID
@@ -75,4 +75,21 @@ def test_sleeping_guest_keeps_its_disks(driver: Hypervisor) -> None:
     driver.grow_disk(UUID, "data", 2)
 
     driver.start(UUID)
+    assert driver.disk_sizes() == {UUID: {ROOT: 1, "data": 2}}
+
+
+@pytest.mark.parametrize("starts", [True, False])
+def test_disks_move_and_only_their_spares_can_be_discarded(driver: Hypervisor, starts: bool) -> None:
+    moved = (Disk(ROOT, 1, "bulk"), replace(DATA, pool=DEFAULT_POOL))
+    driver.create(replace(SPEC, starts=starts))
+    for before, after in zip(SPEC.disks, moved, strict=True):
+        driver.move_disk(DiskMoveSpec(uuid=UUID, disk=after))
+        for _ in range(2):
+            with pytest.raises(HypervisorError, match="so that copy stays"):
+                driver.discard_spare(UUID, after.name, after.pool)
+            assert driver.settle_disk_move(UUID, after.name) == after.pool
+            driver.discard_spare(UUID, before.name, before.pool)
+
+    [domain] = driver.domains()
+    assert (domain.disks, domain.state.holds_capacity) == (moved, starts)
     assert driver.disk_sizes() == {UUID: {ROOT: 1, "data": 2}}

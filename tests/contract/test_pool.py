@@ -258,3 +258,11 @@ def test_markers_prove_that_two_nodes_share_the_pool(rig: PoolRig) -> None:
     assert (source.is_own_copy(), source.foreign_keys()) == (False, [marker_key("b")])
     with pytest.raises(HypervisorError, match="both nodes share"):
         source.sending("b", shared=False)
+
+
+def test_volume_belongs_to_one_guest(rig: PoolRig) -> None:
+    volume = rig.volumes.create("data", 1)
+    rig.volumes.make_durable()
+
+    assert rig.volumes.holds(volume)
+    assert not rig.pool.volumes(OTHER).holds(volume)

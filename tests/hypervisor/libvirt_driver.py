@@ -9,10 +9,11 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.network import parse_networks
 from fleet.model.pool_setting import PoolLocation
@@ -63,6 +64,14 @@ def marked_pool(folder: Path, storage: str = "") -> PoolLocation:
     folder.mkdir(parents=True, exist_ok=True)
     PoolMarker(folder.name, fixed_size_gb=100).write(folder)
     return PoolLocation(str(folder), storage)
+
+
+def move_root(driver: LibvirtHypervisor, uuid: str, pool: str) -> None:
+    previous = driver.settle_disk_move(uuid, ROOT)
+    assert previous is not None
+    driver.move_disk(DiskMoveSpec(uuid=uuid, disk=Disk(ROOT, 1, pool)))
+    assert driver.settle_disk_move(uuid, ROOT) == pool
+    driver.discard_spare(uuid, ROOT, previous)
 
 
 def put_tiny(image: TinyImage, folder: Path) -> Image:

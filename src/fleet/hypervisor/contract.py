@@ -218,6 +218,16 @@ class Grace:
 DEFAULT_GRACE: Final = Grace()
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskMoveSpec:
+    uuid: str
+    disk: Disk  # as it is afterwards
+    progress: Progress = no_progress
+    cancelled: Cancelled = never
+    before_switch: Callable[[], None] = lambda: None  # if it raises, the guest keeps the old volume
+    fault: Callable[[str], None] = lambda _point: None
+
+
 class Hypervisor(Protocol):
     """One node's hypervisor. The default implementations suit a driver without real guests."""
 
@@ -357,6 +367,21 @@ class Hypervisor(Protocol):
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
         """Plug in the domain's `detached_disks`. Return the names of those for which it has no port."""
+
+    def move_disk(self, spec: DiskMoveSpec) -> None:
+        """Copy a disk into a pool that lacks it, and switch the guest to the copy. The old volume stays.
+
+        However this ends, the guest boots its newest data. `settle_disk_move` must follow.
+        """
+
+    def settle_disk_move(self, uuid: str, name: str) -> str | None:
+        """End any `move_disk` of the guest, and return the pool of this disk. None: the domain has no such disk."""
+
+    def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None = None) -> str | None:
+        """Delete the copy of a disk that the domain has in another pool.
+
+        With a suffix, set it aside instead and return its place, if there was a copy.
+        """
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         """Mark a foreign domain as fleet's without interrupting its guest."""

@@ -23,3 +23,7 @@ def lacks_disk(name: str) -> HypervisorError:
 
 def lacks_file(name: str) -> HypervisorError:
     return refused(f"the file of disk {name} is missing; put it back, or remove the disk")
+
+
+def spare_in_use(name: str, pool: str) -> HypervisorError:
+    return refused(f"the guest may need its disk {name} in pool {pool}, so that copy stays")

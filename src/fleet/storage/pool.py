@@ -22,6 +22,8 @@ from fleet.model.driver_errors import StorageOffline
 from fleet.model.findings import Finding
 from fleet.model.leftovers import PoolPage
 from fleet.model.progress import Cancelled, Progress
+from fleet.storage.files import is_present
+from fleet.storage.home import VARIABLES
 from fleet.storage.incoming import IncomingFile
 from fleet.storage.volume import PendingVolume, Volume
 
@@ -52,7 +54,7 @@ class Aside(ABC):
         """Take everything that the guest has in the pool."""
 
     @abstractmethod
-    def take(self, name: str) -> None:
+    def take(self, name: str, *, with_variables: bool = True) -> None:
         """A repeat leaves the disk that has replaced it."""
 
     @abstractmethod
@@ -137,6 +139,14 @@ class GuestVolumes(ABC):
         """
 
     @abstractmethod
+    def make_durable(self) -> None:
+        """Make the volumes that `create` has returned outlast a power cut. Their content is QEMU's concern."""
+
+    @abstractmethod
+    def holds(self, volume: Volume) -> bool:
+        """Whether the location is among those of this guest and pool. This does no I/O."""
+
+    @abstractmethod
     def exists(self, volume: Volume) -> bool: ...
 
     @abstractmethod
@@ -175,7 +185,8 @@ class GuestVolumes(ABC):
 
     def release(self) -> None:
         """Leave a further pool after the last disk has gone, because a later delete does not know that pool."""
-        if self.pool != DEFAULT_POOL and not self.names():
+        # A running guest keeps its UEFI variables in the pool that its root disk has left.
+        if self.pool != DEFAULT_POOL and not self.names() and not is_present(self.folder / VARIABLES):
             self.delete_all()
 
     @abstractmethod

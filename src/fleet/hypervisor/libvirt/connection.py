@@ -45,7 +45,7 @@ CANCEL_POLL_SECONDS: Final = 0.5
 # Calls to a dead peer end only when the keep-alive closes the connection.
 KEEP_ALIVE_SECONDS: Final = 5
 KEEP_ALIVE_PROBES: Final = 3
-CHANGE_EVENTS: Final = ("METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE", "TUNABLE")
+CHANGE_EVENTS: Final = ("METADATA_CHANGE", "DEVICE_ADDED", "DEVICE_REMOVED", "BALLOON_CHANGE", "TUNABLE", "BLOCK_JOB_2")
 
 _loop_lock = threading.Lock()
 

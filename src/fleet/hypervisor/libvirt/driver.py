@@ -16,6 +16,7 @@ from fleet.hypervisor.contract import (
     Abilities,
     ConsolePart,
     DiskCopyOut,
+    DiskMoveSpec,
     DiskSource,
     DomainSpec,
     Grace,
@@ -28,7 +29,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
-from fleet.hypervisor.libvirt.boot import firmware, travelling_variables
+from fleet.hypervisor.libvirt.boot import firmware, moved_variables, travelling_variables
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
@@ -38,6 +39,7 @@ from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.copies import GuestCopies
 from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
 from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
+from fleet.hypervisor.libvirt.disks.move import DiskMoves
 from fleet.hypervisor.libvirt.disks.snapshot import sockets_folder
 from fleet.hypervisor.libvirt.domain_list import read_domains
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
@@ -96,6 +98,9 @@ class LibvirtHypervisor(Hypervisor):
         self._sizes = SizeReader(self._link, self._storage, self._reads)
         self._access = DiskAccess(self._link, self._storage)
         self._data_disks = DataDisks(
+            link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
+        )
+        self._moves = DiskMoves(
             link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
         )
         self._leftovers = GuestLeftovers(link=self._link, storage=self._storage, access=self._access)
@@ -167,7 +172,7 @@ class LibvirtHypervisor(Hypervisor):
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features.append(Feature.SHUTDOWN_TIMEOUT)
-            features += [Feature.LEFTOVERS, Feature.ROOT_POOL]
+            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK]
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -219,7 +224,7 @@ class LibvirtHypervisor(Hypervisor):
         managed_save.save(self._link, uuid, folder, self.images.reservation_bytes, progress, cancelled)
 
     def start(self, uuid: str) -> None:
-        self._access.finish_restore(uuid)
+        self._access.catch_up(uuid)
         power.start(self._link, uuid, self._prepare_start)
 
     def assign(self, spec: DomainSpec) -> None:
@@ -253,7 +258,7 @@ class LibvirtHypervisor(Hypervisor):
             power.reboot_in_place(self._link, uuid, cancelled, grace)
 
     def resize(self, uuid: str, target: Size, cancelled: Cancelled = never) -> None:
-        self._access.finish_restore(uuid)
+        self._access.catch_up(uuid)
         self.sizes(uuid)  # refuses a missing domain
 
         def change(domain: Any) -> None:
@@ -337,6 +342,7 @@ class LibvirtHypervisor(Hypervisor):
             raise HypervisorError(Fault.TIMED_OUT, f"domain {uuid} is started again each time it is destroyed")
 
         by_pool = {} if keep_disks else self._storage.online(uuid, pools)
+        former = None if keep_disks else self._link.on_domain(uuid, self._link.definition)
         self._link.call(remove, DESTROY_SECONDS)
         self._host_names.pop(uuid, None)
         self._link.changed(uuid)
@@ -346,9 +352,11 @@ class LibvirtHypervisor(Hypervisor):
             self._storage.require_unlocked(uuid, by_pool)
             for volumes in by_pool.values():
                 volumes.delete_all()
+        moved_variables.remove_old(self._storage, former)
         self._confinement.follow()
 
     def hand_out_variables(self, uuid: str) -> bytes:
+        moved_variables.follow_root(self._link, self._storage, uuid)
         definition = self._link.on_domain(uuid, self._link.definition)
         if definition is None:
             return b""
@@ -363,6 +371,7 @@ class LibvirtHypervisor(Hypervisor):
 
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
+            xml = moved_variables.beside_root(self._storage, xml)
             folders = {}
             remote_pools = {DEFAULT_POOL: spec.endpoint.guests, **spec.endpoint.pools}
             for pool in read_definition(xml).domain.pools:
@@ -377,7 +386,8 @@ class LibvirtHypervisor(Hypervisor):
             return firmware.with_code(moved, spec.uefi_code)
 
         if not spec.is_offline:
-            self._access.finish_restore(spec.uuid)
+            self._access.catch_up(spec.uuid)
+        former = self._link.on_domain(spec.uuid, self._link.definition)
         OutgoingMigration(
             link=self._link,
             spec=spec,
@@ -386,6 +396,7 @@ class LibvirtHypervisor(Hypervisor):
             rewrite=rewrite,
             confinement=self._confinement,
         ).run()
+        moved_variables.remove_old(self._storage, former)
         self._link.changed(spec.uuid)
         self._confinement.follow()
 
@@ -454,6 +465,7 @@ class LibvirtHypervisor(Hypervisor):
 
     def thaw_guests(self) -> None:
         self._copies.thaw_guests()
+        self._moves.settle_all()
 
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False
@@ -471,6 +483,15 @@ class LibvirtHypervisor(Hypervisor):
 
     def delete_disk(self, uuid: str, disk: Disk) -> None:
         self._data_disks.delete_disk(uuid, disk)
+
+    def move_disk(self, spec: DiskMoveSpec) -> None:
+        self._moves.move(spec, self.images.reservation_bytes)
+
+    def settle_disk_move(self, uuid: str, name: str) -> str | None:
+        return self._moves.settle(uuid, name)
+
+    def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None = None) -> str | None:
+        return self._moves.discard_spare(uuid, name, pool, suffix)
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
         return self._data_disks.attach_disks(uuid)

@@ -15,6 +15,7 @@ from fleet.hypervisor.contract import (
     DEFAULT_GRACE,
     CopiedDisk,
     DiskCopyOut,
+    DiskMoveSpec,
     DiskSource,
     DomainSpec,
     Grace,
@@ -24,7 +25,7 @@ from fleet.hypervisor.contract import (
     SizeCheck,
     any_size,
 )
-from fleet.hypervisor.disk_rules import disk_in_use, lacks_file, require_data_disk
+from fleet.hypervisor.disk_rules import disk_in_use, lacks_file, require_data_disk, spare_in_use
 from fleet.hypervisor.simulated.faults import Call, FaultPlan, Wait
 from fleet.hypervisor.simulated.state import SimulatedState, read_state, write_state
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
@@ -316,6 +317,27 @@ class SimulatedHypervisor(Hypervisor):
                 )
                 self._count_occupied(state, uuid)
             state.data_files.get(uuid, {}).pop(disk.name, None)
+
+    def move_disk(self, spec: DiskMoveSpec) -> None:
+        """A simulated disk has no content, so no spare remains."""
+        read_state(self.path).require_awake(spec.uuid)
+        self._wait("move_disk", "copying the disk", spec.progress, spec.cancelled)
+        spec.before_switch()
+        with self._call("move_disk", delayed=False) as state:
+            disk = state.get(spec.uuid).disk_named(spec.disk.name)
+            if disk is None or not state.disk_sizes(spec.uuid).get(disk.name):
+                raise lacks_file(spec.disk.name)
+            state.define_disk(spec.uuid, replace(disk, pool=spec.disk.pool))
+            self._count_occupied(state, spec.uuid)
+
+    def settle_disk_move(self, uuid: str, name: str) -> str | None:
+        disk = read_state(self.path).get(uuid).disk_named(name)
+        return None if disk is None else disk.pool
+
+    def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None = None) -> str | None:
+        if self.settle_disk_move(uuid, name) in {None, pool}:
+            raise spare_in_use(name, pool)
+        return None
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
         with self._locked() as state:

@@ -26,6 +26,7 @@ Call = Literal[
     "grow_disk",
     "release_disk",
     "delete_disk",
+    "move_disk",
 ]
 Wait = Literal[
     "fetch_image", "shutdown"

@@ -26,11 +26,11 @@ class AsideFolder(Aside):
         if is_present(self.guest_folder) and not is_present(self.path):
             self.guest_folder.rename(self.path)
 
-    def take(self, name: str) -> None:
+    def take(self, name: str, *, with_variables: bool = True) -> None:
         if self._receipt(name) in files_in(self.path):
             return
         self.path.mkdir(mode=0o700, exist_ok=True)
-        for file in _parts(self.guest_folder, name):
+        for file in _parts(self.guest_folder, name) if with_variables else files_of(self.guest_folder, name):
             rename_durably(file, self.path / file.name)
         temporary = self._receipt(name).with_suffix(".new")
         temporary.touch()

@@ -57,6 +57,13 @@ class DirectoryVolumes(GuestVolumes):
         write_blank(path, size_gb, image)
         return Volume.of_file(path, image, direct_io=_allows_direct_io(path, image))
 
+    def make_durable(self) -> None:
+        sync_folder(self.folder)
+        sync_folder(self.folder.parent)
+
+    def holds(self, volume: Volume) -> bool:
+        return Path(volume.location).parent == self.folder
+
     def exists(self, volume: Volume) -> bool:
         return is_present(Path(volume.location))
 

@@ -8,6 +8,7 @@ fleet chooses the firmware and copies its template itself. libvirt would create 
 | fork, snapshot                | are copied with `read_variables`                                       |
 | any move on shared storage    | stay where they are                                                    |
 | migration with a copied disk  | are sent ahead; see `travelling_variables.py`                          |
+| move of the root disk         | follow it; see `moved_variables.py`                                    |
 | delete                        | go with the folder. libvirt is never allowed to delete them            |
 """
 

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from fleet.hypervisor.libvirt.boot import moved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
@@ -34,6 +35,11 @@ class DiskAccess:
         for swap in swaps.unfinished(pools):
             swaps.settle(swap)
 
+    def catch_up(self, uuid: str) -> None:
+        """`finish_restore`, for work that also reads the UEFI variables or boots the guest."""
+        self.finish_restore(uuid)
+        moved_variables.follow_root(self.link, self.storage, uuid)
+
     def finish_own_restore(self, uuid: str) -> None:
         """For a clean-up: the guest may have moved to another node by now, whose restore is still under way."""
         swaps = GuestSwaps(self.link, self.storage, uuid)
@@ -51,7 +57,7 @@ class DiskAccess:
             self.prepare(domain)
             return change(domain)
 
-        self.finish_restore(uuid)
+        self.catch_up(uuid)
         try:
             return self.link.on_domain(uuid, run, START_SECONDS, lane=Lane.JOB)
         finally:

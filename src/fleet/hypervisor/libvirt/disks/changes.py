@@ -39,8 +39,8 @@ from fleet.storage.pool import GuestVolumes
 
 def define(lib: Any, domain: Any, disk: Disk, volumes: GuestVolumes, label: Callable[[str], str]) -> None:
     """Create a data disk's volume and add it to the stored definition. `label` adapts that to shared storage."""
-    stored = _stored(lib, domain)
-    present = _disk_named(stored, disk.name)
+    stored = stored_tree(lib, domain)
+    present = disk_named(stored, disk.name)
     if present is None:
         require_awake(domain)
         with file_errors(f"disk {disk.name} cannot be written"):
@@ -56,11 +56,11 @@ def define(lib: Any, domain: Any, disk: Disk, volumes: GuestVolumes, label: Call
 def undefine(lib: Any, domain: Any, name: str) -> None:
     if is_attached(domain, name):
         raise disk_in_use(name, "it is still attached")
-    stored = _stored(lib, domain)
+    stored = stored_tree(lib, domain)
     if name in {disk.name for disk in listed_disks(metadata_of(stored))}:
         drop_disk(stored, name)
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
-    _repeat_list(lib, domain, stored)
+    repeat_list(lib, domain, stored)
 
 
 def attach(lib: Any, domain: Any) -> tuple[str, ...]:
@@ -68,11 +68,11 @@ def attach(lib: Any, domain: Any) -> tuple[str, ...]:
 
     The oldest comes first, so a blank disk never takes the port of one that the guest has used and released.
     """
-    stored = _stored(lib, domain)
-    _repeat_list(lib, domain, stored)
+    stored = stored_tree(lib, domain)
+    repeat_list(lib, domain, stored)
     for defined in detached_disks(lib, domain, domain.XMLDesc(0)):
         element = element_of(stored, defined.name)
-        if element is not None and has_free_port(_live(domain)):
+        if element is not None and has_free_port(live_tree(domain)):
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
             domain.attachDeviceFlags(ET.tostring(element, encoding="unicode"), lib.VIR_DOMAIN_AFFECT_LIVE)
     return tuple(defined.name for defined in detached_disks(lib, domain, domain.XMLDesc(0)))
@@ -80,12 +80,12 @@ def attach(lib: Any, domain: Any) -> tuple[str, ...]:
 
 def detached_disks(lib: Any, domain: Any, live_xml: str) -> list[DefinedDisk]:
     live = ET.fromstring(live_xml)  # noqa: S314 - libvirt wrote it
-    return [defined for defined in disks_in(_stored(lib, domain)) if element_of(live, defined.name) is None]
+    return [defined for defined in disks_in(stored_tree(lib, domain)) if element_of(live, defined.name) is None]
 
 
 def is_attached(domain: Any, name: str) -> bool:
     """Whether a process has the disk. A saved guest that has it is refused."""
-    if element_of(_live(domain), name) is None:
+    if element_of(live_tree(domain), name) is None:
         return False
     require_awake(domain)
     return bool(domain.isActive())
@@ -93,7 +93,7 @@ def is_attached(domain: Any, name: str) -> bool:
 
 def ask_to_release(lib: Any, domain: Any, name: str) -> str | None:
     """Success means only that the guest was asked. Return libvirt's objection, such as an earlier, open request."""
-    element = element_of(_live(domain), name)
+    element = element_of(live_tree(domain), name)
     if element is None or not domain.isActive():
         return None
     if domain.state()[0] != lib.VIR_DOMAIN_RUNNING:  # it would obey at some later time
@@ -107,21 +107,21 @@ def ask_to_release(lib: Any, domain: Any, name: str) -> str | None:
 
 def grow(lib: Any, domain: Any, name: str, size_gb: int, shared: SharedCpus, storage: GuestStorage) -> int:
     """Grow the volume, and then record its real size. Return that."""
-    stored = _stored(lib, domain)
-    defined = _disk_named(stored, name)
+    stored = stored_tree(lib, domain)
+    defined = disk_named(stored, name)
     if defined is None:
         raise refused(f"the guest has no disk {name}")
     [listed] = [disk for disk in listed_disks(metadata_of(stored)) if disk.name == name]
-    if element_of(_live(domain), name) is None and name in attach(lib, domain):
+    if element_of(live_tree(domain), name) is None and name in attach(lib, domain):
         volumes = storage.volumes(domain.UUIDString(), defined.pool)
         real_gb = _grow_without_port(volumes, defined, listed.size_gb, size_gb)
     else:
         real_gb = _grow_in_qemu(lib, domain, defined, size_gb, shared)
-    stored = _stored(lib, domain)
+    stored = stored_tree(lib, domain)
     if listed.size_gb != real_gb:
         put_disk(stored, replace(listed, size_gb=real_gb), defined.volume)
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
-    _repeat_list(lib, domain, stored)
+    repeat_list(lib, domain, stored)
     return real_gb
 
 
@@ -170,22 +170,22 @@ def _grow_without_port(volumes: GuestVolumes, disk: DefinedDisk, present_gb: int
     return size_gb
 
 
-def _repeat_list(lib: Any, domain: Any, stored: ET.Element) -> None:
+def repeat_list(lib: Any, domain: Any, stored: ET.Element) -> None:
     disks = listed_disks(metadata_of(stored))
-    live_metadata = metadata_of(_live(domain))
+    live_metadata = metadata_of(live_tree(domain))
     if domain.isActive() and listed_disks(live_metadata) != disks:
         list_disks(live_metadata, disks)
         metadata.write(lib, domain, live_metadata, lib.VIR_DOMAIN_AFFECT_LIVE)
 
 
-def _disk_named(definition: ET.Element, name: str) -> DefinedDisk | None:
+def disk_named(definition: ET.Element, name: str) -> DefinedDisk | None:
     return next((defined for defined in disks_in(definition) if defined.name == name), None)
 
 
-def _stored(lib: Any, domain: Any) -> ET.Element:
+def stored_tree(lib: Any, domain: Any) -> ET.Element:
     return ET.fromstring(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))  # noqa: S314 - libvirt wrote it
 
 
-def _live(domain: Any) -> ET.Element:
+def live_tree(domain: Any) -> ET.Element:
     """For a domain without a process, this is the stored definition."""
     return ET.fromstring(domain.XMLDesc(0))  # noqa: S314 - libvirt wrote it

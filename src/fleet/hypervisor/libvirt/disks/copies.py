@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec, SizeCheck, any_size
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.libvirt.boot import firmware
+from fleet.hypervisor.libvirt.boot import firmware, moved_variables
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
@@ -37,7 +37,7 @@ class GuestCopies:
         if self.link.has_domain(spec.uuid):  # an earlier attempt has created it
             return
         volumes = self.storage.online(spec.uuid, spec.pools)
-        self.access.finish_restore(source)
+        self.access.catch_up(source)
         self._require_reserved_disks(source, spec)
         self.storage.begin_create(spec.uuid, spec.pools)
         disks = [disk for disk in spec.disks if disk.size_gb]
@@ -56,7 +56,7 @@ class GuestCopies:
         *,
         names: Sequence[str] = (ROOT,),
     ) -> DiskCopyOut:
-        self.access.finish_restore(uuid)
+        self.access.catch_up(uuid)
         export = replace(self._export(uuid), reader_cpus=self.confinement.read_shared_cpus().cpus)
         return export.run(names, self.images.reservation_bytes, progress, cancelled, check_size)
 
@@ -85,6 +85,7 @@ class GuestCopies:
         )
         if replaces:
             self._export(spec.uuid).discard()
+            moved_variables.follow_root(self.link, self.storage, spec.uuid)
             with self.images.holding(spec.needed_image, progress, cancelled) as image:
                 install.run(image, progress, cancelled)
         elif not self.link.has_domain(spec.uuid):

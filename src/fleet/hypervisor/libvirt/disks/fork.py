@@ -14,15 +14,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
-from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.disks.mirrors import Mirror, begin_mirror, ended_early, mirrors_of
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, title_of
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
-from fleet.hypervisor.libvirt.host import newer_flag
-from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, location_in, volume_element
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, volume_element
 from fleet.model.disks import Disk
-from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused
+from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.volume import PendingVolume
@@ -33,11 +32,6 @@ POLL_SECONDS: Final = 0.25
 CALL_SECONDS: Final = 90.0
 
 _Jobs = Mapping[str, Sequence[str]]  # the locations of the copies, by the uuid of the domain that mirrors into them
-
-
-class _Mirror(NamedTuple):
-    target: str
-    is_ready: bool
 
 
 class _Attempt(NamedTuple):
@@ -151,7 +145,7 @@ class DiskCopy:
                     for mirror in _mirrors_to(domain, copies):
                         domain.blockJobAbort(mirror.target)
         except self.link.libvirt.libvirtError as error:
-            raise _ended_early(str(error)) from error
+            raise ended_early(str(error)) from error
         return None
 
     def _release(self, attempt: _Attempt) -> None:
@@ -166,7 +160,7 @@ class DiskCopy:
                     domain.destroy()
                 elif domain.UUIDString() == attempt.source:
                     end_pause(self.link.libvirt, domain)
-                    for location, mirror in _mirrors(domain).items():
+                    for location, mirror in mirrors_of(domain).items():
                         if attempt.key in location:
                             domain.blockJobAbort(mirror.target)
 
@@ -174,31 +168,13 @@ class DiskCopy:
 
 
 def _begin_mirror(lib: Any, domain: Any, disk: DefinedDisk, copy: PendingVolume) -> None:
-    flags = lib.VIR_DOMAIN_BLOCK_COPY_TRANSIENT_JOB
-    # Without this flag, a mirror may never catch up with a busy guest.
-    flags |= newer_flag(lib, domain.connect(), "VIR_DOMAIN_BLOCK_COPY_SYNCHRONOUS_WRITES")
-    if copy.final.base == disk.volume.base:
-        flags |= lib.VIR_DOMAIN_BLOCK_COPY_SHALLOW
-    if copy.is_formatted:
-        flags |= lib.VIR_DOMAIN_BLOCK_COPY_REUSE_EXT
-    domain.blockCopy(disk.target, ET.tostring(volume_element(copy.temporary), encoding="unicode"), None, flags)
+    element = volume_element(copy.temporary)
+    shares_base = copy.final.base == disk.volume.base
+    begin_mirror(lib, domain, disk.target, element, shares_base=shares_base, is_formatted=copy.is_formatted)
 
 
-def _mirrors(domain: Any) -> dict[str, _Mirror]:
-    found = {}
-    for disk in ET.fromstring(domain.XMLDesc(0)).iterfind("devices/disk[mirror]"):  # noqa: S314 - libvirt wrote it
-        [mirror] = disk.findall("mirror")
-        [target] = disk.findall("target")
-        found[location_in(mirror)] = _Mirror(target.attrib["dev"], mirror.get("ready") == "yes")
-    return found
-
-
-def _mirrors_to(domain: Any, copies: Sequence[str]) -> list[_Mirror]:
-    mirrors = _mirrors(domain)
+def _mirrors_to(domain: Any, copies: Sequence[str]) -> list[Mirror]:
+    mirrors = mirrors_of(domain)
     if not mirrors.keys() >= set(copies):
-        raise _ended_early("the source stopped or released a disk, or the node's disk is full")
+        raise ended_early("the source stopped or released a disk, or the node's disk is full")
     return [mirrors[location] for location in copies]
-
-
-def _ended_early(cause: str) -> HypervisorError:
-    return HypervisorError(Fault.REFUSED, f"the copy of the disk ended early: {cause}", transient=True)

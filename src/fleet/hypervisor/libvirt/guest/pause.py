@@ -42,6 +42,9 @@ def end_pause(lib: Any, domain: Any) -> None:
     """A pause that is not fleet's own stays."""
     if expiry_of_pause(domain) is None:
         return
+    live = ET.fromstring(domain.XMLDesc(0))  # noqa: S314 - libvirt wrote it
+    if live.find("devices/disk/mirror[@ready='pivot']") is not None:
+        return  # the guest must not write to a volume that its stored definition does not name yet
     if is_suspended(lib, *domain.state()):
         domain.resume()
     _write_mark(lib, domain, None)

@@ -1,0 +1,337 @@
+"""The part of the libvirt driver that moves a disk to another pool (ADR 48).
+
+The volume in the stored definition is always current, so a start needs to know nothing of a move.
+
+| step                                   | the definition names | if QEMU dies afterwards                             |
+|----------------------------------------|----------------------|-----------------------------------------------------|
+| 1. QEMU mirrors into a new volume      | the source           | the target is incomplete, even if it had caught up  |
+| 2. pause the guest                     | the source           | likewise                                            |
+| 3. pivot: QEMU flushes the target      | the source           | both are complete, because the guest cannot write   |
+| 4. libvirt stores the new volume       | the target           | likewise                                            |
+| 5. resume the guest                    | the target           | the source is stale                                 |
+| 6. `settle` writes the pool's name     | the target           | likewise                                            |
+
+libvirt does steps 3 and 4 also if the worker has died. A disk that no guest has open is mirrored by a reader, and then
+the worker does step 4.
+
+The mirroring domain has the key of the attempt in its live metadata. `settle` removes the key, so an attempt that has
+stalled cannot pivot afterwards.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from uuid import uuid4
+from xml.etree import ElementTree as ET
+
+from fleet.hypervisor.contract import DiskMoveSpec
+from fleet.hypervisor.disk_rules import spare_in_use
+from fleet.hypervisor.libvirt.boot import moved_variables
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.disks.access import DiskAccess
+from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
+from fleet.hypervisor.libvirt.disks.mirrors import begin_mirror, ended_early, mirrors_of
+from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks
+from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
+from fleet.hypervisor.libvirt.hardware.confinement import Confinement
+from fleet.hypervisor.libvirt.xml.disks import (
+    DefinedDisk,
+    disk_element,
+    disks_in,
+    element_of,
+    list_disks,
+    listed_disks,
+    location_in,
+    set_volume,
+)
+from fleet.hypervisor.libvirt.xml.elements import add, metadata_of
+from fleet.model.disks import ROOT
+from fleet.model.driver_errors import (
+    Fault,
+    HypervisorError,
+    StorageOffline,
+    file_errors,
+    raise_if_cancelled,
+    refused,
+    unfit_request,
+)
+from fleet.model.progress import ProgressReport
+from fleet.model.units import GIB
+from fleet.storage.guests import GuestStorage
+from fleet.storage.volume import Volume
+from fleet.telemetry import get_logger, logged_errors
+
+T = TypeVar("T")
+
+POLL_SECONDS: Final = 0.5
+CALL_SECONDS: Final = 90.0
+_NAMESPACE: Final = "urn:fleet:disk-move"
+
+_log = get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Job:
+    key: str
+    holder: str  # the uuid of the domain that mirrors: the guest or its reader
+    copy: DefinedDisk
+
+
+@dataclass(kw_only=True, eq=False)
+class DiskMoves:
+    link: LibvirtConnection
+    storage: GuestStorage
+    access: DiskAccess
+    confinement: Confinement
+
+    def move(self, spec: DiskMoveSpec, reserved_bytes: int) -> None:
+        self.storage.online(spec.uuid, [spec.disk.pool])
+        self.access.catch_up(spec.uuid)
+        cpus = self.confinement.read_shared_cpus().cpus
+        job = self._call(spec.uuid, partial(self._begin, spec=spec, reserved_bytes=reserved_bytes, reader_cpus=cpus))
+        try:
+            spec.fault("worker_after_mirror_begun")
+            self._await_mirror(spec, job)
+            spec.before_switch()
+            self._call(spec.uuid, partial(self._switch, spec=spec, job=job))
+        except Exception:
+            with suppress(HypervisorError):  # the next attempt tries again
+                self._call(spec.uuid, partial(self._take_back, job=job))
+            raise
+        finally:
+            self.link.changed(spec.uuid)
+
+    def settle(self, uuid: str, name: str) -> str | None:
+        disks = self._settle_guest(uuid)
+        disk = next((disk for disk in disks if disk.name == name), None)
+        if disk is not None and self._pool_of(uuid, disk.volume) is None:
+            raise refused(f"the guest's definition has disk {name} outside the node's pools")
+        return None if disk is None else disk.pool
+
+    def settle_all(self) -> None:
+        """For a worker's start. A restored ledger may know nothing of the move that its predecessor has left."""
+
+        def is_unsettled(guest: Any) -> bool:
+            live = live_tree(guest)
+            return _note_in(live) is not None or self._has_outdated_list(guest.UUIDString(), live)
+
+        for definition in self.link.call(self.link.definitions):
+            uuid = definition.domain.uuid
+            if definition.domain.owned and not definition.domain.adopted:
+                with logged_errors(_log, "disk_move.not_settled", instance_id=uuid):
+                    if self.link.on_domain(uuid, is_unsettled):
+                        self._settle_guest(uuid)
+
+    def discard_spare(self, uuid: str, name: str, pool: str, suffix: str | None) -> str | None:
+        self.storage.online(uuid, [pool])
+        if name == ROOT:
+            with suppress(StorageOffline):  # the variables then stay until the next start
+                moved_variables.follow_root(self.link, self.storage, uuid)
+        return self._call(uuid, partial(self._discard, name=name, pool=pool, suffix=suffix))
+
+    def _call(self, uuid: str, action: Callable[[Any], T], lane: Lane = Lane.GUEST) -> T:
+        """The guest's lane keeps out its start, and the steps of other attempts."""
+
+        def run(connection: Any) -> T:
+            guest = self.link.find(connection, uuid)
+            if guest is None:
+                raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+            try:
+                with file_errors("the disk cannot be moved"):
+                    return action(guest)
+            except self.link.libvirt.libvirtError as error:  # libvirt has many codes for a QEMU that has just ended
+                raise HypervisorError(Fault.REFUSED, f"libvirt: {error}", transient=True) from error
+
+        return self.link.call(run, CALL_SECONDS, lane=lane, uuid=uuid)
+
+    def _begin(self, guest: Any, spec: DiskMoveSpec, reserved_bytes: int, reader_cpus: str) -> _Job:
+        lib = self.link.libvirt
+        require_awake(guest)
+        self.access.prepare(guest)
+        stored = defined_disks(lib, guest, [spec.disk.name])
+        [(holder, [original])] = open_disks(lib, guest, stored, _reader_name(spec.uuid), reader_cpus)
+        key = uuid4().hex
+        try:
+            _write_note(lib, holder, f'<move key="{key}" target="{original.target}"/>')
+            volume = self._create_target(spec, original, holder.blockInfo(original.target)[0], reserved_bytes)
+            copy = replace(original, pool=spec.disk.pool, volume=volume)
+            element = self._element_for(guest, copy)
+            shares_base = volume.base == original.volume.base
+            begin_mirror(lib, holder, original.target, element, shares_base=shares_base, is_formatted=True)
+        except Exception:
+            self._end_mirror(guest)  # a reader would keep the disk locked
+            raise
+        return _Job(key=key, holder=holder.UUIDString(), copy=copy)
+
+    def _element_for(self, guest: Any, copy: DefinedDisk) -> ET.Element:
+        """The pivot takes the base and the labels of this element into the definition."""
+        wrapper = ET.Element("domain")
+        add(wrapper, "devices").append(disk_element(copy))
+        labelled = ET.fromstring(self._with_owners(guest, wrapper, copy.pool))  # noqa: S314 - fleet wrote it
+        [element] = labelled.findall("devices/disk")
+        return element
+
+    def _create_target(self, spec: DiskMoveSpec, original: DefinedDisk, size_bytes: int, reserved_bytes: int) -> Volume:
+        """QEMU keeps the name of an open volume, so the target has its final name from the start."""
+        disk = spec.disk
+        source = self.storage.volumes(spec.uuid, original.pool)
+        target = self.storage.volumes(spec.uuid, disk.pool)
+        size_gb, rest = divmod(size_bytes, GIB)
+        if rest or size_gb > disk.size_gb:
+            raise unfit_request(f"disk {disk.name} was resized without fleet; grow it with fleet first")
+        if target.find(disk.name):
+            raise refused(f"pool {disk.pool} has a disk {disk.name} of the guest already")
+        content = f"disk {disk.name} in pool {disk.pool}"
+        target.require_room(source.occupied_bytes(original.volume), reserved_bytes, content)
+        is_restored = source.is_restored(original.volume)
+        volume = target.create(disk.name, size_gb, image=original.volume.base, restored=is_restored)
+        if self.storage.pools.is_shared(disk.pool):
+            self.storage.markers(spec.uuid, disk.pool).add_domain()
+        return volume
+
+    def _await_mirror(self, spec: DiskMoveSpec, job: _Job) -> None:
+        def percent_copied(guest: Any) -> int:
+            holder = _holder_of(guest, job)
+            mirror = mirrors_of(holder).get(job.copy.volume.location)
+            if mirror is None:
+                raise ended_early(f"pool {job.copy.pool} is full or has failed")
+            if mirror.is_ready:
+                return 100
+            figures = holder.blockJobInfo(mirror.target)
+            return int(figures.get("cur", 0) * 99 // max(1, figures.get("end", 0)))
+
+        while True:
+            seen = self.link.events[job.holder]
+            percent = self._call(spec.uuid, percent_copied, Lane.STEER)
+            spec.progress(ProgressReport("copying the disk", percent))
+            if percent == 100:
+                return
+            raise_if_cancelled(spec.cancelled)
+            self.link.wait_for_event(job.holder, seen, POLL_SECONDS)
+
+    def _switch(self, guest: Any, spec: DiskMoveSpec, job: _Job) -> None:
+        lib = self.link.libvirt
+        holder = _holder_of(guest, job)
+        target = self.storage.volumes(spec.uuid, job.copy.pool)
+        if job.copy.name == ROOT:
+            moved_variables.copy_to(self.link.definition(guest), target.folder)
+        if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
+            raise ended_early("its target was removed")
+        target.make_durable()
+        with paused(lib, holder):
+            spec.fault("worker_before_pivot")
+            holder.blockJobAbort(job.copy.target, lib.VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT)
+            spec.fault("worker_after_pivot")
+            element = element_of(live_tree(holder), job.copy.name)
+            if element is None or location_in(element) != job.copy.volume.location:
+                raise ended_early("QEMU has not switched to the copy")
+            self._store_volume(guest, job.copy)
+        if job.holder != spec.uuid:
+            destroy(lib, holder)
+
+    def _store_volume(self, guest: Any, disk: DefinedDisk) -> None:
+        stored = stored_tree(self.link.libvirt, guest)
+        element = element_of(stored, disk.name)
+        if element is not None and location_in(element) != disk.volume.location:
+            set_volume(element, disk.volume)
+            guest.connect().defineXML(self._with_owners(guest, stored, disk.pool))
+
+    def _take_back(self, guest: Any, job: _Job) -> None:
+        """The operation may be gone, as after a restore of the ledger. This is refused after a pivot."""
+        _holder_of(guest, job)
+        self._end_mirror(guest)
+        with suppress(StorageOffline):
+            self.storage.pools.require_online(job.copy.pool)
+            self._discard(guest, job.copy.name, job.copy.pool, None)
+
+    def _settle_guest(self, uuid: str) -> tuple[DefinedDisk, ...]:
+        def end_mirror(guest: Any) -> ET.Element:
+            self._end_mirror(guest)
+            return live_tree(guest)
+
+        def list_pools(guest: Any) -> None:
+            lib = self.link.libvirt
+            stored = stored_tree(lib, guest)
+            pools = {disk.name: self._pool_of(uuid, disk.volume) for disk in disks_in(stored)}
+            metadata = metadata_of(stored)
+            disks = [replace(disk, pool=pools.get(disk.name) or disk.pool) for disk in listed_disks(metadata)]
+            list_disks(metadata, disks)
+            guest.connect().defineXML(ET.tostring(stored, encoding="unicode"))
+            repeat_list(lib, guest, stored)
+
+        read_stored = partial(stored_tree, self.link.libvirt)
+        live = self._call(uuid, end_mirror)
+        stored = self._call(uuid, read_stored, Lane.QUICK)
+        if self._has_outdated_list(uuid, live) or self._has_outdated_list(uuid, stored):
+            self._call(uuid, list_pools, Lane.JOB)  # the lane of all writers of the metadata
+            self.link.changed(uuid)
+            stored = self._call(uuid, read_stored, Lane.QUICK)
+        return disks_in(stored)
+
+    def _end_mirror(self, guest: Any) -> None:
+        lib = self.link.libvirt
+        uuid = guest.UUIDString()
+        for domain in guest.connect().listAllDomains(lib.VIR_CONNECT_LIST_DOMAINS_TRANSIENT):
+            if domain.name() == _reader_name(uuid):
+                destroy(lib, domain)
+        note = _note_in(live_tree(guest))
+        if note is None:
+            return
+        target = note.attrib["target"]
+        if any(mirror.target == target for mirror in mirrors_of(guest).values()):
+            guest.blockJobAbort(target)  # libvirt refuses this during a pivot
+        for disk in disks_in(live_tree(guest)):
+            if disk.target == target:
+                self._store_volume(guest, replace(disk, pool=self._pool_of(uuid, disk.volume) or disk.pool))
+        end_pause(lib, guest)
+        _write_note(lib, guest, None)
+
+    def _discard(self, guest: Any, name: str, pool: str, suffix: str | None) -> str | None:
+        volumes = self.storage.volumes(guest.UUIDString(), pool)
+        stored = disk_named(stored_tree(self.link.libvirt, guest), name)
+        live = disk_named(live_tree(guest), name)
+        is_named = any(disk and (disk.pool == pool or volumes.holds(disk.volume)) for disk in (stored, live))
+        if stored is None or is_named:
+            raise spare_in_use(name, pool)
+        volumes.require_unused(name)
+        if suffix is None:
+            volumes.delete(name)
+        elif volumes.find(name):
+            volumes.aside(suffix).take(name, with_variables=False)
+        if name == ROOT and Path(self.link.definition(guest).nvram).parent != volumes.folder:
+            moved_variables.remove_from(volumes)
+        volumes.release()
+        return None if suffix is None else volumes.aside(suffix).location(name)
+
+    def _pool_of(self, uuid: str, volume: Volume) -> str | None:
+        return next((pool for pool in self.storage.pools.names if self.storage.volumes(uuid, pool).holds(volume)), None)
+
+    def _has_outdated_list(self, uuid: str, definition: ET.Element) -> bool:
+        return any(self._pool_of(uuid, disk.volume) not in {None, disk.pool} for disk in disks_in(definition))
+
+    def _with_owners(self, guest: Any, definition: ET.Element, pool: str) -> str:
+        xml = ET.tostring(definition, encoding="unicode")
+        return self.access.keep_owners(xml, guest.UUIDString(), [pool], self.link.host(guest.connect()))
+
+
+def _reader_name(uuid: str) -> str:
+    return f"{READER_PREFIX}move-{uuid}"
+
+
+def _holder_of(guest: Any, job: _Job) -> Any:
+    holder = guest.connect().lookupByUUIDString(job.holder)
+    note = _note_in(live_tree(holder))
+    if note is None or note.get("key") != job.key:
+        raise ended_early("the guest has stopped, or another attempt has begun")
+    return holder
+
+
+def _note_in(live: ET.Element) -> ET.Element | None:
+    return live.find(f"metadata/{{{_NAMESPACE}}}move")
+
+
+def _write_note(lib: Any, domain: Any, element: str | None) -> None:
+    domain.setMetadata(lib.VIR_DOMAIN_METADATA_ELEMENT, element, "fleet-move", _NAMESPACE, lib.VIR_DOMAIN_AFFECT_LIVE)

@@ -1,0 +1,121 @@
+"""Moves of a root disk that has an image, on real QEMU. `agent/test_move_disk.py` kills the worker."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from fleet.hypervisor.contract import DiskMoveSpec, MigrationSpec
+from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.driver_errors import HypervisorError
+from fleet.model.image import Firmware
+from fleet.model.units import MIB
+from fleet.storage.home import VARIABLES
+from tests.hypervisor.conftest import LibvirtHost
+from tests.hypervisor.libvirt_driver import load_binding, marked_pool, move_root, open_driver, put_firmware
+from tests.hypervisor.single_guest import EMPTY, UUID
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, write_as_guest
+
+pytestmark = pytest.mark.system
+
+TO_BULK = DiskMoveSpec(uuid=UUID, disk=Disk(ROOT, 1, "bulk"))
+
+
+def driver_on(host: LibvirtHost, folder: Path):
+    return open_driver(host.uri, folder, migration_uri=host.uri, bulk=marked_pool(folder / "bulk"))
+
+
+@pytest.fixture
+def driver(libvirt_host, host_packages, tmp_path):
+    load_binding(host_packages)
+    made = driver_on(libvirt_host, tmp_path)
+    yield made
+    made.delete(UUID, keep_disks=True)
+
+
+def files(folder: Path, name: str) -> list[str]:
+    return sorted(path.parts[-3] for path in folder.glob(f"*/{UUID}/{name}"))
+
+
+def test_overlay_stays_thin_and_keeps_its_image_and_its_zeros(driver, libvirt_host, tmp_path):
+    driver.create(replace(EMPTY, boot=put_disk_image(driver)))
+    images = {path for path in driver.files_in_use() if path.parent.name == "images"}
+    write_as_guest(driver, UUID, "write -z 0 1M")
+    move_root(driver, UUID, "bulk")
+    write_as_guest(driver, UUID, "write -P 7 4M 1M")
+    driver.stop(UUID, force=True)
+    assert images < set(driver.files_in_use())
+    move_root(driver, UUID, DEFAULT_POOL)
+
+    disk = tmp_path / "guests" / UUID / "disk.qcow2"
+    (tmp_path / "expected").write_bytes(bytes(MIB) + IMAGE_CONTENT[MIB:] + b"\7" * MIB)
+    libvirt_host.run(["qemu-img", "compare", "-F", "raw", disk, tmp_path / "expected"])
+    assert disk.stat().st_blocks * 512 < 2 * MIB
+    assert images < set(driver.files_in_use())
+    assert not (tmp_path / "bulk" / UUID).exists()
+
+
+def test_failed_and_stalled_attempts_leave_the_guest_on_its_disk(driver, tmp_path):
+    def lose_lease():
+        raise TimeoutError
+
+    driver.create(EMPTY)
+    with pytest.raises(TimeoutError):
+        driver.move_disk(replace(TO_BULK, before_switch=lose_lease))
+    assert files(tmp_path, "disk.*") == ["guests"]
+
+    with pytest.raises(HypervisorError, match="another attempt"):
+        driver.move_disk(replace(TO_BULK, before_switch=driver.thaw_guests))
+    with pytest.raises(HypervisorError, match="has a disk root of the guest already"):
+        driver.move_disk(TO_BULK)
+    assert driver.settle_disk_move(UUID, ROOT) == DEFAULT_POOL
+    assert Path(driver.discard_spare(UUID, ROOT, "bulk", "moved-1")).exists()
+
+    driver.images.reservation_bytes = 2**60
+    with pytest.raises(HypervisorError, match="no room for disk root in pool bulk"):
+        driver.move_disk(TO_BULK)
+    assert files(tmp_path, "disk.*") == ["guests"]
+
+
+def uefi_guest(driver, packages, folder):
+    put_firmware(packages, folder)
+    return replace(EMPTY, memory_mb=96, boot=replace(put_disk_image(driver), firmware=Firmware.UEFI))
+
+
+def test_variables_that_are_written_after_the_move_follow_at_the_next_start(driver, host_packages, tmp_path):
+    driver.create(uefi_guest(driver, host_packages, tmp_path))
+    move_root(driver, UUID, "bulk")
+    move_root(driver, UUID, DEFAULT_POOL)
+    assert files(tmp_path, VARIABLES) == ["guests"]
+    move_root(driver, UUID, "bulk")
+    assert files(tmp_path, VARIABLES) == ["bulk", "guests"]
+    driver.stop(UUID, force=True)
+    variables = tmp_path / "guests" / UUID / VARIABLES
+    variables.write_bytes(variables.read_bytes()[:-4] + b"late")
+
+    driver.start(UUID)
+    driver.stop(UUID, force=True)
+    assert files(tmp_path, VARIABLES) == ["bulk"]
+    move_root(driver, UUID, DEFAULT_POOL)
+
+    assert files(tmp_path, VARIABLES) == ["guests"]
+    assert read_variables(variables.parent).endswith(b"late")
+
+
+def test_running_guest_migrates_after_its_move(driver, libvirt_host, host_packages, tmp_path, request):
+    host = LibvirtHost(host_packages, libvirt_host.state.with_name("host-m"))
+    request.addfinalizer(host.stop)
+    other = driver_on(host, tmp_path / "other")
+    spec = uefi_guest(other, host_packages, tmp_path / "other")
+    driver.create(replace(uefi_guest(driver, host_packages, tmp_path), pool="bulk"))
+    move_root(driver, UUID, DEFAULT_POOL)
+
+    other.receive(spec)
+    abilities = other.abilities()
+    driver.migrate(MigrationSpec(uuid=UUID, endpoint=abilities.landing, uefi_code=abilities.uefi_code))
+
+    for options in ([], ["--inactive"]):
+        xml = host.run(["virsh", "dumpxml", *options, UUID]).stdout
+        assert str(tmp_path / "other" / "guests" / UUID / VARIABLES) in xml
+    assert not (tmp_path / "bulk" / UUID).exists()
