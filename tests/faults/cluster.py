@@ -24,7 +24,7 @@ from tests.benchmarks.guests import BOOT_SECTOR
 from tests.faults.api_load import Answer, Api
 from tests.faults.rig import WAIT_SECONDS_MAX, Rig
 from tests.hypervisor.conftest import LibvirtHost
-from tests.hypervisor.libvirt_driver import load_binding, open_driver
+from tests.hypervisor.libvirt_driver import load_binding, marked_pool, open_driver
 from tests.servers import HOST, MariaDBServer, RedisServer, wait_until
 from tests.support.fence_agents import StandInAgent
 from tests.support.fleet_setup import execute
@@ -34,6 +34,8 @@ SOURCE: Final = "n1"
 DESTINATION: Final = "n2"
 NODES: Final = (SOURCE, DESTINATION)
 IMAGE: Final = "boot-sector"
+POOL: Final = "bulk"
+POOLS: Final = {POOL: {"total_gb": 100, "free_gb": 100, "foreign_gb": 0}}
 LEASE: Final = ("--lease-seconds", "2")
 PAUSE_SECONDS: Final = 0.05
 NODE_CPUS: Final = 3
@@ -82,7 +84,8 @@ class Cluster:
         if packages:
             self.libvirt = load_binding(packages)
             self.rig.drivers = {
-                name: open_driver(host.uri, host.state) for name, host in self.hosts.items()
+                name: open_driver(host.uri, host.state, bulk=marked_pool(host.state / POOL))
+                for name, host in self.hosts.items()
             }.__getitem__
             self._await_workers()
 
@@ -101,7 +104,9 @@ class Cluster:
         return answers[-1].body
 
     def publish(self, *nodes: str) -> None:
-        self.rig.publish(*nodes, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage)
+        self.rig.publish(
+            *nodes, cpu_threads=NODE_CPUS + 2, cpu_schedulable=NODE_CPUS, storage=self.storage, storage_pools=POOLS
+        )
 
     def set_scheduling(self, node: str, scheduling: Scheduling) -> None:
         def stored() -> bool:
@@ -150,6 +155,7 @@ class Cluster:
                 "NODE_TOKEN_FILE": state / "token",
                 "INSTANCES_PATH": state / "guests",
                 "BLOBS_PATH": state,
+                "NODE_STORAGE_POOLS": f"{POOL}={marked_pool(state / POOL).path}",
                 "FAULTS": self._faults,
                 "FAULT_DIR": self.rig.markers,
             }

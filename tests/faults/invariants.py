@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Any, Final
 
 from fleet.ledger.capacity import charges
+from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.domain import DomainState
 from fleet.model.lifecycle import InstanceState
 from tests.faults.cluster import NODES, Cluster
@@ -48,7 +49,7 @@ def _expected(cluster: Cluster) -> Facts:
     facts: Facts = Counter()
     for row in rows(cluster.rig.db, "SELECT uuid FROM instances WHERE state IN ('running', 'stopped')"):
         one = cluster.rig.instance(row["uuid"])
-        facts["charge", one.node_id, one.uuid, *one.size] += 1
+        facts["charge", one.node_id, one.uuid, one.cpus, one.memory_mb, gb_by_pool(one.disks)[DEFAULT_POOL]] += 1
         if one.external:
             continue
         facts["domain", one.node, one.uuid, DOMAIN_STATES.get(one.state), *one.size] += 1

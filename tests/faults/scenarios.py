@@ -18,7 +18,7 @@ from fleet.model.node import Scheduling
 from fleet.model.sizes import Size
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
-from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, SOURCE, Cluster
+from tests.faults.cluster import DESTINATION, IMAGE, NODE_CPUS, POOL, SOURCE, Cluster
 from tests.faults.invariants import await_agreement
 from tests.support.attempts import worker_of
 from tests.support.fleet_setup import execute
@@ -127,6 +127,20 @@ class ResizeWithMove(Resize):
     def prepare(self) -> None:
         super().prepare()
         self.fill(SOURCE, NODE_CPUS - 1)
+
+
+class MoveDisk(Scenario):
+    def request(self) -> None:
+        self.post(f"/instances/{self.uuid}/disks/root/move", pool=POOL)
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        instance = self.rig.instance(self.uuid)
+        (domain,) = self.rig.driver(SOURCE).domains()
+        assert (instance.pool, domain.pool, instance.disk_move) == (POOL, POOL, None)
+        if self.cluster.hosts:
+            node = self.cluster.folder / SOURCE
+            assert list(node.glob(f"*/{self.uuid}*/disk.*")) == [node / POOL / self.uuid / "disk.qcow2"]
 
 
 class Update(Scenario):

@@ -79,6 +79,15 @@ def data_disks(world: World) -> list[str]:
     ]
 
 
+def all_disks(world: World) -> list[str]:
+    return [*data_disks(world), *(f"{name} root" for name in dict.fromkeys(guests(world)))]
+
+
+def disks_in_doubt(world: World) -> list[str]:
+    moves = {row["name"]: json.loads(row["disk_move"] or "{}") for row in world.instances() if row["state"] == "lost"}
+    return [f"{name} {move['disk']}" for name, move in moves.items() if move.get("phase") == "switching"]
+
+
 def removed_disks(world: World) -> list[str]:
     """An instance, and the name of a disk that it no longer has."""
     present = data_disks(world)

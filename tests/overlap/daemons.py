@@ -55,9 +55,10 @@ REFUSABLE = {
     "release_disk",
     "delete_disk",
     "attach_disks",
+    "move_disk",
 }
 CHANGING = {*REFUSABLE, "save", "end_panic", "migrate", "delete", "set_aside", "write_record", "discard_copy"}
-CHANGING |= {"set_aside_disks", "put_back_disks"}
+CHANGING |= {"set_aside_disks", "put_back_disks", "settle_disk_move", "discard_spare"}
 
 
 class NodeCalls:

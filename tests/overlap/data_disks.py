@@ -11,9 +11,13 @@ from tests.overlap.ledger import Row
 from tests.overlap.violation import Violation
 
 GUESTS = """SELECT i.uuid, i.name, i.node_id, i.request -> 'data_disks' AS data_disks, i.unconfirmed_disks, c.holdings,
-        c.disk_gb AS charged_gb, i.disk_gb, COALESCE(i.request ->> 'pool', 'default') AS pool
+        c.disk_gb AS charged_gb, i.disk_move, i.disk_gb, COALESCE(i.request ->> 'pool', 'default') AS pool
     FROM instances i JOIN charges c ON c.instance_uuid = i.uuid AND c.role = 'primary'
     WHERE i.state IN ('running', 'stopped')"""
+# A move that is open, was interrupted, or has announced a leftover may have a copy in each of its pools.
+SPARES = """SELECT params ->> 'disk', params ->> 'pool', params ->> 'previous_pool' FROM operations o
+    WHERE instance_uuid = ?1 AND kind = 'move_disk' AND (state <> 'done' OR o.uuid IN (
+        SELECT payload ->> 'operation' FROM events WHERE object_id = ?1 AND level = 'warning'))"""
 # The operations that may have given up the data of a disk. The row of an open one differs at each step.
 DESTROYERS = """SELECT uuid, COALESCE(finished_at, -?1) FROM operations WHERE instance_uuid = ?2 AND (
     (kind = 'remove_disk' AND params ->> '$.disk.name' = ?3 AND (step = 'change' OR state = 'done'))
@@ -45,7 +49,8 @@ class DataDisks:
             _check_charge(instance, listed)
             host = self._world.node_with(instance["node_id"]).host
             if instance["uuid"] in host.guests:
-                _check_files(instance, listed, host)
+                listed = _as_switched(instance, listed, host)
+                _check_files(instance, listed, host, self._spares(instance["uuid"]))
                 self._check_contents(instance, listed, host)
 
     def check_nothing_is_left(self) -> None:
@@ -56,8 +61,11 @@ class DataDisks:
             return
         for node in nodes:
             for name, uuid in self._world.uuids.items():
-                if left := _files(node.host, uuid):
+                if left := _files(node.host, uuid).keys() - self._spares(uuid):
                     raise Violation("a data disk is left behind", f"{left} of {name} on {node.name}")
+
+    def _spares(self, uuid: str) -> set[tuple[str, str]]:
+        return {(name, pool) for name, *pools in self._world.db.rows(SPARES, uuid) for pool in pools}
 
     def _check_contents(self, instance: Row, listed: dict[tuple[str, str], int], host: Host) -> None:
         """From when a disk is confirmed, it keeps its data until a user or an operator gives that up."""
@@ -81,13 +89,32 @@ def _check_charge(instance: Row, listed: dict[tuple[str, str], int]) -> None:
             surplus[holding.name.removeprefix("pool/")] += holding.amount
     for (_name, pool), size_gb in listed.items():
         surplus[pool] -= size_gb
+    move = json.loads(instance["disk_move"] or "{}")
+    if move:
+        sizes_gb = {ROOT: instance["disk_gb"]} | {name: size_gb for (name, _pool), size_gb in listed.items()}
+        spare_pool = move["from_pool" if move["phase"] == "switched" else "to_pool"]
+        if surplus[spare_pool] == sizes_gb[move["disk"]]:
+            del surplus[spare_pool]
     if any(surplus.values()):
         raise Violation("a charge differs from the list of disks", f"{instance['name']}: {listed}, {surplus}")
 
 
-def _check_files(instance: Row, listed: dict[tuple[str, str], int], host: Host) -> None:
+def _as_switched(instance: Row, listed: dict[tuple[str, str], int], host: Host) -> dict[tuple[str, str], int]:
+    """Only while the ledger records a switch may a disk be in another pool than it lists."""
+    move = json.loads(instance["disk_move"] or "{}")
+    guest = host.guests[instance["uuid"]]
+    switching = move["disk"] if move.get("phase") == "switching" else None
+    if switching != ROOT and guest.spec.pool != instance["pool"]:
+        raise Violation("the ledger names a stale root disk", f"that of {instance['name']} in {instance['pool']}")
+    return {
+        (name, guest.disk_named(name).pool if name == switching else pool): size_gb
+        for (name, pool), size_gb in listed.items()
+    }
+
+
+def _check_files(instance: Row, listed: dict[tuple[str, str], int], host: Host, spares: set) -> None:
     """The file of an unconfirmed disk may be missing or smaller, but no file is ever uncharged."""
-    files = _files(host, instance["uuid"])
+    files = {disk: gb for disk, gb in _files(host, instance["uuid"]).items() if disk in listed or disk not in spares}
     defined = {(disk.name, disk.pool): disk.size_gb for disk in host.guests[instance["uuid"]].spec.data_disks}
     found = f"{instance['name']} lists {listed}; {host.name} has the files {files} and defines {defined}"
     if any(size_gb > listed.get(disk, 0) for disk, size_gb in (*files.items(), *defined.items())):

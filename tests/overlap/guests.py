@@ -33,6 +33,7 @@ class Guest:
     detached: frozenset[str] = frozenset()  # the data disks that its process lacks
     asked_for: frozenset[str] = frozenset()  # those that it was asked to release
     holds_disks: bool = False  # it does not react to that yet
+    mirror_key: str | None = None  # of the attempt that moves one of its disks
     has_free_port: bool = True
 
     @property

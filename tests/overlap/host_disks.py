@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from fleet.hypervisor.contract import Hypervisor
-from fleet.hypervisor.disk_rules import asleep, disk_in_use
+from fleet.hypervisor.disk_rules import asleep, disk_in_use, spare_in_use
 from fleet.model import disks as listed
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
@@ -113,6 +113,57 @@ class HostDisks(Hypervisor):
         pool.files(uuid).pop(disk.name, None)
         if disk.pool != DEFAULT_POOL and not pool.files(uuid):
             pool.folders.pop(uuid, None)
+
+    def move_disk(self, spec):
+        uuid = spec.uuid
+        guest = self._existing(uuid)
+        self.require_online(spec.disk.pool, *guest.spec.pools)
+        if guest.is_saved:
+            raise asleep()
+        disk = guest.disk_named(spec.disk.name)
+        if disk is None or self.file(uuid, disk) is None or self.file(uuid, spec.disk):
+            raise refused("the disk is missing, or the pool has it already")
+        if self.file(uuid, disk).size_gb > spec.disk.size_gb:
+            raise refused("the disk was resized without fleet")
+        key = self._entry("partial")
+        guest.mirror_key = key
+        self.put_file(uuid, spec.disk, Disk(self.file(uuid, disk).size_gb, (key,)))
+        self.mark_folders(uuid, [spec.disk.pool])
+        self.poll("copying")
+        raise_if_cancelled(spec.cancelled)
+        spec.before_switch()
+        self.poll("pivoting")
+        is_mirrored = self.guests.get(uuid) is guest and guest.mirror_key == key and self.file(uuid, spec.disk)
+        if not is_mirrored or self.pools[spec.disk.pool].is_offline:
+            raise HypervisorError(Fault.REFUSED, "the copy of the disk ended early", transient=True)
+        file = self.file(uuid, disk)
+        is_written = guest.state is DomainState.RUNNING and disk.name not in guest.detached
+        self.put_file(uuid, spec.disk, file.after(self._entry("write")) if is_written else file)
+        if disk.name == ROOT:
+            self.pools[spec.disk.pool].folder(uuid).own_disk = guest.spec.own_disk
+        guest.define(replace(disk, pool=spec.disk.pool))
+        self.poll("pivoted")
+
+    def settle_disk_move(self, uuid, name):
+        guest = self._existing(uuid)
+        guest.mirror_key = None
+        disk = guest.disk_named(name)
+        return disk and disk.pool
+
+    def discard_spare(self, uuid, name, pool, suffix=None):
+        self.require_online(pool)
+        disk = self._existing(uuid).disk_named(name)
+        if disk is None or disk.pool == pool:
+            raise spare_in_use(name, pool)
+        self._require_unlocked(uuid, pool, name)
+        spares = self.pools[pool]
+        if suffix is None:
+            spares.files(uuid).pop(name, None)
+        elif name in spares.files(uuid):
+            spares.set_aside_disk(uuid, name, suffix)
+        if pool != DEFAULT_POOL and not spares.files(uuid):
+            spares.folders.pop(uuid, None)
+        return f"{uuid}.{suffix}" if spares.files(f"{uuid}.{suffix}") else None
 
     def attach_disks(self, uuid):
         guest = self.guests.get(uuid)

@@ -28,6 +28,7 @@ from tests.overlap.pools import Folder, Pool
 
 # The pauses inside long calls.
 POLLS = ("copying", "saving", "stopping", "growing", "migrating", "defining", "plugging", "releasing", "unlinking")
+POLLS += ("pivoting", "pivoted")
 MACHINE = "pc-q35-7.2"
 LEASE_SECONDS = 90  # of NFS 4
 LOCKED = "another host has locked the disk"
@@ -96,6 +97,7 @@ class Host(HostCopies, HostMigrations):
             return
         guest.state = DomainState.SHUT_OFF
         guest.is_carrier = False
+        guest.mirror_key = None
         guest.stopped_by = cause
         guest.saved_spec = guest.spec if cause is StopCause.SAVED else None
         if cause is not StopCause.SAVED:
@@ -149,6 +151,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.DATA_DISKS,
                 Feature.ROOT_POOL,
                 Feature.LEFTOVERS,
+                Feature.MOVE_DISK,
             ),
             updates=True,
         )

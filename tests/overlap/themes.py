@@ -77,6 +77,11 @@ LEFTOVERS = replace(
 ROOT_POOLS = Theme(
     weights={"create_in_pool": 3, "add_disk": 0.5, "remove_disk": 0.5}, create="create_in_pool", has_pools=True
 )
+DISK_MOVES = replace(
+    DATA_DISKS,
+    subject={"power": 1, "migrate": 0.7, "power_off": 1, "cancel": 1, "disturb": 1.5, "kill_worker": 1, "halt": 1},
+    weights={"create_with_disks": 2, "move_disk": 14, "assume_current": 3, "lose_pool": 0.5, "purge": 1},
+)
 _BY_LAST_DIGIT = (
     HARDWARE,
     DATA_DISKS,
@@ -92,4 +97,4 @@ _BY_LAST_DIGIT = (
 
 
 def theme_of(seed: int) -> Theme:
-    return _BY_LAST_DIGIT[seed % 10]
+    return DISK_MOVES if seed % 20 == 11 else _BY_LAST_DIGIT[seed % 10]

@@ -7,11 +7,13 @@ from fleet.model.driver_errors import HypervisorError
 from fleet.model.guest import Guest
 from fleet.model.operation import WorkResult
 from fleet.services.base.calls import ControlPlane
-from fleet.services.operations import repair_disks
+from fleet.services.operations import move_disk, repair_disks
 
 
 def request_if_needed(control: ControlPlane, guest: Guest, domain: Domain) -> bool:
     """False: the guest has all the disks that it can have."""
+    if guest.has_disk_move:
+        return control.call(move_disk.request_recovery, guest.node_id, guest.uuid, guest.updated_at_us)
     is_detached = any(disk.name in domain.detached_disks for disk in guest.data_disks)
     can_attach = is_detached and domain.state is DomainState.RUNNING and domain.has_free_port
     if not (can_attach or guest.unconfirmed_disks):

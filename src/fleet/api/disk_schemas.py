@@ -7,7 +7,7 @@ from pydantic import Field, model_validator
 from fleet.api.instance_schemas import DataDiskAnswer
 from fleet.api.schemas import ResponseModel, ShownState
 from fleet.model.body_problems import StrictModel
-from fleet.model.data_disks import DataDisk, DiskSize
+from fleet.model.data_disks import DataDisk, DiskSize, PoolName
 
 
 class AddDiskBody(DataDisk):
@@ -28,6 +28,22 @@ class UpdateDiskBody(StrictModel):
     def _check_fields(self) -> Self:
         if self.size_gb is None and self.snapshot is None:
             raise ValueError("needs size_gb or snapshot")
+        return self
+
+
+class MoveDiskBody(StrictModel):
+    pool: PoolName
+    assume_current: bool = Field(
+        default=False,
+        description="Only for the admin, and an instance that was lost during the switch of this disk: "
+        "copy nothing, and take the copy in `pool` for the current one",
+    )
+    dry_run: bool = Field(default=False, description="Check the request and the room, and change nothing")
+
+    @model_validator(mode="after")
+    def _check_fields(self) -> Self:
+        if self.assume_current and self.dry_run:
+            raise ValueError("assume_current has no dry run")
         return self
 
 

@@ -12,6 +12,7 @@ from fleet.api.schemas import NullIfEmpty, ResponseModel, ShownState, Timestamp,
 from fleet.ledger.records.instance_search import TAG_FILTERS_MAX, UUID_FILTERS_MAX, InstanceFilters
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.body_problems import StrictModel
+from fleet.model.disk_move import MovePhase
 from fleet.model.disk_snapshot import KEEP_DEFAULT
 from fleet.model.guest_address import valid_addresses, valid_ports
 from fleet.model.hardware import Assignment
@@ -49,6 +50,13 @@ class DataDiskAnswer(ResponseModel):
     snapshot: bool = Field(description="False: snapshots leave it out")
 
 
+class DiskMoveAnswer(ResponseModel):
+    disk: str
+    from_pool: str
+    to_pool: str
+    phase: MovePhase
+
+
 class InstanceAnswer(ResponseModel):
     """An instance. `addresses`, `ports` and `machine` are empty until its node has reported them."""
 
@@ -66,6 +74,7 @@ class InstanceAnswer(ResponseModel):
     pool: str = Field(description="The storage pool of the root disk")
     data_disks: list[DataDiskAnswer]
     unconfirmed_disks: list[str] = Field(description="The data disks whose last change the node has not confirmed yet")
+    disk_move: DiskMoveAnswer | None = Field(description="The unfinished move of a disk to another pool")
     max_cpus: int = source("request.max_cpus", 0, "The limit of live growth; 0: no live growth")
     max_memory_mb: int = source("request.max_memory_mb", 0)
     dedicated: bool = source("request.dedicated", default=False, description="It has whole physical cores")

@@ -24,7 +24,9 @@ def print_instance(cli: CliContext, instance: Mapping[str, Any]) -> None:
         return
     shown: dict[str, Any] = {}
     for name, value in instance.items():
-        if name in {"pause_reason", "panicked", "node_missing"} or (name == "unconfirmed_disks" and not value):
+        if name in {"pause_reason", "panicked", "node_missing"} or (
+            name in {"unconfirmed_disks", "disk_move"} and not value
+        ):
             continue
         if name == "state":
             shown[name] = describe_state(instance)

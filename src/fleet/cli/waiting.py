@@ -25,7 +25,7 @@ class WaitOptions:
     wait_seconds: Annotated[
         int | None,
         duration_option(
-            "The time limit of --wait; default: 5min plus any shutdown timeout, or 6h for a snapshot", wait_time
+            "The time limit of --wait; default: 5min plus any shutdown timeout, or 6h to copy a disk", wait_time
         ),
     ] = None
 
@@ -34,7 +34,7 @@ class WaitOptions:
             raise Misused("--wait-seconds requires --wait")
 
     def for_a_disk(self) -> Self:
-        """Return the options for an operation that transfers a snapshot."""
+        """Return the options for an operation that transfers a snapshot or moves a disk."""
         return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 

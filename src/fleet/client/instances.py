@@ -238,6 +238,14 @@ class Instances:
         answer = self._session.request("PATCH", _disk_path(instance, name), body)
         return DiskChange(self._session, answer, _name_of(instance))
 
+    def move_disk(
+        self, instance: InstanceReference, name: str, *, pool: str, assume_current: bool = False, dry_run: bool = False
+    ) -> DiskChange:
+        """Move a disk to another pool of the instance's node. The root disk is `root`."""
+        body = {"pool": pool, "assume_current": assume_current, "dry_run": dry_run}
+        answer = self._place(f"{_disk_path(instance, name)}/move", body)
+        return DiskChange(self._session, answer, _name_of(instance), DISK_WAIT_SECONDS)
+
     def remove_disk(self, instance: InstanceReference, name: str) -> DiskChange:
         """Delete a data disk with all its data, once the guest has released it."""
         answer = self._session.request("DELETE", _disk_path(instance, name))

@@ -46,6 +46,14 @@ class DataDisk(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class DiskMove(Record):
+    disk: str
+    from_pool: str
+    to_pool: str
+    phase: str
+
+
+@dataclass(frozen=True, kw_only=True)
 class Instance(Record):
     uuid: str
     name: str
@@ -61,6 +69,7 @@ class Instance(Record):
     pool: str
     data_disks: list[DataDisk]
     unconfirmed_disks: list[str]
+    disk_move: DiskMove | None
     max_cpus: int
     max_memory_mb: int
     dedicated: bool

@@ -8,7 +8,7 @@ from fleet.model.disks import Disk
 from fleet.model.lifecycle import OperationKind
 
 CHANGE_KINDS: Final = (OperationKind.ADD_DISK, OperationKind.RESIZE_DISK, OperationKind.REMOVE_DISK)
-DISK_KINDS: Final = (*CHANGE_KINDS, OperationKind.REPAIR_DISKS)
+DISK_KINDS: Final = (*CHANGE_KINDS, OperationKind.MOVE_DISK, OperationKind.REPAIR_DISKS)
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,4 +48,5 @@ class Guest:
     hardware: Assignment = NO_HARDWARE  # that its charge holds
     data_disks: tuple[Disk, ...] = ()
     unconfirmed_disks: tuple[str, ...] = ()  # see `InstanceView`
+    has_disk_move: bool = False
     pool: str = DEFAULT_POOL  # of the root disk

@@ -15,6 +15,7 @@ UUID_CHARACTERS: Final = 36
 class LeftoverOrigin(StrEnum):
     EVACUATION = "evacuation"
     DROPPED_DISK = "dropped_disk"
+    DISK_MOVE = "disk_move"
     ADOPTED_DISK = "adopted_disk"
     OLD_COPY = "old_copy"
     SET_ASIDE = "set_aside"  # for a reason that the suffix does not tell
@@ -35,6 +36,7 @@ class AsideReason(StrEnum):
     DROPPED = "dropped"
     UNLISTED = "unlisted"
     OUTDATED = "outdated"
+    MOVED = "moved"
     KEPT = "kept"  # a note that names a file outside the pool
     WITHDRAWN = "withdrawn"  # this and the next are the steps of a purge, and their TAG is the leftover's id
     PURGING = "purging"
@@ -48,6 +50,7 @@ ASIDE_ORIGINS: Final[dict[str, LeftoverOrigin]] = {
     AsideReason.DROPPED: LeftoverOrigin.DROPPED_DISK,
     AsideReason.UNLISTED: LeftoverOrigin.UNKNOWN_DISK,
     AsideReason.OUTDATED: LeftoverOrigin.OLD_COPY,
+    AsideReason.MOVED: LeftoverOrigin.DISK_MOVE,
     AsideReason.KEPT: LeftoverOrigin.ADOPTED_DISK,
     AsideReason.WITHDRAWN: LeftoverOrigin.UNFINISHED_PURGE,
     AsideReason.PURGING: LeftoverOrigin.UNFINISHED_PURGE,

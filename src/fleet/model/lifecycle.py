@@ -48,6 +48,7 @@ class OperationKind(StrEnum):
     ADD_DISK = "add_disk"
     RESIZE_DISK = "resize_disk"
     REMOVE_DISK = "remove_disk"
+    MOVE_DISK = "move_disk"  # to another pool of its node
     REPAIR_DISKS = "repair_disks"  # makes a guest's data disks match the ledger again
     CLEAN = "clean"  # removes what a migration left on a node
 

@@ -22,6 +22,7 @@ AFTER_RESTART = "after_restart"  # a start after a failure, when the guest's res
 
 DISKS_BEFORE = "disks_before"  # a parameter of a restore during which data disks are unconfirmed
 AWAITED_COPIES: Final = "awaited_copies"  # a parameter: the snapshot and fork operations that must succeed first
+RECOVERY: Final = "recovery"  # a parameter of a disk move that only ends what an earlier move has left
 RESTART = "restart"  # a parameter of the start after a crash: its number among the restarts in a row
 SHUTDOWN_SECONDS = "shutdown_seconds"  # a parameter of a graceful stop or reboot
 POWER_CUT = "power_cut"  # likewise, added when its worker gives up on the guest: the `CutCause`

@@ -39,6 +39,7 @@ from fleet.ledger.records import cluster_config, events, instances, leases, oper
 from fleet.ledger.records import decisions as stored_decisions
 from fleet.ledger.records.disk_snapshots import keep_for
 from fleet.ledger.records.events import EventFilter
+from fleet.ledger.records.instances import InstanceChange
 from fleet.measure.oom_kills import OomKills
 from fleet.model.admission import Admitted
 from fleet.model.cluster_config import ClusterConfig
@@ -70,6 +71,7 @@ from fleet.services.operations import attach, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.disk_move_requests import assume_current, move_disk
 from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance
@@ -410,6 +412,27 @@ def disks_changed(db: Database, ctx: Context, folder: Path) -> None:
     carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
 
 
+def disk_moved(db: Database, ctx: Context, folder: Path) -> None:
+    worker = worker_of(ctx, lambda _node: SimulatedHypervisor(folder / "moved.json"))
+    fleet_setup.register(db, "moving", backend="simulated")
+    pools = {"fast": {"total_gb": 10, "free_gb": 10, "foreign_gb": 0}}
+    fleet_setup.publish(db, "moving", cpus=8, cpu_max_per_instance=8, disk_gb=10, storage_pools=pools)
+    ctx.views.refresh()
+    made = created(ctx, {"placement": {"node": "moving"}, "disk_gb": 1})
+    carry_out(worker, made.operation_id)
+    with patch.object(SimulatedHypervisor, "discard_spare", return_value="/aside"):  # it never has a spare
+        carry_out(worker, move_disk(ctx, made.uuid, None, "root", "fast").operation_id)
+
+    in_doubt = {"disk": "root", "from_pool": "fast", "to_pool": "default", "phase": "switching"}
+    lost = InstanceChange(
+        uuid=made.uuid, states={InstanceState.RUNNING}, to_state=InstanceState.LOST, disk_move=in_doubt
+    )
+    fleet_setup.applied(db, Plan(changes=(lost,)))
+    assume_current(ctx, made.uuid, "root", "fast")
+    delete_instance(ctx, made.uuid, None)
+    finish_operations(db, worker, made.uuid)
+
+
 def pool_went_offline(db: Database) -> None:
     fleet_setup.register(db, "pooled")
     for cause in ("it is not mounted", ""):
@@ -653,6 +676,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: attached(db),
         lambda: equipped(db, tmp_path),
         lambda: pool_went_offline(db),
+        lambda: disk_moved(db, ctx, tmp_path),
         lambda: unrelieved(db, ctx),
         lambda: left_over(db, tmp_path),
     ]

@@ -3,6 +3,7 @@
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState
 from fleet.model.request import InstanceRequest
+from fleet.services.operations import disk_move_requests
 from fleet.services.operations.create import create_instance
 from fleet.services.operations.disk_requests import AddDisk, RemoveDisk, UpdateDisk, change_disk
 from tests.overlap import choices
@@ -62,6 +63,23 @@ def remove_disk(world, name, disk):
     instance = instance_named(world, name)
     accepted = change_disk(world.ctx, instance.uuid, None, RemoveDisk(disk))
     world.losses.remove_disk(instance, accepted.operation_id, disk)
+
+
+@step(0, choices.all_disks)
+def move_disk(world, name, disk):
+    """It goes to the other pool."""
+    instance = instance_named(world, name)
+    is_in_bulk = any((listed.name, listed.pool) == (disk, BULK) for listed in instance.disks)
+    placed(disk_move_requests.move_disk(world.ctx, instance.uuid, None, disk, DEFAULT_POOL if is_in_bulk else BULK))
+
+
+@step(0, choices.disks_in_doubt)
+def assume_current(world, name, disk):
+    """The admin names the right copy."""
+    instance = instance_named(world, name)
+    guest = node_named(world, instance.node).host.guests.get(instance.uuid)
+    require(guest and guest.disk_named(disk))
+    disk_move_requests.assume_current(world.ctx, instance.uuid, disk, guest.disk_named(disk).pool)
 
 
 @step(0, choices.removed_disks, one_of(DEFAULT_POOL, BULK))

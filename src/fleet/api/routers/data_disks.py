@@ -8,17 +8,19 @@ from fastapi import Request
 from starlette.responses import Response
 
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, RetryKeyDep
-from fleet.api.disk_schemas import AddDiskBody, DiskChangeAnswer, UpdateDiskBody
+from fleet.api.disk_schemas import AddDiskBody, DiskChangeAnswer, MoveDiskBody, UpdateDiskBody
 from fleet.api.problems import errors
 from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import POLL_SECONDS, refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
+from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
-from fleet.services.explaining.disk_dry_run import foresee
+from fleet.services.explaining.disk_dry_run import foresee, foresee_move
+from fleet.services.operations import disk_move_requests
 from fleet.services.operations.disk_requests import (
     AddDisk,
     ChangingDisk,
@@ -74,6 +76,39 @@ async def update_disk(
     if body.dry_run:
         return await _dry_run(request, ctx, caller, uuid, wanted)
     return await run_sync(lambda: _response(ctx, _change(ctx, caller, uuid, wanted, None)))
+
+
+@router.post(
+    "/{uuid}/disks/{name}/move",
+    operation_id="instance_disk_move",
+    responses=AT_ONCE | errors(404, 409, 507),
+    **ACCEPTED,
+)
+@has_dry_run
+async def move_disk(
+    request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, name: str, body: MoveDiskBody
+) -> Response:
+    """Move a disk to another pool of the instance's node, also while the guest runs. The root disk is `root`.
+
+    Both pools are charged until the move has ended. A sleeping guest is restored first.
+    """
+    if body.assume_current and caller.scope is not None:
+        raise Forbidden("only the admin can say which copy of a disk is current")
+
+    def respond() -> Response:
+        names_nodes = sees_nodes(ctx, caller)
+        if body.dry_run:
+            result = foresee_move(ctx, uuid, caller.scope, name, body.pool, names_nodes=names_nodes)
+        elif body.assume_current:
+            result = disk_move_requests.assume_current(ctx, uuid, name, body.pool, by=caller.by)
+        else:
+            result = disk_move_requests.move_disk(
+                ctx, uuid, caller.scope, name, body.pool, names_nodes=names_nodes, by=caller.by
+            )
+        return _response(ctx, result)
+
+    quota: ExplainQuota = request.app.state.explain_quota
+    return await (quota.run(caller.namespace, respond) if body.dry_run else run_sync(respond))
 
 
 @router.delete("/{uuid}/disks/{name}", operation_id="instance_disk_remove", responses=errors(404, 409, 422), **ACCEPTED)

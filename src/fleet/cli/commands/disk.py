@@ -39,6 +39,8 @@ def list_disks(cli: CliContext, instance: InstanceName) -> None:
         rows.insert(0, {"name": ROOT, "size_gb": found.disk_gb, "pool": pool, "snapshot": True, "device": None})
     for row in rows:
         row["state"] = "changing" if row["name"] in found.unconfirmed_disks else "ok"
+        if found.disk_move and found.disk_move.disk == row["name"]:
+            row["state"] = f"moving to {found.disk_move.to_pool}"
     cli.output.listing(rows, COLUMNS, title="disks")
 
 
@@ -94,6 +96,31 @@ def resize(
         result = f"unchanged: it has {size_gb} GiB already."
     else:
         result = f"grown to {size_gb} GiB.\nTo use the space, grow its file system in the guest."
+    _report(cli, instance, answer, waiting, result)
+
+
+@app.command()
+def move(
+    cli: CliContext,
+    instance: InstanceName,
+    disk: Annotated[str, Argument(help="The disk's name; the root disk is root")],
+    *,
+    pool: Annotated[str, Option(help="Its new storage pool", autocompletion=completion.pools)],
+    assume_current: Annotated[
+        bool, Option("--assume-current", help="For an instance lost during the switch: trust the copy in this pool")
+    ] = False,
+    waiting: WaitOptions,
+) -> None:
+    """Move a disk of a running or stopped instance to another pool of its node."""
+    uuid = resolve_instance(cli, instance)
+    change = cli.api.instances.move_disk(uuid, disk, pool=pool, assume_current=assume_current)
+    answer = _follow(cli, instance, change, waiting.for_a_disk())
+    if assume_current:
+        result = f"taken to be in pool {pool}. Evacuate its node again."
+    elif change.operation_id is None:
+        result = f"in pool {pool} already."
+    else:
+        result = f"moved to pool {pool}."
     _report(cli, instance, answer, waiting, result)
 
 

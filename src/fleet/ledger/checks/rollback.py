@@ -27,6 +27,24 @@ class Blocker(NamedTuple):
 
 FEATURES: Final = (
     _Feature(
+        since="r0024",
+        name="an unfinished move of a disk",
+        users=Sql("""
+            SELECT namespace, name, uuid FROM instances WHERE state <> 'deleted' AND disk_move IS NOT NULL
+            ORDER BY namespace, name LIMIT :limit
+        """),
+        remedy="wait until its node has ended the move, or cancel its operation",
+    ),
+    _Feature(
+        since="r0024",
+        name="stored moves of disks",  # an earlier release cannot list the operations of such an instance
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.kind = 'move_disk' AND o.finished_at IS NOT NULL ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="in the database, run: DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL",
+    ),
+    _Feature(
         since="r0023",
         name="strict names",
         users=Sql("""

@@ -12,7 +12,7 @@ from fleet.ledger.checks import expected_holdings, expected_totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
-from fleet.ledger.records.instances import ROOT_POOL
+from fleet.ledger.records.instances import ROOT_POOL, move_of
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
 from fleet.model.resources import DIMENSIONS, POOL_PREFIX
 from fleet.model.storage_pools import pool_of
@@ -44,7 +44,7 @@ CHARGED_ELSEWHERE = Sql("""
 """)
 USING_POOLS = Sql(f"""
     SELECT i.uuid, i.disk_gb, {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
-        ch.disk_gb AS charged_gb, ch.holdings
+        i.disk_move, ch.disk_gb AS charged_gb, ch.holdings
     FROM charges ch JOIN instances i ON i.uuid = ch.instance_uuid
     WHERE ch.role = 'primary'
         AND (JSON_EXTRACT(i.request, '$.data_disks') IS NOT NULL OR JSON_EXTRACT(i.request, '$.pool') IS NOT NULL
@@ -123,14 +123,17 @@ def _differences(conn: Connection) -> Iterator[Difference]:
 def _disk_differences(conn: Connection) -> Iterator[Difference]:
     for row in USING_POOLS.run(conn):
         data_disks = disks_from_json(json.loads(row.data_disks or "[]"))
-        listed = gb_by_pool(with_root(row.disk_gb, data_disks, row.pool))
+        disks = with_root(row.disk_gb, data_disks, row.pool)
+        listed = gb_by_pool(disks)
+        move = move_of(row.disk_move)
+        with_spare = gb_by_pool(move.with_spare(disks)) if move else listed
         charged = Counter({DEFAULT_POOL: row.charged_gb})
         for holding in charges.holdings_of(row.holdings):
             pool = pool_of(holding.name)
             if pool is not None:
                 charged[pool] += holding.amount
         for name in sorted({*listed, *charged}):
-            if listed[name] != charged[name]:
+            if charged[name] not in {listed[name], with_spare[name]}:
                 yield Difference(f"charge {row.uuid}", f"GiB in pool {name}", charged[name], listed[name])
 
 

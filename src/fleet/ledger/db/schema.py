@@ -296,6 +296,7 @@ table(
     column("descent_at", Moment, "0", since=18),  # `descent` includes the operations that were requested until then
     column("unconfirmed_disks", JSON, null=True, since=21),
     column("disk_ids", JSON, null=True, since=23),
+    column("disk_move", JSON, null=True, since=24),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),

@@ -19,6 +19,7 @@ from fleet.model import disk_identity
 from fleet.model.data_disks import as_stored
 from fleet.model.descent import Descent
 from fleet.model.disk_identity import DiskIds
+from fleet.model.disk_move import DiskMove
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, with_root
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware import Assignment
@@ -45,7 +46,7 @@ _COLUMNS = f"""
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
     i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
 """
-_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids")
+_DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids", "i.disk_move")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
 GET = WideSelect(_COLUMNS, f"{_FROM} WHERE i.uuid = :uuid", _DOCUMENTS)
 LIST = WideSelect(
@@ -63,6 +64,7 @@ GUESTS = Sql(f"""
         {IS_SLEEPING} AS sleeping, i.revision, i.origin = 'adopted' AS adopted, i.name, {_HALTS},
         i.user_data_sha256 AS lost_user_data_sha256, i.disk_gb, i.unconfirmed_disks,
         {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS data_disks,
+        i.disk_move IS NOT NULL AS has_disk_move,
         (SELECT c.holdings FROM charges c WHERE c.instance_uuid = i.uuid AND c.role = 'primary') AS holdings
     FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE n.name = :node AND i.state IN ('running', 'stopped') AND JSON_EXTRACT(i.request, '$.external') IS NULL
@@ -108,7 +110,7 @@ CHANGE = Sql(f"""
         node_id = :node_id,]
         [revision = CASE WHEN :revises = 1 THEN {_PRESENT_REVISION} ELSE revision END,]
         [revision = CASE WHEN :voids_work = 1 THEN {_VOIDING_REVISION} ELSE revision END,]
-        [unconfirmed_disks = :unconfirmed_disks,]
+        [unconfirmed_disks = :unconfirmed_disks,] [disk_move = CASE WHEN :disk_move <> '' THEN :disk_move END,]
         [guest = :guest, addresses_listed = CASE addresses_listed WHEN 'yes' THEN 'no' ELSE addresses_listed END,]
         [lost_from = :lost_from,] [descent = :descent, descent_at = :descent_at,]
         [decision_id = :decision_id, placement_attempts = placement_attempts + 1,]
@@ -154,6 +156,7 @@ class InstanceView:
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
     unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
     disk_ids: DiskIds = field(default_factory=dict)
+    disk_move: DiskMove | None = None
 
     @property
     def user_data_sha256(self) -> str | None:
@@ -309,6 +312,7 @@ class InstanceChange:
     pool: str | None = None  # of the root disk; likewise. Each of the two raises the revision
     unconfirmed_disks: Collection[str] | None = None
     disk_ids: DiskIds | None = None  # the new revision brings them into the domain
+    disk_move: Mapping[str, Any] | None = None  # the fields of a `DiskMove`; empty: the move is over
     revises: bool | None = None  # raise the revision, so that the domain refuses a replay of this work
     voids_work: bool | None = None  # likewise, for work that ends without success
     optional: bool = False  # write the rest of the plan even if this change does not apply
@@ -425,10 +429,16 @@ def change(target: Connection | Batch, wanted: InstanceChange) -> None:
     disk["disks_patch"] = to_json(patch) if patch else None
     if wanted.unconfirmed_disks is not None:
         disk["unconfirmed_disks"] = to_json(sorted(wanted.unconfirmed_disks))
+    if wanted.disk_move is not None:
+        disk["disk_move"] = to_json(wanted.disk_move) if wanted.disk_move else ""
     if wanted.disk_ids is not None:
         disk["disk_ids"] = to_json(wanted.disk_ids)
     error = wanted.error and wanted.error[:ERROR_CHARACTERS_MAX]
     CHANGE.into(target, vars(wanted), **size, **disk, guest=guest, error=error)
+
+
+def move_of(column: str | None) -> DiskMove | None:
+    return DiskMove.from_json(json.loads(column)) if column else None
 
 
 def _items(json_array: str | None) -> tuple[Any, ...]:
@@ -437,7 +447,10 @@ def _items(json_array: str | None) -> tuple[Any, ...]:
 
 def _views(db: Source, rows: Sequence[Record]) -> list[InstanceView]:
     views = {
-        row["uuid"]: from_row(InstanceView, row, unconfirmed_disks=_items(row["unconfirmed_disks"])) for row in rows
+        row["uuid"]: from_row(
+            InstanceView, row, unconfirmed_disks=_items(row["unconfirmed_disks"]), disk_move=move_of(row["disk_move"])
+        )
+        for row in rows
     }
     if with_gpus := [uuid for uuid, view in views.items() if view.request.get("gpus")]:
         for gpu in GPUS.all(db, instances=with_gpus):

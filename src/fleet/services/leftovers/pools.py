@@ -16,7 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict
 from fleet.model.leftovers import ASIDE_ORIGINS, AsideReason, Leftover, LeftoverOrigin, PoolEntry, PoolPage, is_note
@@ -137,7 +137,8 @@ class PoolPlace:
 
     def _origin_at_home(self, entry: PoolEntry, instance: ExpectedInstance) -> LeftoverOrigin | None:
         if not entry.is_nested:
-            return None
+            used_pools = {DEFAULT_POOL, instance.pool, *(disk.pool for disk in instance.data_disks)}
+            return LeftoverOrigin.DISK_MOVE if ROOT in entry.disks and self.pool not in used_pools else None
         if not entry.disks:  # the staging folder in the default pool stands for the whole restore
             return LeftoverOrigin.UNFINISHED_RESTORE if self.pool == DEFAULT_POOL else None
         listed = {disk.name for disk in instance.data_disks if disk.pool == self.pool}
@@ -161,6 +162,8 @@ class PoolPlace:
                     return f"domain {domain.name} on node {node.name} names it; see `fleet ctl audit-domains`"
         if instance and entry.kept_path and instance.state is not InstanceState.DELETED:
             return f"instance {instance.name} still exists, and may need it"
+        if instance and not entry.suffix and instance.state in _HAS_DISKS and instance.disk_move:
+            return f"the move of disk {instance.disk_move.disk} of instance {instance.name} is unfinished"
         if instance and not entry.suffix and instance.state not in {*_HAS_DISKS, InstanceState.DELETED}:
             return f"instance {instance.name} is in state {instance.state}, and may need it; recover or delete it first"
         return None
@@ -176,7 +179,7 @@ class PoolPlace:
     def _is_defined_in(self, domain: Domain, entry: PoolEntry) -> bool:
         if entry.is_nested:
             return any(disk.pool == self.pool and disk.name in entry.disks for disk in domain.data_disks)
-        return not entry.suffix
+        return not entry.suffix and (self.pool in domain.pools or ROOT not in entry.disks)
 
     def _require_other_copy(self, leftover: Leftover, instance: InstanceView, home: PoolNode | None) -> None:
         """The ledger may be wrong about where the guest is, or about which nodes share a folder."""

@@ -32,7 +32,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.disk_change import CHANGE_KINDS, DiskChange
 from fleet.model.errors import FencedOff, Forbidden
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
-from fleet.model.operation import CHANGING_STEP, NEXT_START, Interruption, WorkResult
+from fleet.model.operation import AFTER_RESTART, CHANGING_STEP, NEXT_START, Interruption, WorkResult
 from fleet.services.disk_snapshots import catalogue
 from fleet.services.operations import awaited_copies, disk_waits, stalls, undo
 from fleet.services.operations.hardware import Equipment, equipment_of
@@ -139,7 +139,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, needs_restart: bo
 @operation_call("disk.failed", *CHANGE_KINDS)
 def failed(operation: HeldOperation, error: Text, *, is_unchanged: bool = False) -> WorkResult:
     """`is_unchanged`: the node shows the disk as it was before the request."""
-    ending = _interruption(operation) or Interruption(OperationState.FAILED, error)
+    ending = interruption_of(operation) or Interruption(OperationState.FAILED, error)
     return _give_up(operation, _after_release(operation, ending), is_unchanged=is_unchanged)
 
 
@@ -175,7 +175,7 @@ def _give_up(operation: HeldOperation, ending: Interruption, *, is_unchanged: bo
 
 
 def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption | None:
-    if interruption := _interruption(operation):
+    if interruption := interruption_of(operation):
         return interruption
     if instance.state not in POWERED:
         return Interruption(OperationState.FAILED, f"its instance is in state {instance.state}")
@@ -186,13 +186,15 @@ def _obstacle(operation: HeldOperation, instance: InstanceView) -> Interruption 
     return None
 
 
-def _interruption(operation: HeldOperation) -> Interruption | None:
+def interruption_of(operation: HeldOperation) -> Interruption | None:
     """The request for a cancel does not record its cause."""
     interruption = operation.interruption()
     if interruption is None or interruption.state is not OperationState.CANCELLED:
         return interruption
     if any(other.forced for other in operation.unfinished()):
         return interruption._replace(reason="a forced stop or a hard reboot was asked for")
+    if any(other.step == AFTER_RESTART for other in operation.unfinished()):
+        return interruption._replace(reason="its guest has to be restarted")
     return interruption
 
 

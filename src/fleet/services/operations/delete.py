@@ -192,9 +192,10 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult | None:
     if operation.awaits_fork():
         return operation.wait_while(operation.awaits_fork, "waits for a fork of it")
     instance = operation.instance()
-    if instance is None or (instance.pool == DEFAULT_POOL and not instance.data_disks):
+    if instance is None or (instance.pool == DEFAULT_POOL and not instance.data_disks and not instance.disk_move):
         return None
-    return DeleteJob(list(pools_with_files(instance.disks)), [disk.name for disk in instance.data_disks])
+    pools = dict.fromkeys([*pools_with_files(instance.disks), *operation.leased.pools])  # a moving disk is in two
+    return DeleteJob(list(pools), [disk.name for disk in instance.data_disks])
 
 
 def _await_copies(operation: HeldOperation) -> WorkResult | None:

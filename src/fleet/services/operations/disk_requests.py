@@ -38,6 +38,7 @@ from fleet.services.operations.submit import (
     own_instance,
     require_confirmed,
     require_machine,
+    require_no_disk_move,
     submit,
 )
 from fleet.services.scheduling.disk_admission import admit_disks
@@ -158,12 +159,7 @@ def finished_add(db: Database, expected: ChangingDisk) -> ChangingDisk | None:
 def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -> CheckedRequest:
     queue = operations.unfinished(db, uuid)
     instance = own_instance(db, uuid, namespace)  # read second, to see the result of a finished operation
-    require_machine(instance)
-    if instance.origin is Origin.ADOPTED:
-        raise Conflict("fleet does not manage the definition of an adopted guest; change its disks with virsh")
-    if instance.state not in POWERED:
-        problem = f"the instance is {instance.state}; only a running or stopped one can change its disks"
-        raise Conflict(problem, state=str(instance.state))
+    require_changeable(instance)
     require_feature(db, instance.node, Feature.DATA_DISKS)
 
     changes = (operation for operation in queue if operation.kind in CHANGE_KINDS)
@@ -184,6 +180,7 @@ def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -
             kind = OperationKind.RESIZE_DISK
     if kind is not None:
         require_place_in_queue(kind, queue)
+        require_no_disk_move(instance)
     return CheckedRequest(
         instance=instance,
         queue=queue,
@@ -194,15 +191,28 @@ def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -
     )
 
 
+def require_changeable(instance: InstanceView) -> None:
+    require_machine(instance)
+    if instance.origin is Origin.ADOPTED:
+        raise Conflict("fleet does not manage the definition of an adopted guest; change its disks with virsh")
+    if instance.state not in POWERED:
+        problem = f"the instance is {instance.state}; only a running or stopped one can change its disks"
+        raise Conflict(problem, state=str(instance.state))
+
+
+def require_known_pool(db: Database, pool: str) -> None:
+    if pool != DEFAULT_POOL:
+        declared = supplies.declared_names(db)
+        if storage_pools.resource_name(pool) not in declared:
+            raise invalid("pool", storage_pools.unknown_pool(pool, declared))
+
+
 def _added(db: Database, instance: InstanceView, disk: Disk) -> DiskChange:
     if any(present.name == disk.name for present in instance.disks):
         raise invalid("name", f"instance {instance.name} has a disk {disk.name} already; choose another name")
     if len(instance.data_disks) >= DATA_DISKS_MAX:
         raise invalid("name", f"an instance has at most {DATA_DISKS_MAX} data disks; grow or remove one of them")
-    if disk.pool != DEFAULT_POOL:
-        declared = supplies.declared_names(db)
-        if storage_pools.resource_name(disk.pool) not in declared:
-            raise invalid("pool", storage_pools.unknown_pool(disk.pool, declared))
+    require_known_pool(db, disk.pool)
     return DiskChange(disk, None)
 
 

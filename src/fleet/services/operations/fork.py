@@ -45,6 +45,7 @@ from fleet.services.operations.submit import (
     TRIES_MAX,
     require_confirmed,
     require_machine,
+    require_no_disk_move,
     settled_sizes,
     unconfirmed_problem,
 )
@@ -93,6 +94,7 @@ def fork(
             source = subject(ctx, source_uuid).instance
             if delete := awaited_copies.waiting_delete(queue):
                 raise Conflict("the instance has an unfinished delete, so it cannot be forked", operation=delete.uuid)
+            require_no_disk_move(source)
             if source.unconfirmed_disks:  # their operation may have ended, or begun, between two of these reads
                 require_confirmed(source, [*queue, *operations.unfinished(ctx.database, source_uuid)])
             try:

@@ -13,6 +13,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import events, instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.ledger.records.operations import CancelRequest
 from fleet.model.domain import DomainRecord, PauseReason, StopCause
 from fleet.model.guest import Guest
 from fleet.model.input_errors import invalid
@@ -146,13 +147,16 @@ def report_state(
     plan = Plan(changes=(change,), operation=start, events=(event,))
     if change.error and instance.restart is RestartPolicy.ON_FAILURE:
         plan = restart.with_restart(scope.ctx, instance, plan)
+    if plan.operation is not None:
+        cancels = [CancelRequest(earlier.uuid) for earlier in queue if earlier.kind is OperationKind.MOVE_DISK]
+        plan = replace(plan, changes=(*plan.changes, *cancels))
     if submit(scope.ctx, plan) and plan.operation is not None:  # the start would wait for the whole copy
         snapshot_schedule.cancel_among(scope.ctx, queue)
 
 
 def _may_change_state(queue: Sequence[OperationView]) -> bool:
-    """A snapshot can take hours, and neither changes nor writes the state of its guest."""
-    return any(operation.kind is not OperationKind.SNAPSHOT for operation in queue)
+    """A snapshot or the move of a disk can take hours, and neither changes nor writes the state of its guest."""
+    return any(operation.kind not in {OperationKind.SNAPSHOT, OperationKind.MOVE_DISK} for operation in queue)
 
 
 @node_call("guests.pause")

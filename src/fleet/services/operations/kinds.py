@@ -57,7 +57,7 @@ _DISK_CHANGE: Final = Kind(
     module="data_disks",
     cancel=Cancel.ANY_TIME,
     undo=undo.disk_change,
-    waits_behind=_POWER.union(DISK_KINDS),  # but not behind a change of the same disk
+    waits_behind=_POWER.union(DISK_KINDS) - {OperationKind.MOVE_DISK},  # but not behind a change of the same disk
     instead_of_retry="the disks may have changed since; request the change again instead",
 )
 
@@ -131,7 +131,8 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
         begins_with_lease=False,  # its worker must clean up first, and its `begin` waits for the store
         cancel=Cancel.ANY_TIME,
         undo=undo.unless_begun,
-        waits_behind=_WORK_ON_A_GUEST - {OperationKind.CREATE, OperationKind.FORK, OperationKind.MIGRATE},
+        waits_behind=_WORK_ON_A_GUEST
+        - {OperationKind.CREATE, OperationKind.FORK, OperationKind.MIGRATE, OperationKind.MOVE_DISK},
         instead_of_retry="a failed snapshot has released its name; take another one",
     ),
     OperationKind.RESTORE: Kind(
@@ -144,6 +145,13 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.ADD_DISK: _DISK_CHANGE,
     OperationKind.RESIZE_DISK: _DISK_CHANGE,
     OperationKind.REMOVE_DISK: _DISK_CHANGE,
+    OperationKind.MOVE_DISK: Kind(
+        module="move_disk",
+        cancel=Cancel.ANY_TIME,
+        undo=undo.move_disk,
+        waits_behind=_POWER,
+        instead_of_retry="a failed move has released its room; move the disk again instead",
+    ),
     OperationKind.REPAIR_DISKS: Kind(
         module="repair_disks",
         cancel=Cancel.ANY_TIME,

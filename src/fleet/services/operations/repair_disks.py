@@ -21,7 +21,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import OperationKind, OperationState
-from fleet.model.operation import WorkResult
+from fleet.model.operation import RECOVERY, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import guests
 from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, end_as_read, job_for
@@ -41,7 +41,7 @@ def request(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
     instance = guests.on_node(scope, node_id, uuid)
     if instance is None or instance.updated_at_us != as_of_us or not instance.data_disks:
         return
-    if operations.unfinished(scope.db, uuid) or _is_repaired_too_often(scope.db, uuid):
+    if operations.unfinished(scope.db, uuid) or instance.disk_move or is_repaired_too_often(scope.db, uuid):
         return
     operation = NewOperation(
         uuid=scope.ctx.new_uuid(),
@@ -61,11 +61,14 @@ def request(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
     submit(scope.ctx, Plan(changes=(as_read,), operation=operation, events=(event,)))
 
 
-def _is_repaired_too_often(db: Database, uuid: str) -> bool:
+def is_repaired_too_often(db: Database, uuid: str) -> bool:
     since_us = now_us(db) - WINDOW_SECONDS * 1_000_000
     latest = operations.listing(db, REPAIRS_MAX, instance=uuid)
-    recent = [earlier.kind for earlier in latest if earlier.created_at > since_us]
-    return recent.count(OperationKind.REPAIR_DISKS) == REPAIRS_MAX
+    recent = [earlier for earlier in latest if earlier.created_at > since_us]
+    repairs = [
+        earlier for earlier in recent if earlier.kind is OperationKind.REPAIR_DISKS or RECOVERY in earlier.params
+    ]
+    return len(repairs) == REPAIRS_MAX
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,7 +58,14 @@ from fleet.services.operations.held_operation import (
 from fleet.services.operations.kinds import require_place_in_queue
 from fleet.services.operations.restore_choice import RestoreChoice, in_words
 from fleet.services.operations.snapshot import deadline_seconds, require_own_disk
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, AcceptedRequest, own_instance, submit
+from fleet.services.operations.submit import (
+    CONTENDED,
+    TRIES_MAX,
+    AcceptedRequest,
+    own_instance,
+    require_no_disk_move,
+    submit,
+)
 from fleet.services.scheduling.disk_admission import admit_disks
 from fleet.services.scheduling.place import Refusal
 
@@ -97,6 +104,7 @@ def restore_instance(
             if is_same and earlier.params.get(ONLY_DISKS) == choice.subset and earlier.cancel_requested_at is None:
                 return AcceptedRequest(uuid, instance.shown_state, earlier.uuid, warnings)
         require_place_in_queue(OperationKind.RESTORE, queue)
+        require_no_disk_move(instance)
         plan = _plan(ctx, choice, queue, by)
         assert plan.operation is not None
         accepted = AcceptedRequest(uuid, instance.shown_state, plan.operation.uuid, warnings)

@@ -12,6 +12,7 @@
 | create              | ends before it needs the storage                     | likewise                              |
 | evacuate            | ends before it needs the storage                     | a lost instance takes no stop         |
 | of a data disk      | ends in its `begin`                                  | the stop's request cancels it         |
+| move of a disk      | its worker undoes it, or leaves a leftover           | the stop's request cancels it         |
 | migrate             | its source aborts it without the storage             | likewise; after the copy it settles   |
 | delete              | cannot be cancelled                                  | powers the guest off itself           |
 

@@ -65,7 +65,14 @@ def unconfirmed_problem(instance: InstanceView, queue: Sequence[OperationView]) 
     return f"a change of disk {names} ended without a report; wait until the instance's node has repaired it"
 
 
+def require_no_disk_move(instance: InstanceView) -> None:
+    move = instance.disk_move
+    if move is not None:
+        raise Conflict(f"the move of disk {move.disk} to pool {move.to_pool} is unfinished; wait for it")
+
+
 def require_confirmed(instance: InstanceView, queue: Sequence[OperationView]) -> None:
+    require_no_disk_move(instance)
     if problem := unconfirmed_problem(instance, queue):
         raise Conflict(problem)
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from uuid import UUID, uuid5
 
-from fleet.ledger.capacity import disk_charges, guest_sizes
+from fleet.ledger.capacity import disk_charges, disk_moves, guest_sizes
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import AbortMove, Plan, ReleaseCharges
 from fleet.ledger.records import instances, migration
@@ -15,12 +15,14 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import OperationUpdate
 from fleet.model.disk_change import DiskChange
+from fleet.model.disk_move import MovePhase
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operation import (
     CHANGING_STEP,
     CREATING_STEP,
     DISKS_BEFORE,
     RECEIVING_STEP,
+    RECOVERY,
     MigrationStep,
     OperationView,
     StoredOperation,
@@ -112,6 +114,13 @@ def disk_change(db: Database, operation: OperationView, why: str) -> Plan | None
     if operation.step == CHANGING_STEP or instance is None:
         return None
     return Plan() if operation.kind is OperationKind.REMOVE_DISK else disk_as_before(db, instance, operation)
+
+
+def move_disk(db: Database, operation: OperationView, why: str) -> Plan | None:
+    instance = instances.get(db, operation.instance_uuid)
+    if instance is None or instance.disk_move is None or RECOVERY in operation.params:
+        return Plan()
+    return disk_moves.ending(db, instance) if instance.disk_move.phase is MovePhase.REQUESTED else None
 
 
 def restore(db: Database, operation: OperationView, why: str) -> Plan | None:

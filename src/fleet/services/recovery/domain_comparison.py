@@ -232,6 +232,8 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
     instance = instances.get(scope.db, found.uuid)
     if instance is None or instance.updated_at_us != found.entry.updated_at_us:
         return False
+    if instance.disk_move is not None:  # its recovery lists the disk where it is
+        return False
     unconfirmed = instance.unconfirmed_disks
     disks = found_disks.corrected(instance.data_disks, unconfirmed, domain)
     if drops_missing:

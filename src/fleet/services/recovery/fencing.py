@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from fleet.ledger.capacity import disk_moves
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
@@ -108,7 +109,11 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         next_size=resize.unreported_sizes(instance, queue),
     )
     event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
-    return Plan(changes=(lost, *voiding(*queue), *endings), events=(event,))
+    return Plan(
+        charge=disk_moves.spare_release(ctx.database, instance),
+        changes=(lost, *voiding(*queue), *endings),
+        events=(event,),
+    )
 
 
 def has_no_guest(instance: InstanceView, queue: Sequence[OperationView]) -> bool:

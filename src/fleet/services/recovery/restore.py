@@ -4,7 +4,7 @@ Work that was open in the backup has usually ended since. Repeating it could sto
 clean the node that it now runs on. Only deletes continue, because a delete cannot be withdrawn.
 """
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 from fleet.ledger.apply import apply
@@ -16,6 +16,7 @@ from fleet.ledger.records import descents, disk_snapshots, instances, migration,
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending
+from fleet.model.disk_move import MovePhase
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.task import Task, TaskKind, TaskState
@@ -74,6 +75,8 @@ def _change(db: Database, instance: InstanceView) -> InstanceChange | None:
         change = replace(change, next_size=instance.sizes.as_json())
     if instance.unconfirmed_disks:  # its worker would repeat the change, or make a removed disk anew
         change = replace(change, unconfirmed_disks=())
+    if instance.disk_move and instance.disk_move.phase is not MovePhase.SWITCHED:  # the move may have gone on
+        change = replace(change, disk_move=asdict(replace(instance.disk_move, phase=MovePhase.SWITCHING)))
     if state in {InstanceState.PENDING, InstanceState.CREATING}:
         return replace(change, to_state=InstanceState.ERROR, error=RESTORED)
     if state is InstanceState.LOST and operations.charged_node(db, instance.uuid) is not None:

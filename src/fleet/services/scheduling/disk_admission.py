@@ -11,7 +11,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.admission import Stage
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_identity import DiskIds
-from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
 from fleet.placement.cluster_view import ClusterView
@@ -43,20 +43,24 @@ def admit_disks(
 
     `names_nodes`: the caller may learn which other nodes have room.
     """
+    charging = disk_charges.plan_for(ctx.database, instance, data_disks, unconfirmed, ids)
+    plan = replace(rest, charge=charging.charge, changes=(*charging.changes, *rest.changes))
+    disks = with_root(instance.disk_gb, data_disks, instance.pool)
+    return admit_plan(ctx, instance, disks, plan, names_nodes=names_nodes)
+
+
+def admit_plan(
+    ctx: Context, instance: InstanceView, disks: Sequence[Disk], plan: Plan, *, names_nodes: bool
+) -> Chosen | Refusal | Outdated:
+    """Placement judges the instance with all these disks, and the guards judge the plan's charge."""
     current = reschedule.subject(ctx, instance.uuid)
     if current.instance.updated_at_us != instance.updated_at_us:
         return Outdated("instance")
-    request, added = growth_request(ctx, current, data_disks)
-    charging = disk_charges.plan_for(ctx.database, instance, data_disks, unconfirmed, ids)
+    request, added = growth_request(ctx, current, disks)
 
     def make_plan(on: Candidate) -> Plan:
-        return replace(
-            rest,
-            charge=charging.charge,
-            guards=replace(on.guards, rules=None),  # rules apply only to a new node
-            changes=(*charging.changes, *rest.changes),
-            decision=on.decision,
-        )
+        guards = replace(on.guards, rules=None)  # rules apply only to a new node
+        return replace(plan, guards=guards, decision=on.decision)
 
     chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan)
     if isinstance(chosen, Refusal):
@@ -66,15 +70,15 @@ def admit_disks(
     return chosen
 
 
-def growth_request(
-    ctx: Context, current: ChargedInstance, data_disks: Sequence[Disk]
-) -> tuple[PlacementRequest, Amounts]:
+def growth_request(ctx: Context, current: ChargedInstance, disks: Sequence[Disk]) -> tuple[PlacementRequest, Amounts]:
     """Return the placement request, and what it adds to the amounts of the charge."""
     body = reschedule.request_body(ctx, current, Reason.RESIZE, current.charge.size)
     body["cpu_features"] = reschedule.scarce_cpu_features(ctx, current.instance)
+    root, *data_disks = disks
+    body["pool"] = root.pool
     body["data_disks"] = as_stored(data_disks)
     body["destinations"] = [current.node]
-    added = Amounts(disk_gb=gb_by_pool(data_disks)[DEFAULT_POOL] - current.data_gb)
+    added = Amounts(disk_gb=gb_by_pool(disks)[DEFAULT_POOL] - gb_by_pool(current.instance.disks)[DEFAULT_POOL])
     return parse_placement_request(body), added
 
 

@@ -10,6 +10,7 @@ from fleet.ledger.records import disk_snapshots, images, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskAction, DiskActions
+from fleet.model.disk_move import DiskMove
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
@@ -121,6 +122,8 @@ def verdict_on(
         verdict = Verdict(LOST, stranded, "fleet does not manage the disks of an adopted guest")
     elif instance.origin is Origin.REBUILT and instance.image and not instance.image_id and node.worker:
         verdict = Verdict(LOST, stranded, f"the ledger was rebuilt without image {instance.image}")
+    elif instance.disk_move and instance.disk_move.is_in_doubt:
+        verdict = Verdict(LOST, memory, _why_in_doubt(instance.uuid, instance.disk_move))
     elif state == InstanceState.CREATING:
         verdict = Verdict(EvacuationMethod.CREATE, "Nothing: its create had not finished.")
     else:
@@ -138,6 +141,13 @@ def verdict_on(
             verdict = verdict._replace(data_lost=data_lost)
     verdict = _with_unconfirmed_disks(instance, verdict)
     return _with_devices(ctx, task, instance, verdict, memory)
+
+
+def _why_in_doubt(uuid: str, move: DiskMove) -> str:
+    return (
+        f"only its node knows whether disk {move.disk} is current in pool {move.from_pool} or {move.to_pool}; "
+        f"wait for the node, or choose with `fleet instance disk move {uuid} {move.disk} --pool POOL --assume-current`"
+    )
 
 
 def _reachable_pools(

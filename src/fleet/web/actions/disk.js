@@ -1,4 +1,4 @@
-// Adds, grows and removes the data disks of an instance.
+// Adds, grows, moves and removes the disks of an instance.
 
 import { idempotentPost, may, post, request } from "../lib/api.js";
 import { devicePath } from "../lib/disks.js";
@@ -52,6 +52,18 @@ const grow = ({ uuid, name }, disk) => ({
   },
 });
 
+const move = ({ uuid, name }, disk) => ({
+  title: `Move disk ${disk.name} of ${name}`,
+  confirm: "Move disk",
+  fields: [{ name: "pool", label: "Pool", required: true, suggest: "/storage-pools" }],
+  async preview(body) {
+    if (!body.pool || body.pool === disk.pool) return el("p", `The disk is in the pool ${disk.pool}.`);
+    const answer = await post(`/instances/${uuid}/disks/${disk.name}/move`, { ...body, dry_run: true });
+    return [notice("good", "It fits. A running guest keeps running."), warningsOf(answer)];
+  },
+  run: async (body) => follow(await post(`/instances/${uuid}/disks/${disk.name}/move`, body), "the move"),
+});
+
 const remove = ({ uuid, name, state }, disk) => ({
   title: `Remove disk ${disk.name} of ${name}`,
   confirm: "Destroy the data",
@@ -63,8 +75,16 @@ const remove = ({ uuid, name, state }, disk) => ({
   run: async () => follow(await request("DELETE", `/instances/${uuid}/disks/${disk.name}`), "the removal"),
 });
 
+const canChange = (instance) => SETTLED.includes(instance.state) && !instance.disk_move;
+
+export const moveRootButton = (instance) =>
+  canChange(instance) &&
+  instance.disk_gb > 0 &&
+  may("POST /instances/{uuid}/disks/{name}/move") &&
+  button("Move root disk", () => openAction(move(instance, { name: "root", pool: instance.pool })));
+
 export const addDiskButton = (instance) =>
-  SETTLED.includes(instance.state) &&
+  canChange(instance) &&
   instance.data_disks.length < DATA_DISKS_MAX &&
   may("POST /instances/{uuid}/disks") &&
   button("Add disk", () => openAction(add(instance)));
@@ -73,8 +93,9 @@ export function diskActions(instance, disk) {
   const opener = (dialog) => () => openAction(dialog(instance, disk));
   const canRemove = !instance.protected && instance.state !== "paused";
   return (
-    SETTLED.includes(instance.state) && [
+    canChange(instance) && [
       may("PATCH /instances/{uuid}/disks/{name}") && button("Grow", opener(grow), "plain"),
+      may("POST /instances/{uuid}/disks/{name}/move") && button("Move", opener(move), "plain"),
       canRemove && may("DELETE /instances/{uuid}/disks/{name}") && button("Remove", opener(remove), "plain.danger"),
     ]
   );

@@ -31,6 +31,7 @@ const OPERATIONS = {
   add_disk: "addition of a disk",
   resize_disk: "resize of a disk",
   remove_disk: "removal of a disk",
+  move_disk: "move of a disk",
   repair_disks: "repair of the disks",
   clean: "clean-up",
 };
@@ -174,6 +175,12 @@ export const INSTANCES = {
     `The disk${named(name)} is now ${snapshot ? "part of" : "left out of"} snapshots`,
   "disk remove requested": ({ disk: name }) => `The removal of the disk${named(name)} was requested`,
   "disk removed": ({ disk: name, size_gb: gib }) => `The disk${named(name)}${ofSize(gib)} was removed with its data`,
+  "disk move requested": ({ disk: name, pool }) =>
+    `A move of the disk${named(name)}${phrase(" to the pool ")(pool)} was requested`,
+  "disk moved": ({ disk: name, pool }) => `The disk${named(name)} was moved${phrase(" to the pool ")(pool)}`,
+  "unused copy of a moved disk kept": () => "The move of a disk has left a copy, which stays until it is purged",
+  "copy of a disk assumed current": ({ disk: name, pool }) =>
+    `The copy of the disk${named(name)}${inPool(pool)} was declared the current one`,
   "disk repair requested": ({ cause }) => `The disks need a repair${phrase(", because ")(cause)}`,
   "disks repaired": ({ disks = [] }) => `The disks were repaired${because(listed(disks))}`,
   "disk attached as a new device, mount it again": ({ disk: name }) =>

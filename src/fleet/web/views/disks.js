@@ -1,6 +1,6 @@
 // The disks of an instance.
 
-import { addDiskButton, diskActions } from "../actions/disk.js";
+import { addDiskButton, diskActions, moveRootButton } from "../actions/disk.js";
 import { devicePath } from "../lib/disks.js";
 import { el, nodesOf } from "../lib/dom.js";
 import { amount } from "../lib/format.js";
@@ -19,5 +19,8 @@ export function instanceDisks(instance) {
     "In the guest": ({ name }) => copyable(devicePath(name)),
     Actions: disks.some((disk) => actions(disk).length) && ((disk) => el("div.row", actions(disk))),
   });
-  return section("Data disks", disks.length ? list : empty("No data disks."), addDiskButton(instance));
+  const move = instance.disk_move;
+  const moving = move && el("p", `Disk ${move.disk} is moving from the pool ${move.from_pool} to ${move.to_pool}.`);
+  const buttons = el("div.row", moveRootButton(instance), addDiskButton(instance));
+  return section("Data disks", [moving, disks.length ? list : empty("No data disks.")], buttons);
 }

@@ -1,12 +1,12 @@
-"""What an operation waits for. Earlier releases leave the new column NULL."""
+"""What an operation waits for, and the move of a disk. Earlier releases leave the new columns NULL."""
 
 from alembic import op
-from sqlalchemy import Column, String
+from sqlalchemy import JSON, Column, String
 
 revision = "r0024"
 down_revision = "r0023"
 
-COLUMNS = (("operations", "waits_for", String(16)),)
+COLUMNS = (("operations", "waits_for", String(16)), ("instances", "disk_move", JSON()))
 
 
 def upgrade() -> None:

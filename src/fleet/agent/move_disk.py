@@ -1,0 +1,105 @@
+"""Moving a disk to another pool of its node. `services/operations/move_disk.py` has the table of steps."""
+
+from dataclasses import replace
+
+from fleet.agent import safeguard, sleep, update
+from fleet.agent.attempt import OperationAttempt
+from fleet.hypervisor.contract import DiskMoveSpec
+from fleet.model.disk_move import DiskMove, MovePhase
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
+from fleet.model.leftovers import AsideReason
+from fleet.model.operation import RECOVERY, WorkResult
+from fleet.services.operations import move_disk
+from fleet.services.operations.move_disk import DiskMoveJob
+
+
+def run(attempt: OperationAttempt) -> WorkResult:
+    job = attempt.begin(move_disk.begin, needs_storage=False)
+    if isinstance(job, WorkResult):
+        return job
+    if job.guest.sleeping and not job.is_interrupted:  # its saved memory names the old volume
+        attempt.require_storage()
+        return sleep.restore_first(attempt, job.guest.equipment, lambda why: attempt.call(move_disk.failed, why))
+    try:
+        result = _carry_out(attempt, job)
+    except HypervisorError as error:
+        if error.transient and attempt.may_retry and not job.is_interrupted:
+            return attempt.retry(error.detail)
+        result = attempt.call(move_disk.failed, error.detail)
+    except StorageOffline:
+        if not job.is_interrupted:
+            raise
+        result = attempt.call(move_disk.failed, "a pool is offline")
+    update.write_record(attempt.control, attempt.worker.hypervisor_of, attempt.instance_uuid)
+    return result
+
+
+def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
+    safeguard.require_current(attempt)
+    may_copy = not job.is_interrupted and RECOVERY not in attempt.leased.params
+    problem = ""
+    move = _locate(attempt, job.move.disk)
+    if may_copy and move is not None and move.phase is not MovePhase.SWITCHED:
+        try:
+            _copy_and_switch(attempt, job, move)
+        except HypervisorError as error:
+            if error.transient and attempt.may_retry:
+                raise
+            problem = error.detail
+        move = _locate(attempt, move.disk)
+    if move is None:
+        problem = "the guest's domain has the disk in neither pool; see `fleet ctl audit-domains`"
+        return attempt.call(move_disk.done, problem, None)
+    attempt.fault("worker_after_disk_located")
+    try:
+        kept = _discard_spare(attempt, move, sets_aside=RECOVERY in attempt.leased.params)
+    except StorageOffline:
+        # A pool that the guest does not need must not keep it from starting or from leaving the node.
+        if may_copy or move.spare_pool in {DEFAULT_POOL, *(disk.pool for disk in move.listed(job.disks))}:
+            raise
+        kept = f"{move.spare_pool}/{attempt.instance_uuid}"
+    attempt.fault("worker_after_hypervisor_discard_spare")
+    return attempt.settle(move_disk.done, problem, kept)
+
+
+def _locate(attempt: OperationAttempt, name: str) -> DiskMove | None:
+    pool = attempt.driver.settle_disk_move(attempt.instance_uuid, name)
+    return None if pool is None else attempt.call(move_disk.located, pool)
+
+
+def _copy_and_switch(attempt: OperationAttempt, job: DiskMoveJob, move: DiskMove) -> None:
+    def before_switch() -> None:
+        attempt.fault("worker_after_disk_copied")
+        if not attempt.call(move_disk.switching):
+            raise HypervisorError(Fault.CANCELLED, "cancelled")
+        attempt.fault("worker_after_switch_recorded")
+
+    attempt.require_storage()
+    safeguard.require_safe(attempt)
+    attempt.worker.free_slot()  # the copy can take hours
+    _discard_spare(attempt, move, sets_aside=False)
+    attempt.call(move_disk.copying)
+    attempt.fault("worker_before_hypervisor_move_disk")
+    [disk] = [disk for disk in job.disks if disk.name == move.disk]
+    spec = DiskMoveSpec(
+        uuid=attempt.instance_uuid,
+        disk=replace(disk, pool=move.to_pool),
+        progress=attempt.progress,
+        cancelled=attempt.cancelled,
+        before_switch=before_switch,
+        fault=attempt.fault,
+    )
+    attempt.driver.move_disk(spec)
+    attempt.fault("worker_after_hypervisor_move_disk")
+
+
+def _discard_spare(attempt: OperationAttempt, move: DiskMove, *, sets_aside: bool) -> str | None:
+    """Return where it was set aside. A volume from before the move's first write is always kept."""
+    if move.spare_pool == DEFAULT_POOL:
+        attempt.worker.require_storage()
+    safeguard.require_sole_user(attempt, [move.spare_pool], has_domain=True)
+    suffix = None
+    if sets_aside or move.phase is MovePhase.REQUESTED:
+        suffix = AsideReason.MOVED.suffix(attempt.leased.uuid)
+    return attempt.driver.discard_spare(attempt.instance_uuid, move.disk, move.spare_pool, suffix)

@@ -1,0 +1,61 @@
+"""The move of a disk to another storage pool, as its instance stores it (ADR 48)."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Self
+
+from fleet.model.disks import Disk
+
+
+class MovePhase(StrEnum):
+    REQUESTED = "requested"  # the node has written nothing
+    COPYING = "copying"  # the source is current, and the target may have a part of the data
+    SWITCHING = "switching"  # only the guest's domain says which copy is current
+    SWITCHED = "switched"  # the target is current, and the source is stale
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskMove:
+    """It outlasts its operation, until the node has removed the copy that is not current: the *spare*."""
+
+    disk: str
+    from_pool: str
+    to_pool: str
+    phase: MovePhase = MovePhase.REQUESTED
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Self:
+        return cls(**{**stored, "phase": MovePhase(stored["phase"])})
+
+    @property
+    def is_in_doubt(self) -> bool:
+        return self.phase is MovePhase.SWITCHING
+
+    @property
+    def pools(self) -> tuple[str, str]:
+        return (self.from_pool, self.to_pool)
+
+    @property
+    def listed_pool(self) -> str:
+        return self.to_pool if self.phase is MovePhase.SWITCHED else self.from_pool
+
+    @property
+    def spare_pool(self) -> str:
+        return self.from_pool if self.phase is MovePhase.SWITCHED else self.to_pool
+
+    def found_in(self, pool: str) -> Self:
+        """Return the move once it is known that the current copy is in this one of its two pools."""
+        if pool == self.to_pool:
+            return replace(self, phase=MovePhase.SWITCHED)
+        return self if self.phase is MovePhase.REQUESTED else replace(self, phase=MovePhase.COPYING)
+
+    def listed(self, disks: Iterable[Disk]) -> tuple[Disk, ...]:
+        return tuple(replace(disk, pool=self.listed_pool) if disk.name == self.disk else disk for disk in disks)
+
+    def with_spare(self, disks: Iterable[Disk]) -> tuple[Disk, ...]:
+        listed = self.listed(disks)
+        return (*listed, *(replace(disk, pool=self.spare_pool) for disk in listed if disk.name == self.disk))
+
+    def as_payload(self) -> dict[str, str]:
+        return {"disk": self.disk, "pool": self.to_pool, "previous_pool": self.from_pool}
