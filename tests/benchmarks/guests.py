@@ -57,7 +57,7 @@ def register_boot_sector(admin: Client, folder: Path) -> None:
 
 
 @contextmanager
-def guest_node() -> Iterator[LibvirtNode | None]:
+def guest_node(**settings: str) -> Iterator[LibvirtNode | None]:
     """A node with the image `boot-sector`; None, with a printed reason, where this machine can run none."""
     packages = host_packages()
     if packages is None:
@@ -65,7 +65,7 @@ def guest_node() -> Iterator[LibvirtNode | None]:
         return
     with (
         MariaDBServer(options=MARIADB_OPTIONS) as server,
-        libvirt_node(packages, database_url=server.url(server.create_database())) as node,
+        libvirt_node(packages, database_url=server.url(server.create_database()), settings=settings) as node,
     ):
         node.caller.request("PUT", "/admin/config/CPU_OVERCOMMIT_RATIO", {"value": "unlimited"})
         register_boot_sector(node.caller, node.host.state)

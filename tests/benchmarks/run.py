@@ -30,6 +30,7 @@ from tests.benchmarks import (
     create_comparison,
     creates,
     decisions,
+    disk_moves,
     drains,
     forecasts,
     growth,
@@ -72,6 +73,7 @@ NAMES = (
     "guests",
     "attach",
     "snapshots",
+    "disk-move",
     "migration",
     "idle-node",
     "idle-fleet",
@@ -118,6 +120,8 @@ class Bench:
             self._measure(lambda: attach.echo_times(self._pace[0]))
         if "snapshots" in self._only:
             self._snapshots()
+        if "disk-move" in self._only:
+            self._measure(partial(disk_moves.disk_move, self._pace[0]))
         if "migration" in self._only:
             self._migration()
         self._idle()

@@ -59,7 +59,7 @@ class Growth:
 
 def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[Figure]:
     name = f"data-{size_mb}"
-    disk = _guest_with_data(node, name, size_mb)
+    disk = guest_with_data(node, name, size_mb)
     instance = f"/instances/{name}"
     taking = Growth(node)
     floors = []
@@ -102,7 +102,7 @@ def snapshot_and_restore(node: LibvirtNode, size_mb: int, rounds: int) -> list[F
     return figures
 
 
-def _guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
+def guest_with_data(node: LibvirtNode, name: str, size_mb: int) -> Path:
     """Start a guest whose data compresses to about half, as that of a system's disk does. Return its disk."""
     body = {"name": name, "image": "boot-sector", "cpus": 1, "memory_mb": 64, "disk_gb": DISK_GB}
     made = node.caller.request("POST", "/instances", body)
