@@ -19,7 +19,7 @@ from tests.support.scripted_api import dead_host
 
 pytestmark = pytest.mark.system
 
-SIZE = {"cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500}
+SIZE = {"cpu_threads": 64, "memory_mb": 65536, "disk_gb": 500, "storage_pools": {"bulk": {"size_gb": 50}}}
 BROKEN = {"failures": {"create": {"probability": 1.0, "transient": False}}}
 NODES = [
     *({"name": name, "labels": {"pool": "main"}, **SIZE} for name in ("a", "b")),
@@ -73,7 +73,9 @@ def test_data_disks_change_in_place_and_go_only_when_absent(controller, admin):
             "ok: none named": store(data_disks=[]),
             "failed: check too large": store(check=True, data_disks=[data | {"size_gb": 100_000}]),
             "failed: smaller": store(data_disks=[no_logs, data | {"size_gb": 1}]),
-            "failed: another pool": store(data_disks=[data | {"pool": "bulk"}], replace=True),
+            "changed: check a move": store(check=True, pool="bulk", data_disks=[data | {"pool": "bulk"}]),
+            "changed: move": store(pool="bulk", data_disks=[data | {"pool": "bulk"}], replace=True),
+            "ok: move again": store(pool="bulk", data_disks=[data | {"pool": "bulk"}]),
             "failed: unknown pool": store(data_disks=[no_logs, {"name": "new", "size_gb": 1, "pool": "bluk"}]),
             "failed: twice": store(data_disks=[logs, no_logs]),
             "failed: misspelled": store(data_disks=[{"name": "data", "size": 5}]),

@@ -130,6 +130,18 @@ def test_data_disks_change_in_place(client: Client, tofu: Workspace) -> None:
     assert sizes() == {"data": 2, "later": 1}
 
 
+def test_changed_pools_move_the_disks(client: Client, tofu: Workspace) -> None:
+    tofu.write(with_arguments('pool = "bulk"', 'data_disks = { data = { size_gb = 1, pool = "default" } }'))
+    tofu.apply()
+    tofu.write(with_arguments('pool = "default"', 'data_disks = { data = { size_gb = 2, pool = "bulk" } }'))
+
+    assert tofu.apply() == {"fleet_instance.web": "update"}
+
+    tofu.assert_no_change()
+    instance = client.instances.get(tofu.uuid("web"))
+    assert (instance.pool, [(disk.pool, disk.size_gb) for disk in instance.data_disks]) == ("default", [("bulk", 2)])
+
+
 def test_create_from_a_snapshot_names_all_its_disks_or_none(client: Client, tofu: Workspace) -> None:
     disks = [{"name": "data", "size_gb": 1}]
     client.instances.create("source", cpus=1, memory_mb=64, disk_gb=1, data_disks=disks).wait(WAIT_SECONDS_MAX)

@@ -56,7 +56,7 @@ def value_of(disks: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
 
 
 def require_possible(prior: State, planned: State) -> None:
-    """Refuse what only a replacement could do. Terraform plans an unknown size or pool again before it applies it."""
+    """Refuse what only a replacement could do. Terraform plans an unknown size again before it applies it."""
     problems = [{"field": NAME, "message": message} for message in _obstacles(prior, planned)]
     if problems:
         raise refusal_of(problems)
@@ -76,11 +76,6 @@ def _obstacles(prior: State, planned: State) -> Iterator[str]:
         if new is None:
             if prior["protected"] and planned["protected"] is True:
                 yield f"instance {prior['name']} is protected; keep the disk {name}, or set protected = false"
-        elif is_known(new.pool) and new.pool != old.pool:
-            yield (
-                f"the disk {name} is in the pool {old.pool} and cannot move to {new.pool}; "
-                f'keep pool = "{old.pool}", or add another disk and copy the data in the guest'
-            )
         elif is_known(new.size_gb) and new.size_gb < old.size_gb:
             yield (
                 f"the disk {name} has {old.size_gb} GiB and cannot shrink to {new.size_gb}, "
@@ -90,9 +85,10 @@ def _obstacles(prior: State, planned: State) -> Iterator[str]:
 
 def require_pools(planned: State, pools: Collection[str]) -> None:
     """A misspelled pool must stop an apply before it has removed another disk."""
-    for disk in disks_of(planned[NAME]).values():
-        if disk.pool not in pools:
-            raise invalid(NAME, f"no node has a storage pool called {disk.pool}{suggestion(disk.pool, pools)}")
+    named = [(NAME, disk.pool) for disk in disks_of(planned[NAME]).values()]
+    for argument, pool in [("pool", planned["pool"] or DEFAULT_POOL), *named]:
+        if pool not in pools:
+            raise invalid(argument, f"no node has a storage pool called {pool}{suggestion(pool, pools)}")
 
 
 def removed(prior: State, planned: State) -> list[Disk]:

@@ -182,7 +182,6 @@ class InstanceResource(FleetResource):
             ctx.diagnostics.add_warning(f"instance {instance.name} is in state {instance.state}", detail)
         actual = _state_of(instance)
         fixed = [argument.name for argument in self.ARGUMENTS if argument.change is not Change.IN_PLACE]
-        fixed.remove("pool")  # the root disk can move
         actual |= {name: current[name] for name in (*fixed, "unrecorded") if current[name] is not None}
         if actual["pin"] and instance.node not in {None, actual["pin"]}:
             summary = f"instance {instance.name} is pinned to {actual['pin']}, but is on {instance.node}"
@@ -230,6 +229,7 @@ class InstanceResource(FleetResource):
                 instance = self._change_or_move(diagnostics, instance, current, planned)
         else:
             instance = self._change(diagnostics, instance, update_body(current, planned))
+        instance = self._move_disks(diagnostics, instance, current, planned)
         instance = self._resize(diagnostics, instance, larger, more)
         if planned["data_disks"] != current["data_disks"]:
             instance = self._provide_disks(diagnostics, instance, planned)
@@ -247,6 +247,21 @@ class InstanceResource(FleetResource):
             instances.update(instance, protected=False)
         for name in names:
             instance = self._wait(instances.remove_disk(instance, name))
+        return instance
+
+    def _move_disks(self, diagnostics: Diagnostics, instance: Instance, current: State, planned: State) -> Instance:
+        pools = {}
+        if is_known(planned["pool"]) and planned["pool"] not in {None, current["pool"]}:
+            pools[ROOT] = planned["pool"]
+        if planned["data_disks"] != current["data_disks"]:
+            present = data_disks.disks_of(_state_of(instance)["data_disks"])
+            for name, disk in data_disks.wanted_disks(planned["data_disks"], present).items():
+                if name in present and disk.pool != present[name].pool:
+                    pools[name] = disk.pool
+        for name, pool in pools.items():
+            change = self.connection.client.instances.move_disk(instance, name, pool=pool)
+            warn(diagnostics, change.warnings)
+            instance = self._wait(change)
         return instance
 
     def _provide_disks(self, diagnostics: Diagnostics, instance: Instance, planned: State) -> Instance:

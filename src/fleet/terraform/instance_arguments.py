@@ -142,7 +142,7 @@ _LISTED: Final = (
     # With the default "", Terraform would show a warning about a sensitive value at each create.
     Argument("user_data", TEXT, Change.REPLACES, "For cloud-init, as plain text", Unknown, _digest, sensitive=True),
     Argument("namespace", TEXT, Change.REFUSED, "Default: the provider's", Unknown),
-    Argument("pool", TEXT, Change.REFUSED, "The storage pool of the root disk; default: the cluster's", Unknown),
+    Argument("pool", TEXT, Change.IN_PLACE, "The storage pool of the root disk; default: the cluster's", Unknown),
     Argument("gpus", NUMBER, Change.REFUSED, "Cards, or slices with `gpu_profile`", 0),
     Argument("gpu_kind", TEXT, Change.REFUSED, "A part of the card's name", "", parse_kind),
     Argument("gpu_profile", TEXT, Change.REFUSED, "A MIG profile", "", parse_profile),

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_options, instance_replacement
@@ -17,7 +17,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, merge_patch
 
 from fleet.client import Accepted, DiskChange, Instance, NameTaken, NotFound, WaitError
-from fleet.model.disks import Disk
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 
 HALTED: Final = frozenset({"sleeping", "paused"})
 
@@ -156,6 +156,7 @@ class _Steps:
         powers_first = self._options["state"] == "stopped" or self._instance.state in HALTED
         if powers_first:
             self._power()
+        self._move_root()  # before it grows, because only its new pool may have room
         self._resize()
         self._remove_disks(disks)
         self._provide_disks(disks)
@@ -252,6 +253,20 @@ class _Steps:
             try_resize(self._run, self._instance, body)
         self._run.record(current | {"custom_resources": held}, current | changes | {"custom_resources": resources})
 
+    def _move_root(self) -> None:
+        present = self._instance.pool or DEFAULT_POOL  # compat(0.3.0): its API has none
+        wanted = self._options["pool"]
+        if wanted not in {None, present}:
+            self._move_disk(ROOT, wanted, can_try=self._instance.state not in BEING_CREATED)
+            self._run.record({"pool": present}, {"pool": wanted})
+
+    def _move_disk(self, name: str, pool: str, *, can_try: bool) -> None:
+        if not self._run.is_check:
+            self._await_operation()
+            self.started(self._instances.move_disk(self._instance, name, pool=pool))
+        elif can_try:
+            self._run.warn(*self._instances.move_disk(self._instance, name, pool=pool, dry_run=True).warnings)
+
     def _remove_disks(self, wanted: Mapping[str, Disk]) -> None:
         for name in sorted(self._disks.keys() - wanted.keys()):
             if self._run.is_check:
@@ -266,12 +281,16 @@ class _Steps:
         removes = instance_disks.present(self._instance).keys() - wanted.keys()
         can_try = not removes and self._instance.state not in BEING_CREATED
         for name, disk in wanted.items():
+            moves = name in self._disks and disk.pool != self._disks[name].pool
+            if moves:
+                self._move_disk(name, disk.pool, can_try=can_try)
+                self._record_disks(self._disks | {name: replace(self._disks[name], pool=disk.pool)})
             if disk == self._disks.get(name):
                 continue
             if not self._run.is_check:
                 self._await_operation()
                 self.started(self._request_disk(disk, dry_run=False))
-            elif can_try:
+            elif can_try and not moves:  # a dry run would grow it in its old pool
                 self._run.warn(*self._request_disk(disk, dry_run=True).warnings)
             self._record_disks(self._disks | {name: disk})
 

@@ -42,12 +42,12 @@ options:
     type: int
   pool:
     description:
-      - The storage pool of the root disk.
+      - The storage pool of the root disk. Another pool moves the disk.
       - Without it, an instance keeps its pool, and a new one gets the cluster's C(NEW_DISKS_POOL).
     type: str
   data_disks:
     description:
-      - Further disks, in any order. They are added and grown in place. A disk that is not listed stays as it is.
+      - Further disks, in any order. They are added, grown and moved in place. A disk that is not listed stays as it is.
     type: list
     elements: dict
     suboptions:

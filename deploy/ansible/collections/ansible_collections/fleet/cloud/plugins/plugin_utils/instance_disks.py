@@ -45,23 +45,18 @@ def wanted(run: ModuleRun, instance: Instance) -> dict[str, Disk]:
     except ValidationError as error:
         raise CannotApply(f"data_disks: {'; '.join(problem['message'] for problem in problems_of(error))}") from None
     if run.options["pool"] not in {None, instance.pool or DEFAULT_POOL}:
-        message = f"the root disk of instance {instance.name} is in the pool {instance.pool}"
-        raise CannotApply(message, f"fleet instance disk move {instance.uuid} root --pool {run.options['pool']}")
+        _require_pool(run, run.options["pool"])
     if any(entry.name not in before for entry in checked):
         new_disks_pool = run.client.new_disks_pool()
         checked = [entry.with_pool(new_disks_pool) for entry in checked]
     after = {entry.name: entry.disk for entry in checked}
     for name, disk in after.items():
         subject = f"the disk {name} of instance {instance.name}"
+        if name not in before or disk.pool != before[name].pool:
+            _require_pool(run, disk.pool)
         if name not in before:
             if not disk.size_gb:
                 raise CannotApply(f"{subject} does not exist, and a new one needs size_gb")
-            pools = run.client.storage_pools()
-            if disk.pool not in pools:
-                raise CannotApply(f"no node has a storage pool called {disk.pool}{suggestion(disk.pool, pools)}")
-        elif disk.pool != before[name].pool:
-            message = f"{subject} is in the pool {before[name].pool}, and cannot move to {disk.pool}"
-            raise CannotApply(message, "add another disk, and copy the data in the guest")
         elif disk.size_gb < before[name].size_gb:
             raise CannotApply(f"{subject} has {before[name].size_gb} GiB, and cannot shrink")
     if before.keys() - after.keys() and instance.protected and run.options["protected"] is not False:
@@ -81,6 +76,12 @@ def require_all_named(run: ModuleRun, replaced: Instance) -> None:
 def shown(disks: Mapping[str, Disk]) -> dict[str, Any]:
     """Return the disks for a diff."""
     return {"data_disks": [asdict(disks[name]) for name in sorted(disks)]}
+
+
+def _require_pool(run: ModuleRun, pool: str) -> None:
+    pools = run.client.storage_pools()
+    if pool not in pools:
+        raise CannotApply(f"no node has a storage pool called {pool}{suggestion(pool, pools)}")
 
 
 def _given(entry: Mapping[str, Any]) -> dict[str, Any]:
