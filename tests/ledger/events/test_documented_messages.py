@@ -262,7 +262,7 @@ def _away(*_any: object, **_more: object) -> NoReturn:
 
 
 def unanswered(db: Database, ctx: Context) -> None:
-    class UnavailableSnapshots:
+    class UnavailableViews:
         view = staticmethod(_away)
 
     request = PlacementRequest(cpus=1, memory_mb=64, namespace=fleet_setup.NAMESPACE)
@@ -272,7 +272,7 @@ def unanswered(db: Database, ctx: Context) -> None:
     with pytest.raises(DatabaseUnavailable):
         place(ctx, applicant, _away)
     with pytest.raises(DatabaseUnavailable):
-        place(replace(ctx, snapshots=UnavailableSnapshots()), applicant, _away)  # type: ignore[arg-type]
+        place(replace(ctx, views=UnavailableViews()), applicant, _away)  # type: ignore[arg-type]
 
 
 def drained(db: Database, ctx: Context) -> None:
