@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import cluster_config, instances
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.request import InstanceRequest
@@ -61,9 +62,8 @@ def test_survive_keeps_room_for_a_root_disk_in_a_local_pool(world):
 def test_failed_evacuation_leaves_a_shared_home(world):
     create(world, default="nfs")
     do(world, "node n2 2 nfs; pool n2 nfs; power_off n1; wait 120; evacuate n1; lead; wait 20; lead")
-    world.nodes["n2"].host.refuses_to_boot = True
 
-    do(world, "run n2 a.evacuate")
+    do(world, "run n2 a.evacuate hypervisor.create; disturb n2 a.evacuate refusal; run n2 a.evacuate")
 
     assert "QEMU did not start" in world.operations("failed")[0]["error"]
     assert world.uuids["a"] in world.nodes["n1"].host.folders
@@ -84,3 +84,13 @@ def test_create_from_a_snapshot_takes_its_pools_unless_they_were_default(world):
 
     assert pools() == ["bulk", "fast"]
     assert pools(pool="default", data_disks=[{"name": "logs", "pool": "default"}]) == ["default", "default"]
+
+
+def test_rebuilt_ledger_takes_the_pool_from_the_domain(world):
+    do(world, "node n1 2; pool n1; back_up; create_in_pool a; run n1 a.create; restore_ledger")
+    assert instance(world) is None
+
+    do(world, "rebuild_ledger")
+
+    assert (instance(world).pool, instance(world).disk_gb) == ("bulk", 3)
+    assert not verify(world.db).differences
