@@ -58,9 +58,7 @@ def test_single_disks_are_restored_while_the_others_stay(trial):
 
 
 def test_root_disk_stays_in_its_pool_with_its_data(trial):
-    trial.fleet("ctl set-config NEW_DISKS_POOL bulk")
-    db = trial.create("db", "--node host-a")
-    trial.fleet("ctl unset-config NEW_DISKS_POOL")
+    db = trial.create("db", "--node host-a --pool bulk")
     write = "dd of=/dev/vda bs=1M seek=1000 conv=fsync"
     read = "dd if=/dev/vda bs=1M skip=1000 count=1 | head -n1"
     db.run(f"echo early | {write}")
@@ -78,7 +76,7 @@ def test_root_disk_stays_in_its_pool_with_its_data(trial):
     for name, word, size_gb in (("db", "early", 2), ("twin", "late", 2), ("copy", "early", 1)):
         guest = trial.guest(name)
         assert guest.run(f"{read}; blockdev --getsize64 /dev/vda").split() == [word, str(size_gb * 2**30)]
-        assert [path.parts[-3] for path in trial.state.rglob(f"{guest.uuid}/disk*.qcow2")] == ["bulk"]
+        assert [path.parts[-3] for path in trial.state.rglob(f"{guest.uuid}/disk*.qcow2")] == ["bulk"], name
         trial.fleet("ctl verify-ledger")
         trial.fleet(f"instance delete {name} --wait")
         assert not list(trial.state.rglob(f"{guest.uuid}/*"))
