@@ -55,6 +55,14 @@ def test_disks_are_added_grown_and_removed(fleet: Fleet, name: str) -> None:
     ]
 
 
+def test_root_disk_moves(fleet: Fleet, name: str) -> None:
+    move = ("instance", "disk", "move", name, "root", "--pool")
+
+    assert "pool fast is offline" in fleet(*move, "fast").err
+    assert "is moved to pool bulk." in fleet(*move, "bulk", "--wait").out
+    assert "is in pool bulk already." in fleet(*move, "bulk").out
+
+
 def test_add_says_when_the_guest_needs_a_restart(fleet: Fleet, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # A simulated guest always has a free port.
     monkeypatch.setattr(Operations, "get", lambda *_: Operation.of({"step": NEXT_START}))
@@ -110,6 +118,13 @@ def test_web_console_changes_disks_on_a_phone(served: SimpleNamespace, client: C
         page.activate("Add disk")
         page.sees("The addition is done")
         assert [(disk.name, disk.pool) for disk in client.instances.get("store").data_disks] == [("logs", "bulk")]
+        page.activate("Close")
+        page.activate("Move root disk")
+        page.fill("Pool", "bulk")
+        page.sees("It fits.")
+        page.activate("Move disk")
+        page.sees("The move is done")
+        assert client.instances.get("store").pool == "bulk"
 
         page.visit(f"snapshots/{client.snapshots.create('store', name='both').uuid}")
         page.sees("qcow2")

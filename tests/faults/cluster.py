@@ -137,7 +137,9 @@ class Cluster:
             fencing = {"FLEET_FENCE_FILE": str(self.fence_agent.file), "FLEET_API_URL": self._api_url}
             self.daemons[name] = self.rig.start(name, faults=self._faults, more=fencing)
         elif self._packages is None:
-            self.daemons[name] = self.rig.start("worker", *LEASE, faults=self._faults, more={"FLEET_NODE_NAME": name})
+            pool = marked_pool(self.folder / name / POOL)
+            more = {"FLEET_NODE_NAME": name, "FLEET_NODE_STORAGE_POOLS": f"{POOL}={pool.path}"}
+            self.daemons[name] = self.rig.start("worker", *LEASE, faults=self._faults, more=more)
         else:
             state = self.folder / name
             (state / "guests").mkdir(parents=True, exist_ok=True)

@@ -140,7 +140,7 @@ class MoveDisk(Scenario):
         assert (instance.pool, domain.pool, instance.disk_move) == (POOL, POOL, None)
         if self.cluster.hosts:
             node = self.cluster.folder / SOURCE
-            assert list(node.glob(f"*/{self.uuid}*/disk.*")) == [node / POOL / self.uuid / "disk.qcow2"]
+            assert list(node.glob(f"*/{self.uuid}/disk.*")) == [node / POOL / self.uuid / "disk.qcow2"]
 
 
 class Update(Scenario):

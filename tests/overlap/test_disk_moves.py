@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.model.disk_move import DiskMove
+from fleet.model.errors import Conflict
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -50,11 +51,16 @@ def outcome(world):
 @pytest.mark.matrix
 @pytest.mark.parametrize("call", [call for call in CALLS if call != "hypervisor.pivoting"])
 @pytest.mark.parametrize("event", EVENTS)
-def test_move_is_completed_or_undone_without_a_leftover(world, call, event):
+def test_move_is_completed_or_undone(world, call, event):
     pause(world, call)
     do(world, event)
 
-    assert outcome(world) == ("n1", "default" if EVENTS[event] and call in UNDOABLE else "bulk", [])
+    node, pool, kept = outcome(world)
+
+    assert (node, pool) == ("n1", "default" if EVENTS[event] and call in UNDOABLE else "bulk")
+    # A simulated mirror notices its end only at the pivot, when the switch is recorded.
+    has_failed_pivot = call in UNDOABLE[1:] and not EVENTS[event] and "kill_worker" not in event
+    assert kept == (["bulk"] if has_failed_pivot else [])
 
 
 @pytest.mark.parametrize(
@@ -113,3 +119,12 @@ def test_delete_takes_both_copies(world):
     settle(world)
 
     assert not any(world.storages.values())
+
+
+def test_only_copy_is_not_purged_under_a_ledger_from_before_its_move(world):
+    do(world, "back_up; move_disk a root; run n1 a.move_disk; restore_ledger")
+    world.nodes["n1"].host.guests.clear()
+    [leftover] = leftovers.listed(world)
+
+    with pytest.raises(Conflict, match="may be the only copy"):
+        leftovers.purge(world, leftover)

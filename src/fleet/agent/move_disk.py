@@ -40,7 +40,9 @@ def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
     may_copy = not job.is_interrupted and RECOVERY not in attempt.leased.params
     problem = ""
     move = _locate(attempt, job.move.disk)
-    if may_copy and move is not None and move.phase is not MovePhase.SWITCHED:
+    if job.move.phase is MovePhase.SWITCHED:  # a new copy would hide that the guest may have lost writes
+        problem = "the guest's definition names the old copy of the disk again, so the new copy is set aside"
+    elif may_copy and move is not None and move.phase is not MovePhase.SWITCHED:
         try:
             _copy_and_switch(attempt, job, move)
         except HypervisorError as error:
@@ -53,7 +55,7 @@ def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
         return attempt.call(move_disk.done, problem, None)
     attempt.fault("worker_after_disk_located")
     try:
-        kept = _discard_spare(attempt, move, sets_aside=RECOVERY in attempt.leased.params)
+        kept = _discard_spare(attempt, move, "after")
     except StorageOffline:
         # A pool that the guest does not need must not keep it from starting or from leaving the node.
         if may_copy or move.spare_pool in {DEFAULT_POOL, *(disk.pool for disk in move.listed(job.disks))}:
@@ -78,8 +80,8 @@ def _copy_and_switch(attempt: OperationAttempt, job: DiskMoveJob, move: DiskMove
     attempt.require_storage()
     safeguard.require_safe(attempt)
     attempt.worker.free_slot()  # the copy can take hours
-    _discard_spare(attempt, move, sets_aside=False)
-    attempt.call(move_disk.copying)
+    kept = _discard_spare(attempt, move, "before")
+    attempt.call(move_disk.copying, kept)
     attempt.fault("worker_before_hypervisor_move_disk")
     [disk] = [disk for disk in job.disks if disk.name == move.disk]
     spec = DiskMoveSpec(
@@ -94,12 +96,13 @@ def _copy_and_switch(attempt: OperationAttempt, job: DiskMoveJob, move: DiskMove
     attempt.fault("worker_after_hypervisor_move_disk")
 
 
-def _discard_spare(attempt: OperationAttempt, move: DiskMove, *, sets_aside: bool) -> str | None:
-    """Return where it was set aside. A volume from before the move's first write is always kept."""
+def _discard_spare(attempt: OperationAttempt, move: DiskMove, occasion: str) -> str | None:
+    """Return where it was set aside."""
     if move.spare_pool == DEFAULT_POOL:
         attempt.worker.require_storage()
     safeguard.require_sole_user(attempt, [move.spare_pool], has_domain=True)
     suffix = None
-    if sets_aside or move.phase is MovePhase.REQUESTED:
-        suffix = AsideReason.MOVED.suffix(attempt.leased.uuid)
+    if RECOVERY in attempt.leased.params or not move.is_spare_redundant:
+        # One attempt can set two volumes aside, and a suffix takes only one.
+        suffix = f"{AsideReason.MOVED.suffix(attempt.leased.uuid)}-{attempt.leased.number}-{occasion}"
     return attempt.driver.discard_spare(attempt.instance_uuid, move.disk, move.spare_pool, suffix)

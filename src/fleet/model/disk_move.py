@@ -13,6 +13,7 @@ class MovePhase(StrEnum):
     COPYING = "copying"  # the source is current, and the target may have a part of the data
     SWITCHING = "switching"  # only the guest's domain says which copy is current
     SWITCHED = "switched"  # the target is current, and the source is stale
+    REVERTED = "reverted"  # the domain names the source after all, but the guest may have written to the target
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +34,11 @@ class DiskMove:
         return self.phase is MovePhase.SWITCHING
 
     @property
+    def is_spare_redundant(self) -> bool:
+        """Whether the spare certainly has no data that the disk lacks."""
+        return self.phase in {MovePhase.COPYING, MovePhase.SWITCHED}
+
+    @property
     def pools(self) -> tuple[str, str]:
         return (self.from_pool, self.to_pool)
 
@@ -48,7 +54,8 @@ class DiskMove:
         """Return the move once it is known that the current copy is in this one of its two pools."""
         if pool == self.to_pool:
             return replace(self, phase=MovePhase.SWITCHED)
-        return self if self.phase is MovePhase.REQUESTED else replace(self, phase=MovePhase.COPYING)
+        may_have_switched = self.phase in {MovePhase.SWITCHING, MovePhase.SWITCHED}
+        return replace(self, phase=MovePhase.REVERTED) if may_have_switched else self
 
     def listed(self, disks: Iterable[Disk]) -> tuple[Disk, ...]:
         return tuple(replace(disk, pool=self.listed_pool) if disk.name == self.disk else disk for disk in disks)

@@ -96,7 +96,7 @@ class WritingGuest:
         return self.node.host.run(["virsh", "domstate", self.guest.uuid]).stdout.strip()
 
     def _assert_only_in(self, pool):
-        [disk] = [path for folder in self.pools.values() for path in folder.glob("*/disk.*")]
+        [disk] = [path for folder in self.pools.values() for path in folder.glob(f"{self.guest.uuid}/disk.*")]
         assert disk.parent == self.pools[pool] / self.guest.uuid
         assert disk.stat().st_blocks * 512 < 128 * 2**20
         instance = self.guest.shown()

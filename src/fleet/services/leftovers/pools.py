@@ -91,6 +91,8 @@ class PoolPlace:
         home = next((node for node in self.cluster if instance and node.node_id == instance.node_id), None)
         if leftover.origin is LeftoverOrigin.OLD_COPY and instance and leftover.name == instance.uuid:
             self._require_other_copy(leftover, instance, home)
+        if instance and instance.state in _HAS_DISKS and leftover.name.partition("/")[0] == instance.uuid:
+            self._require_moved_disks(leftover, instance, home)
         # Only the guest's own node can keep a change of its disks out.
         return self.inquiry.purge(home if home and home in self.nodes else self.nodes[0], leftover)
 
@@ -180,6 +182,15 @@ class PoolPlace:
         if entry.is_nested:
             return any(disk.pool == self.pool and disk.name in entry.disks for disk in domain.data_disks)
         return not entry.suffix and (self.pool in domain.pools or ROOT not in entry.disks)
+
+    def _require_moved_disks(self, leftover: Leftover, instance: InstanceView, home: PoolNode | None) -> None:
+        """A ledger from before the move of a disk lists it in a pool that no longer has it."""
+        for disk in instance.disks:
+            if disk.name in leftover.disks and disk.pool != self.pool:
+                entries = self.inquiry.page(home, disk.pool, instance.uuid).entries if home else ()
+                if not any(entry.name == instance.uuid and disk.name in entry.disks for entry in entries):
+                    problem = f"pool {disk.pool} lacks disk {disk.name} of instance {instance.name}"
+                    raise Conflict(f"{problem}, so this may be the only copy", state="in_use")
 
     def _require_other_copy(self, leftover: Leftover, instance: InstanceView, home: PoolNode | None) -> None:
         """The ledger may be wrong about where the guest is, or about which nodes share a folder."""

@@ -7,8 +7,9 @@ all other nodes which copy that is. Each attempt first ends any mirror, and repo
 |---------------------|-----------|-----------|-------------------------------|--------------------------------|
 | request             | requested | source    | undone without the node       | the source                     |
 | `copying`; mirror   | copying   | source    | the target is deleted         | the source                     |
-| `switching`; pivot  | switching | source    | as above or below, by domain  | neither: the guest stays lost  |
-| `located`; delete   | switched  | target    | it goes on                    | the target                     |
+| `switching`; pivot  | switching | source    | one of the next two rows      | neither: the guest stays lost  |
+| `located` in source | reverted  | source    | the target is set aside       | the source                     |
+| `located` in target | switched  | target    | the source is deleted         | the target                     |
 | `done`              | no move   | target    |                               |                                |
 
 Both pools are charged from the request until `done`.
@@ -113,9 +114,11 @@ def begin(operation: HeldOperation) -> DiskMoveJob | WorkResult:
 
 
 @operation_call("disk_move.copying", OperationKind.MOVE_DISK)
-def copying(operation: HeldOperation) -> None:
-    """Record that a volume of the disk in the target pool is this move's from now on."""
-    _record(operation, lambda move: _advanced(move, MovePhase.REQUESTED, MovePhase.COPYING))
+def copying(operation: HeldOperation, kept: Text | None) -> None:
+    """Record that the volume in the target pool is this move's from now on. An earlier volume is `kept`."""
+    _record(operation, lambda move: _advanced(move, {MovePhase.REQUESTED, MovePhase.REVERTED}, MovePhase.COPYING))
+    if kept:
+        submit(operation.ctx, Plan(events=clean.kept_events(operation, SPARE_KEPT, path=kept)))
 
 
 @operation_call("disk_move.switching", OperationKind.MOVE_DISK)
@@ -123,7 +126,7 @@ def switching(operation: HeldOperation) -> bool:
     """Record that the source may be stale from now on. False: the worker must not switch."""
     if operation.interruption():
         return False
-    _record(operation, lambda move: _advanced(move, MovePhase.COPYING, MovePhase.SWITCHING))
+    _record(operation, lambda move: _advanced(move, {MovePhase.COPYING}, MovePhase.SWITCHING))
     return True
 
 
@@ -188,8 +191,8 @@ def _record(operation: HeldOperation, change: Callable[[DiskMove], DiskMove]) ->
     raise FencedOff
 
 
-def _advanced(move: DiskMove, earlier: MovePhase, phase: MovePhase) -> DiskMove:
-    if move.phase not in {earlier, phase}:
+def _advanced(move: DiskMove, earlier: set[MovePhase], phase: MovePhase) -> DiskMove:
+    if move.phase not in {*earlier, phase}:
         raise Forbidden(f"the move of the disk is in the phase {move.phase}")
     return replace(move, phase=phase)
 

@@ -70,6 +70,11 @@ def test_failed_and_stalled_attempts_leave_the_guest_on_its_disk(driver, tmp_pat
     with pytest.raises(HypervisorError, match="has a disk root of the guest already"):
         driver.move_disk(TO_BULK)
     assert driver.settle_disk_move(UUID, ROOT) == DEFAULT_POOL
+    disk = tmp_path / "guests" / UUID / "disk.raw"
+    hidden = disk.rename(tmp_path / "hidden")
+    with pytest.raises(HypervisorError, match="so that copy stays"):
+        driver.discard_spare(UUID, ROOT, "bulk")
+    hidden.rename(disk)
     assert Path(driver.discard_spare(UUID, ROOT, "bulk", "moved-1")).exists()
 
     driver.images.reservation_bytes = 2**60

@@ -229,13 +229,15 @@ class DiskMoves:
             if element is None or location_in(element) != job.copy.volume.location:
                 raise ended_early("QEMU has not switched to the copy")
             self._store_volume(guest, job.copy)
+        _write_note(lib, holder, None)
         if job.holder != spec.uuid:
             destroy(lib, holder)
 
     def _store_volume(self, guest: Any, disk: DefinedDisk) -> None:
+        """libvirt stores the volume at a pivot too, but reports no failure of that write."""
         stored = stored_tree(self.link.libvirt, guest)
         element = element_of(stored, disk.name)
-        if element is not None and location_in(element) != disk.volume.location:
+        if element is not None:
             set_volume(element, disk.volume)
             guest.connect().defineXML(self._with_owners(guest, stored, disk.pool))
 
@@ -296,6 +298,10 @@ class DiskMoves:
         is_named = any(disk and (disk.pool == pool or volumes.holds(disk.volume)) for disk in (stored, live))
         if stored is None or is_named:
             raise spare_in_use(name, pool)
+        if volumes.find(name):
+            current = self.storage.online(guest.UUIDString(), [stored.pool])[stored.pool]
+            if not current.exists(stored.volume):
+                raise spare_in_use(name, pool)
         volumes.require_unused(name)
         if suffix is None:
             volumes.delete(name)
