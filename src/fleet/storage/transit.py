@@ -42,9 +42,12 @@ class TransitFolders:
             for passage in (volumes.folder, self.folder(pool)):
                 passage.chmod(0o711)  # QEMU runs as another user
 
-    def new_file(self, suffix: str, pool: str = DEFAULT_POOL) -> Path:
+    def new_path(self, suffix: str, pool: str = DEFAULT_POOL) -> Path:
         """Each attempt has its own names, so a stalled worker never takes a newer, incomplete file for finished."""
-        path = self.folder(pool) / (uuid4().hex + suffix)
+        return self.folder(pool) / (uuid4().hex + suffix)
+
+    def new_file(self, suffix: str, pool: str = DEFAULT_POOL) -> Path:
+        path = self.new_path(suffix, pool)
         path.touch(mode=0o600)
         return path
 

@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs, urlsplit
-from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import CopiedDisk, DiskCopyOut, SizeCheck
@@ -171,7 +170,7 @@ class DiskExport:
             element = ET.SubElement(listed, "disk", name=disk.target, backup="yes", type="file")
             ET.SubElement(element, "driver", type="qcow2")
             # QEMU saves each block here before the guest overwrites it.
-            ET.SubElement(element, "scratch", file=str(self.transit.folder(disk.pool) / f"{uuid4().hex}.scratch.qcow2"))
+            ET.SubElement(element, "scratch", file=str(self.transit.new_path(".scratch.qcow2", disk.pool)))
         return ET.tostring(backup, encoding="unicode")
 
     def _copy_variables(self, folder: Path) -> Path | None:
