@@ -17,6 +17,7 @@ from tests.overlap.steps.backups import RESTORE_SECONDS, delete_domain
 
 LOCAL = "node n1; create a; run n1 a.create; node n2"
 SHARED = "node n1 3 nfs; create a; run n1 a.create; node n2 3 nfs"
+SHARED_ROOT = "node n1; pool n1 nfs; create_in_pool a; run n1 a.create; node n2; pool n2 nfs"
 TO_N2 = "migrate a n2; run n2 a.migrate; run n1 a.migrate; run n2 a.migrate"
 TO_N1 = "migrate a n1; run n1 a.migrate; run n2 a.migrate; run n1 a.migrate"
 STOPPED_ON_N2 = f"{TO_N2}; run n1 a.clean; power a stop; run n2 a.stop"
@@ -110,8 +111,9 @@ def test_a_delete_meets_a_lost_protection(world, earlier):
     assert instance(world).state == "deleted"
 
 
-def test_a_refused_delete_finds_the_guest_on_its_storage(world):
-    do(world, SHARED)
+@pytest.mark.parametrize("nodes", [SHARED, SHARED_ROOT], ids=["default", "root_pool"])
+def test_a_refused_delete_finds_the_guest_on_its_storage(world, nodes):
+    do(world, nodes)
     lose(world, STOPPED_ON_N2)
     do(world, f"kill_worker n2; {DELETE}")
     assert "waits for an answer from node n2" in last_operation(world).error

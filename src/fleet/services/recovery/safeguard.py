@@ -196,12 +196,16 @@ def _disks_as_before(operation: HeldOperation) -> Plan:
 
 
 def _may_follow(operation: HeldOperation, instance: InstanceView | None, host: ComparedNode) -> bool:
-    """No node gets an instance, with its user data, by a mere claim. But a node of its storage can read its seed."""
+    """No node gets an instance, with its user data, by a mere claim.
+
+    But a node that shares its seed or its root disk, where cloud-init keeps a copy, can read that data anyway.
+    """
     node_id = operation.leased.node_id
     if instance is None or instance.node_id != node_id or instance.state in {InstanceState.DELETED, InstanceState.LOST}:
         return False
-    storage = migration.storages_of(operation.db, node_id).get(DEFAULT_POOL)
-    return storage is not None and storage == migration.storages_of(operation.db, host.node_id).get(DEFAULT_POOL)
+    here = migration.storages_of(operation.db, node_id)
+    there = migration.storages_of(operation.db, host.node_id)
+    return any(pool in here and here[pool] == there.get(pool) for pool in (DEFAULT_POOL, instance.pool))
 
 
 def _follow(operation: HeldOperation, seen: Sighting) -> None:
