@@ -1,6 +1,7 @@
 """A root disk outside `default`, from the routes to simulated nodes. `tests/overlap` has its evacuations."""
 
 from dataclasses import asdict
+from unittest.mock import patch
 
 import pytest
 
@@ -17,6 +18,7 @@ from fleet.model.request import InstanceRequest, Reason
 from fleet.model.sizes import GuestSizes
 from fleet.model.storage_pools import PoolSample
 from fleet.model.supply import totals_of
+from fleet.services.operations import wait_queue
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.scheduling import reschedule
 from tests.support import fleet_setup, placement_setup
@@ -130,6 +132,14 @@ def test_hard_claim_needs_a_limit_on_the_pool(site):
     site.call("POST", f"/instances/{site.create()}/resize", 403, disk_gb=31)
 
 
+def test_setting_warns_that_auto_spawn_orders_no_node(site):
+    assert site.call("PUT", "/admin/config/AUTO_SPAWN", value=True)["warnings"] == []
+    (warning,) = site.call("PUT", SETTING, value="bulk")["warnings"]
+    assert "AUTO_SPAWN orders no node" in warning
+    assert site.call("PUT", "/admin/config/AUTO_SPAWN", value=False)["warnings"] == []
+    assert site.call("PUT", "/admin/config/AUTO_SPAWN", value=True)["warnings"] == [warning]
+
+
 def test_refusals_say_why_and_change_nothing(site):
     site.add_node("large")
     for fields, words in (
@@ -180,3 +190,17 @@ def test_move_that_was_planned_for_a_smaller_root_disk_is_outdated(site):
     )
 
     assert isinstance(outcome, Outdated)
+
+
+def test_claim_without_a_limit_costs_one_admission_for_all_waiting_creates(site):
+    site.create(pool="bulk", disk_gb=100)
+    site.call("PUT", "/admin/config/CLAIM_ENFORCEMENT", value="hard")
+    site.call("POST", CLAIMS, limit_cpus=4, limit_memory_mb=1024, limit_disk_gb=5, expires_in_seconds=600)
+    for disk_gb in (31, 32, 33):
+        site.call("POST", "/instances", 202, **SIZE | {"disk_gb": disk_gb}, pool="bulk", wait_for_capacity_seconds=60)
+    site.add_node("large", bulk=500)
+
+    with patch.object(wait_queue, "place", wraps=wait_queue.place) as place:
+        wait_queue.WaitQueue(site.ctx).advance()
+
+    assert place.call_count == 1

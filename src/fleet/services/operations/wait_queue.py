@@ -180,7 +180,8 @@ class WaitQueue:
         ctx.views.refresh()
         self._began = ctx.elapsed()
         self._frames = [ctx.views.peek().frame]
-        self._payers: dict[str | None, PayerHeadroom] = {}  # by namespace, once a guard has refused it
+        # By namespace and pool of the root disk, once a guard has refused such a request.
+        self._payers: dict[tuple[str | None, str], PayerHeadroom] = {}
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
         self._remaining = deque(waiting.queue(ctx.database))
         self._refused = {}
@@ -218,8 +219,8 @@ class WaitQueue:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
             self._frames[1:] = [ctx.views.peek().frame]
             if refusal.stage == "capacity_guard":
-                self._payers[request.namespace] = headroom_of(
-                    ctx.database, request.namespace or "", ctx.configuration()
+                self._payers[request.namespace, request.pool] = headroom_of(
+                    ctx.database, request.namespace or "", ctx.configuration(), request.pool
                 )
         return refusal
 
@@ -238,7 +239,7 @@ class WaitQueue:
                 if wants_node and kind not in self._asked and request_node(ctx, request, frame):
                     self._asked.add(kind)
                 return Refusal.of(decision)
-        if payer := self._payers.get(request.namespace):
+        if payer := self._payers.get((request.namespace, request.pool)):
             figures = payer.figures(request.amounts(ctx.configuration().instance_overhead_mb), totals_of(request.needs))
             if any(figure.exceeded for figure in figures):
                 denial = no_capacity(Stage.CLAIM if payer.claim else Stage.CLUSTER, figures)

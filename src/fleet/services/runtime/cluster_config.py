@@ -43,16 +43,27 @@ def _require_pool(db: Database, pool: str) -> None:
 
 
 def warnings_after(db: Database, changed: ConfigEntry) -> list[str]:
-    """Name each claim that lacks a limit on the pool of new disks."""
+    """Name what does not cover the pool of new disks: each claim that lacks a limit on it, and auto-spawn."""
     config = cluster_config.load(db)
-    is_hard = config.claim_enforcement == "hard"
-    concerns_claims = changed.key == "NEW_DISKS_POOL" or (changed.key == "CLAIM_ENFORCEMENT" and is_hard)
-    if not concerns_claims or config.new_disks_pool == DEFAULT_POOL:
+    if config.new_disks_pool == DEFAULT_POOL:
         return []
-    resource = storage_pools.resource_name(config.new_disks_pool)
+    warnings = []
+    is_hard = config.claim_enforcement == "hard"
+    if changed.key == "NEW_DISKS_POOL" or (changed.key == "CLAIM_ENFORCEMENT" and is_hard):
+        warnings += _claim_warnings(db, config.new_disks_pool, is_hard=is_hard)
+    if config.auto_spawn and changed.key in {"NEW_DISKS_POOL", "AUTO_SPAWN"}:
+        warnings.append(
+            f"AUTO_SPAWN orders no node for an instance with a disk in pool {config.new_disks_pool}, "
+            f"where new disks go; create with `--pool {DEFAULT_POOL}`, or add nodes by hand"
+        )
+    return warnings
+
+
+def _claim_warnings(db: Database, pool: str, *, is_hard: bool) -> list[str]:
+    resource = storage_pools.resource_name(pool)
     effect = "refuses new root disks there" if is_hard else "does not count the disks there"
     return [
-        f"the claim of namespace {namespace} has no limit on pool {config.new_disks_pool}, so it {effect}; "
+        f"the claim of namespace {namespace} has no limit on pool {pool}, so it {effect}; "
         f"run `fleet claim update {namespace} {uuid} --resource {resource}=GIB`"
         for namespace, uuid in claim_views.without_quota(db, resource).items()
     ]
