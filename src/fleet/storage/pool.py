@@ -123,6 +123,10 @@ class GuestVolumes(ABC):
     folder: Path  # for the files that go with these disks: UEFI variables, scratch files, snapshots in transit
     obsolete_after_restore: tuple[str, ...] = ()  # the parts that a restored root disk leaves behind
 
+    def folder_on_node(self, pool_folder: str) -> str:
+        """Return `folder` as it is on a node with that `Pool.folder`. A migration takes the files there."""
+        return str(Path(pool_folder, self.folder.name))
+
     @abstractmethod
     def names(self) -> set[str]:
         """Return the disks that have a volume."""

@@ -377,10 +377,10 @@ class LibvirtHypervisor(Hypervisor):
             for pool in read_definition(xml).domain.pools:
                 if pool not in remote_pools:
                     raise refused(f"the other node has no pool {pool}")
-                folder = self._storage.volumes(spec.uuid, pool).folder
-                folders[folder] = str(Path(remote_pools[pool], folder.name))
+                volumes = self._storage.volumes(spec.uuid, pool)
+                folders[volumes.folder] = volumes.folder_on_node(remote_pools[pool])
                 if pool not in spec.shared_pools:
-                    xml = owners.without_labels(xml, folder)
+                    xml = owners.without_labels(xml, volumes.folder)
             folders[self.images.folder] = spec.endpoint.images
             moved = moved_definition(xml, folders, self.networks, spec.endpoint.networks)
             return firmware.with_code(moved, spec.uefi_code)
