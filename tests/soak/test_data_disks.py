@@ -76,7 +76,7 @@ def test_root_disk_stays_in_its_pool_with_its_data(trial):
     for name, word, size_gb in (("db", "early", 2), ("twin", "late", 2), ("copy", "early", 1)):
         guest = trial.guest(name)
         assert guest.run(f"{read}; blockdev --getsize64 /dev/vda").split() == [word, str(size_gb * 2**30)]
-        assert [path.parts[-3] for path in trial.state.rglob(f"{guest.uuid}/disk*.qcow2")] == ["bulk"], name
+        assert [path.parts[-3] for path in trial.state.rglob(f"{guest.uuid}/disk.*")] == ["bulk"], name
         trial.fleet("ctl verify-ledger")
         trial.fleet(f"instance delete {name} --wait")
         assert not list(trial.state.rglob(f"{guest.uuid}/*"))
