@@ -16,7 +16,7 @@ from tests.support import fleet_setup
 SLOTS = 2
 BATCH_SIZES = (1, 1, 3, 4)
 STORAGE_GB = 100
-DISK_GB = 40
+DISK_GB = 20  # each batch fits alone, so both the sum and the single disks meet the guard
 
 
 def oversold_trials(db: Database, trials: int) -> int:

@@ -14,7 +14,7 @@ back. The steps follow the lock order, which every writer in the ledger keeps:
 
 Each step returns a value (`one_admission.py`).
 
-A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Shared storage adds one, and rules
+A create takes one round trip for step 1, one for steps 5 and 7, and the COMMIT. Each shared storage adds one; rules
 and supplies add some. A batch of creates takes the same, and one more for each create that needs GPUs or locks memory.
 """
 
@@ -111,7 +111,9 @@ HOLD_UNSIZED = Sql(f"""
 """)
 # Takes no lock. `payer.charge` handles a claim that ends meanwhile, and the reconciler one that begins.
 PAYERS = Sql("SELECT namespace, uuid FROM namespace_claims WHERE active_namespace IN :names AND expires_at > {now}")
-LOCK_CLAIM = Sql("SELECT 1 FROM namespace_claims WHERE uuid = :uuid {for_update}", _SHORT_WAIT)
+LOCK_CLAIMS = Sql(
+    "SELECT 1 FROM namespace_claims {by_primary_key} WHERE uuid IN :uuids ORDER BY uuid {for_update}", _SHORT_WAIT
+)
 CHARGE = Insert("""
     INSERT INTO charges (instance_uuid, role, node_id, namespace, payer, cpus, memory_mb, disk_gb, instances,
                          gpus, gpus_counted, gpu_kind, gpu_profile, holdings, sleepy, placed_at, settled_at,
@@ -393,9 +395,10 @@ def _write_creates(batch: Batch, admitted: Sequence[Admission]) -> dict[Admissio
         CHARGE.into(batch, admission.charge_values(), role="primary", payer=admission.node.claim, holder=None)
     required = plan_rows.into(batch, *(admission.plan_with_events() for admission in admitted))
     claim_guards = {}  # the position in the batch, by claim
-    if len(admitted) > 1:
-        for uuid in sorted(filter(None, by_payer)):
-            LOCK_CLAIM.into(batch, uuid=uuid)
+    claims = [uuid for uuid in by_payer if uuid is not None]
+    if claims and len(admitted) > 1:
+        LOCK_CLAIMS.into(batch, uuids=claims)
+        for uuid in claims:
             claim_guards[uuid] = len(batch)
             payer.charge_sum(batch, by_payer[uuid], uuid)
     if None in by_payer:

@@ -8,7 +8,7 @@ has no second charge, and its node is counted, so the storage's total stays.
 Each node compares the shared counter with its own limit, so a node that measures wrongly does not block the others.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from sqlalchemy import Connection
@@ -64,15 +64,25 @@ class Mount(NamedTuple):
 
 
 def take(conn: Connection, disks: Sequence[tuple[Mount, int]]) -> list[bool]:
-    """Run the guard for new disks of these sizes in GiB, in one round trip. Return which of them have room."""
-    # The sort is stable: of two disks on one storage, the earlier disk gets the room.
-    lock_order = sorted(range(len(disks)), key=lambda index: disks[index][0].storage)
+    """Run the guard for new disks of these sizes in GiB, and return which of them have room. Earlier disks go first."""
+    has_room: dict[int, bool] = {}
     batch = Batch(conn)
-    for index in lock_order:
-        mount, disk_gb = disks[index]
-        GUARD.into(batch, name=mount.storage, limit_gb=mount.limit_gb, disk_gb=disk_gb)
-    results = dict(zip(lock_order, batch.send(), strict=True))
-    return [results[index].matched == 1 for index in range(len(disks))]
+    for name in sorted({mount.storage for mount, _ in disks}):
+        own = {index: disk for index, disk in enumerate(disks) if disk[0].storage == name}
+        if len(own) > 1 and _take_sum(batch, name, own.values()):
+            has_room |= dict.fromkeys(own, True)
+            continue
+        for mount, disk_gb in own.values():
+            GUARD.into(batch, name=name, limit_gb=mount.limit_gb, disk_gb=disk_gb)
+        has_room |= {index: result.matched == 1 for index, result in zip(own, batch.send(), strict=True)}
+    return [has_room[index] for index in range(len(disks))]
+
+
+def _take_sum(batch: Batch, name: str, disks: Collection[tuple[Mount, int]]) -> bool:
+    """Unless the storage is nearly full, all disks fit below the lowest of their limits."""
+    lowest_gb = min((mount.limit_gb for mount, _ in disks if mount.limit_gb is not None), default=None)
+    GUARD.into(batch, name=name, limit_gb=lowest_gb, disk_gb=sum(disk_gb for _, disk_gb in disks))
+    return batch.send()[0].matched == 1
 
 
 def lock(conn: Connection, names: Iterable[str]) -> None:

@@ -7,13 +7,17 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Record, Source, Sql, from_row
+from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
 from fleet.ledger.records import events, idempotency
 from fleet.model.arch import ARM64
 from fleet.model.errors import Conflict
 from fleet.model.image import Firmware, Image, ImageFile
 
-GET = Sql("SELECT * FROM images WHERE live_name = :name")
+GET = WideSelect(
+    """id, name, format, arch, firmware, min_disk_gb, sha256, size_bytes, url,
+    initrd_sha256, initrd_size_bytes, initrd_url, created_at, removed_at""",
+    "FROM images WHERE live_name = :name",
+)
 BY_ID = Sql("SELECT * FROM images WHERE id = :id")
 EVER_NAMED = Sql("SELECT * FROM images WHERE name = :name ORDER BY removed_at IS NOT NULL, created_at DESC LIMIT 500")
 LOCK = Sql("SELECT live_name FROM images WHERE id = :id {for_update}")

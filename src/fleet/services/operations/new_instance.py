@@ -1,7 +1,7 @@
 """A new instance, from its checks to its response. Creates, forks and the wait queue share these steps."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
 from fleet.ledger.capacity import locked_neighbours
@@ -54,7 +54,7 @@ class Created:
 
     def kept(self) -> dict[str, Any]:
         """Return the response to a retry. compat(0.1.0): it reads this too, and knows no warnings."""
-        return {name: value for name, value in asdict(self).items() if name != "warnings"}
+        return {field.name: getattr(self, field.name) for field in fields(self) if field.name != "warnings"}
 
 
 def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
