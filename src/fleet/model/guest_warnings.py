@@ -12,6 +12,7 @@ from fleet.model.ssh_key import KEY_START
 HEADERS: Final = ("#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:")
 MIME_HEAD_CHARACTERS: Final = 4096
 DEPTH_MAX: Final = 100  # the parser's time grows with the square of the depth
+QUICK_CHARACTERS_MAX: Final = 2048
 
 _FALSE_SPACE: Final = re.compile(r"[\u00a0\u2000-\u200b\u202f\u2060\ufeff]")
 _FILE_NAME: Final = re.compile(r"[\w~./-]{1,255}")
@@ -19,6 +20,11 @@ _FILE_NAME: Final = re.compile(r"[\w~./-]{1,255}")
 
 def guest_warnings(request: InstanceRequest) -> tuple[str, ...]:
     return (*_of_keys(request.ssh_keys), *_of_user_data(request.user_data))
+
+
+def is_quick_to_check(request: InstanceRequest) -> bool:
+    """Whether `guest_warnings` has so little to read that an event loop may call it."""
+    return len(request.user_data) + sum(map(len, request.ssh_keys)) <= QUICK_CHARACTERS_MAX
 
 
 def _of_keys(keys: list[str]) -> Iterator[str]:

@@ -1,8 +1,11 @@
 """The shortcut of `POST /instances` answers as FastAPI does, which gets every other spelling of the media type."""
 
+import json
+
 import pytest
 
 from fleet.ledger.records import namespaces
+from fleet.model.guest_warnings import QUICK_CHARACTERS_MAX
 from tests.support import placement_setup
 from tests.support.api_client import TOKEN, client_for
 
@@ -35,3 +38,10 @@ def test_shortcut_refuses_as_fastapi_does(post):
 def test_valid_body_needs_a_json_media_type(post):
     media_types = ("application/json", "application/json; charset=utf-8", "text/plain")
     assert [post(VALID, media_type).status_code for media_type in media_types] == [201, 201, 400]
+
+
+def test_short_and_long_user_data_get_their_warning(post):
+    for length in (QUICK_CHARACTERS_MAX, QUICK_CHARACTERS_MAX + 1):
+        body = json.dumps({"cpus": 1, "memory_mb": 64, "user_data": "x" * length})
+        (warning,) = post(body, "application/json").json()["warnings"]
+        assert warning.startswith("cloud-init ignores the user data")

@@ -38,7 +38,7 @@ from fleet.ledger.records import instances, tasks
 from fleet.ledger.records.instance_search import Position
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Forbidden, NoSuch
-from fleet.model.guest_warnings import guest_warnings
+from fleet.model.guest_warnings import guest_warnings, is_quick_to_check
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name
 from fleet.model.update import InstanceUpdate
@@ -166,7 +166,8 @@ async def create(request: Request, caller: CallerDep, body: InstanceRequest) -> 
         content["task_id"] = created.uuid
     warnings = created.warnings
     if body.ssh_keys or body.user_data:
-        warnings += await run_sync(guest_warnings, body)
+        # A thread delays the answer, so that the client's next create can miss the next batch.
+        warnings += guest_warnings(body) if is_quick_to_check(body) else await run_sync(guest_warnings, body)
     if (body.placement_rules or body.affinity_spec) and misspellings.may_misspell_tags(body):
         warnings += await run_sync(misspellings.tag_warnings, state.context, namespace, body)
     content = _with_warnings(content, warnings)
