@@ -19,7 +19,7 @@ from fleet.model.guest import Guest, user_data_digest
 from fleet.model.lifecycle import InstanceState
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
-from fleet.services.operations.held_operation import facts_of
+from fleet.services.operations.held_operation import SEED_OFFSET, facts_of
 from fleet.telemetry import get_logger, logged_errors
 
 SHUTDOWN_SECONDS: Final = 30.0  # a process that takes longer to end after its guest has powered off is stuck
@@ -57,6 +57,7 @@ class GuestWatcher:
         self._facts: dict[str, Mapping[str, Any]] = {}
         self._followed: dict[str, resize.Followed] = {}
         self._shutting_down_since: dict[str, float] = {}
+        self._reported: set[str] = set()  # the guests whose facts this process has sent
 
     def poll(self) -> bool:
         """Update the ledger once. False: something differed or failed, so poll again soon."""
@@ -149,6 +150,7 @@ class GuestWatcher:
         self._domains = {domain.uuid: domain for domain in listed if domain.owned}
         self._facts = {uuid: facts for uuid, facts in self._facts.items() if uuid in self._domains}
         self._followed = {uuid: followed for uuid, followed in self._followed.items() if uuid in self._domains}
+        self._reported.intersection_update(self._domains)
         self._time_shutdowns(listed)
         self.oom_kills.observe(listed)
         return {domain.uuid: self._sight_of(domain) if domain.owned else None for domain in listed}
@@ -193,7 +195,12 @@ class GuestWatcher:
         self._facts[guest.uuid] = facts
         if facts == guest.facts:
             return differed
+        # compat(0.3.0): its API drops the offset, and would get a call for each guest at each poll.
+        lacks_only_offset = facts == {SEED_OFFSET: info.seed_utc_offset_seconds, **guest.facts}
+        if lacks_only_offset and guest.uuid in self._reported:
+            return differed
         self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
+        self._reported.add(guest.uuid)
         return differed or domain.is_sleepy  # its idle time counts from the poll that shows this write
 
     def _report_sizes(self, guest: Guest, domain: Domain) -> None:

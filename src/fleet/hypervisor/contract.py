@@ -70,6 +70,7 @@ class DomainSpec(HasRecord):
     interfaces: tuple[Interface, ...] = ()  # one for each network; empty: version 1 of `model/interfaces.py`
     gateway_routes: bool = False  # whether its seed may be of version 3
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
+    seed_utc_offset_seconds: int | None = None  # of the dates in its seed; compat(0.3.0): None is the node's own zone
     machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
     cpu_model: str = "host-model"
     panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
@@ -167,6 +168,7 @@ class GuestInfo:
     ports: Mapping[str, str] = field(default_factory=dict)  # {"22": "127.0.0.1:40001"}; new after each start
     macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
     host_name: str = ""  # in its seed
+    seed_utc_offset_seconds: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

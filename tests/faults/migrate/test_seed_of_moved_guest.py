@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.model.operation import WorkResult
@@ -30,3 +32,24 @@ def test_migration_of_a_rebuilt_instance_waits_for_its_host_name(rig: Rig, monke
     [spec] = received
     assert (spec.host_name, spec.interfaces) == ("web", ())
     assert spec.name == "web", "an older worker knows no other field"
+
+
+@pytest.mark.parametrize(("reported", "sent"), [(3600, 3600), (None, None), (10**20, None)])
+def test_new_seed_is_in_utc_and_a_moved_one_keeps_its_offset(rig: Rig, monkeypatch, reported, sent) -> None:
+    specs = []
+    create = SimulatedHypervisor.create
+
+    def record_create(driver, spec):
+        specs.append(spec)
+        create(driver, spec)
+
+    monkeypatch.setattr(SimulatedHypervisor, "create", record_create)
+    monkeypatch.setattr(SimulatedHypervisor, "receive", lambda _self, spec, *_, **__: specs.append(spec))
+    made = rig.create(placement={"node": "n1"})
+    rig.carry_out(made.operation_id)
+    info = GuestInfo(host_name="web", seed_utc_offset_seconds=reported)
+    rig.as_node("n1").call(guests.report_facts, rig.instance(made.uuid).node_id, made.uuid, info)
+
+    rig.carry_out(migrate_instance(rig.context, rig.instance(made.uuid), "n2").operation_id)
+
+    assert [spec.seed_utc_offset_seconds for spec in specs] == [0, sent]

@@ -87,7 +87,7 @@ class LibvirtHypervisor(Hypervisor):
         self.folder = self.pools[DEFAULT_POOL].folder
         self.images.in_use = self._files_to_keep
         self._listed: tuple[int, frozenset[str]] | None = None
-        self._host_names: dict[str, str] = {}  # by uuid; a seed never changes
+        self._seeds: dict[str, SeedContent] = {}  # by uuid, without user data; a seed never changes
         self._link = LibvirtConnection(self.uri)
         self._libvirt = self._link.libvirt
         self._storage = GuestStorage(self.pools, self.migration_uri)
@@ -344,7 +344,7 @@ class LibvirtHypervisor(Hypervisor):
         by_pool = {} if keep_disks else self._storage.online(uuid, pools)
         former = None if keep_disks else self._link.on_domain(uuid, self._link.definition)
         self._link.call(remove, DESTROY_SECONDS)
-        self._host_names.pop(uuid, None)
+        self._seeds.pop(uuid, None)
         self._link.changed(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
             self._copies.discard_copy(uuid)
@@ -404,18 +404,19 @@ class LibvirtHypervisor(Hypervisor):
         def read(domain: Any) -> GuestInfo:
             known = self._link.definition(domain)
             info = read_guest(self._link, domain)
-            if uuid not in self._host_names:
+            if uuid not in self._seeds:
                 seed = self._read_seed(domain)
                 if seed is not None:
-                    self._host_names[uuid] = seed.host_name
+                    self._seeds[uuid] = replace(seed, user_data="")
+            if seed := self._seeds.get(uuid):
+                info = replace(info, host_name=seed.host_name, seed_utc_offset_seconds=seed.utc_offset_seconds)
             return replace(
                 info,
-                host_name=self._host_names.get(uuid, ""),
                 cpu_features=self._cpu_features.of_guest(domain),
                 panic_device=known.has_panic_device,
             )
 
-        if uuid not in self._host_names:
+        if uuid not in self._seeds:
             self._reads.require_answer()
         return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._reads.lane(uuid)) or GuestInfo()
 

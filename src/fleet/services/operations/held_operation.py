@@ -59,6 +59,8 @@ RETRY_SECONDS_MAX: Final = 60.0
 DELETE_RETRY_SECONDS_MAX: Final = 300.0  # deletes keep trying, even if the hypervisor is down for days
 DETAILS_CHARACTERS_MAX: Final = 16_384  # as JSON
 FACT_LENGTH_MAX: Final = 100  # of each text and list
+SEED_OFFSET: Final = "seed_utc_offset_seconds"  # a fact
+UTC_OFFSET_SECONDS_MAX: Final = 86_400
 BLOCKED: Final = "waits for another operation on it"
 CANCELLED: Final = "cancelled by an operator"
 SCHEDULED_CANCELLED: Final = "cancelled; its schedule takes another snapshot later"
@@ -271,6 +273,7 @@ class HeldOperation:
             interfaces=domain_interfaces(self.db, instance, is_new=is_new),
             gateway_routes=has_gateway_routes(self.db, instance, is_new=is_new),
             host_name=instance.guest.get("host_name", ""),
+            seed_utc_offset_seconds=instance.guest.get(SEED_OFFSET, 0 if is_new else None),
             machine=instance.guest.get("machine", ""),
             panic_device=not instance.lacks_panic_device,
             cpu_model=self.ctx.configuration().cpu_model,
@@ -405,6 +408,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["macs"] = valid_macs(guest.macs)
     if guest.host_name:
         facts["host_name"] = guest.host_name[:FACT_LENGTH_MAX]
+    if guest.seed_utc_offset_seconds is not None and abs(guest.seed_utc_offset_seconds) <= UTC_OFFSET_SECONDS_MAX:
+        facts[SEED_OFFSET] = guest.seed_utc_offset_seconds
     if guest.features:
         facts["features"] = [feature.value for feature in Feature if feature in guest.features]
     if guest.cpu_features:

@@ -21,10 +21,11 @@ def test_node_reports_what_the_guest_was_made_with(host_packages, hosts_folder):
     with system_libvirt(host_packages, hosts_folder) as (_, uri):
         driver = open_driver(uri, hosts_folder / "node")
 
-        driver.create(replace(EMPTY, name="Web_1", user_data=user_data))
+        driver.create(replace(EMPTY, name="Web_1", user_data=user_data, seed_utc_offset_seconds=3600))
         driver.write_record(UUID, replace(EMPTY, name="renamed").record)
         old = driver.guest(UUID)
         assert (old.host_name, list(old.macs)) == ("web-1", version_1_macs(UUID, 1))
+        assert old.seed_utc_offset_seconds == 3600
         assert Feature.ADDRESSES not in old.features
         assert driver.user_data(UUID) == user_data
         driver.delete(UUID)

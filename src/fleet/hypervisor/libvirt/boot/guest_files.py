@@ -5,16 +5,15 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from types import SimpleNamespace
 from typing import Any, Final
 
-import pycdlib.headervd
-import pycdlib.pycdlib
+import pycdlib
 import yaml
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import CachedFiles
 from fleet.hypervisor.libvirt.boot.network_config import interface_settings, macs_of
+from fleet.hypervisor.libvirt.boot.seed_dates import dated
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
@@ -27,10 +26,6 @@ from fleet.storage.pool import GuestVolumes
 
 HOST_NAME_CHARACTERS_MAX: Final = 63
 _yaml: Callable[..., Any] = partial(yaml.safe_dump, sort_keys=False, width=float("inf"), encoding="utf-8")
-
-# pycdlib writes timestamps, but a seed must be byte-identical on every node.
-for _module in (pycdlib.headervd, pycdlib.pycdlib):
-    vars(_module)["time"] = SimpleNamespace(time=lambda: 0.0)
 
 
 def write_guest_files(
@@ -46,6 +41,7 @@ def write_guest_files(
         mac_addresses=macs_of(spec),
         interfaces=spec.interfaces,
         gateway_routes=spec.gateway_routes,
+        utc_offset_seconds=spec.seed_utc_offset_seconds,
     )
     with file_errors(f"the disks of {spec.name} cannot be written"):
         home.create(content)
@@ -98,6 +94,7 @@ def seed(
     mac_addresses: Sequence[str],
     interfaces: Sequence[Interface] = (),
     gateway_routes: bool = False,
+    utc_offset_seconds: int | None = 0,
 ) -> bytes:
     """Return a NoCloud disk image. cloud-init sets the guest up again if `uuid` changes.
 
@@ -127,12 +124,13 @@ def seed(
             ethernets[f"eth{index}"] |= interface_settings(interface, index, gateway_routes=gateway_routes)
         files["network-config"] = _yaml({"version": 2, "ethernets": ethernets})
     disk = pycdlib.PyCdlib()
-    disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")
-    for number, (file, content) in enumerate(files.items()):
-        short = f"/FILE{number}.;1"
-        disk.add_fp(io.BytesIO(content), len(content), short, rr_name=file, joliet_path=f"/{file}")
-    image = io.BytesIO()
-    disk.write_fp(image)
+    with dated(utc_offset_seconds):
+        disk.new(vol_ident="cidata", joliet=3, rock_ridge="1.09")
+        for number, (file, content) in enumerate(files.items()):
+            short = f"/FILE{number}.;1"
+            disk.add_fp(io.BytesIO(content), len(content), short, rr_name=file, joliet_path=f"/{file}")
+        image = io.BytesIO()
+        disk.write_fp(image)
     disk.close()
     return image.getvalue()
 

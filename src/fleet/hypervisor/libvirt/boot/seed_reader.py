@@ -12,11 +12,14 @@ import pycdlib
 import yaml
 from pycdlib.pycdlibexception import PyCdlibException
 
+from fleet.hypervisor.libvirt.boot.seed_dates import utc_offset_of
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedContent:
     host_name: str
     user_data: str
+    utc_offset_seconds: int | None
 
 
 def read_seed(lib: Any, domain: Any, path: Path) -> SeedContent | None:
@@ -33,7 +36,11 @@ def read_seed(lib: Any, domain: Any, path: Path) -> SeedContent | None:
         disk = pycdlib.PyCdlib()
         disk.open_fp(io.BytesIO(image))
         meta_data = yaml.safe_load(_content(disk, "meta-data"))
-        return SeedContent(host_name=str(meta_data["local-hostname"]), user_data=_content(disk, "user-data").decode())
+        return SeedContent(
+            host_name=str(meta_data["local-hostname"]),
+            user_data=_content(disk, "user-data").decode(),
+            utc_offset_seconds=utc_offset_of(image),
+        )
     except (PyCdlibException, yaml.YAMLError, LookupError, TypeError, UnicodeError):  # an operator has replaced it
         return None
 
