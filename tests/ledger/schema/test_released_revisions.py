@@ -15,7 +15,7 @@ def ddl_of_released_revisions(db: Database) -> list[str]:
     lines: list[str] = []
     statements: list[str] = []
 
-    @event.listens_for(db.engine, "before_cursor_execute")
+    @event.listens_for(db.migration_engine, "before_cursor_execute")
     def collect(_conn, _cursor, statement, *_more):
         if statement.split()[0] in {"CREATE", "ALTER", "DROP"} and "alembic_version" not in statement:
             statements.append(f"{statement.strip()};")

@@ -15,9 +15,7 @@ def test_api_starts_without_libraries_that_few_requests_need() -> None:
     code = """
 import sys, daemons.api
 daemons.api._import_application()
-import fastapi, pydantic, redis, fleet.api.server
-from fleet.services.access.failed_logins import FailedLogins
-FailedLogins(redis.Redis(), print, float)
+import fastapi, pydantic, fleet.api.server
 assert not fastapi.openapi.models.OpenAPI.__pydantic_complete__
 assert "defer_build" not in pydantic.BaseModel.model_config
 print(*sys.modules)
@@ -25,7 +23,7 @@ print(*sys.modules)
     imported = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
 
     assert {"alembic", "fleet.measure", "pycdlib", "rich", "typer", "yaml"}.isdisjoint(imported)
-    assert {"pydantic.v1", "valkey", "fleet.hypervisor.libvirt.connection", "fleet.simulation"}.isdisjoint(imported)
+    assert {"pydantic.v1", "fleet.hypervisor.libvirt.connection", "fleet.simulation"}.isdisjoint(imported)
 
 
 def test_daemons_do_not_import_unused_libraries() -> None:

@@ -12,9 +12,10 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from decimal import Decimal
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, create_engine, event
+from sqlalchemy import Connection, Engine, NullPool, create_engine, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
@@ -91,6 +92,16 @@ class Database:
         event.listen(engine, "do_connect", self._servers.connect)
         event.listen(engine, "connect", _set_up_mariadb)
         event.listen(engine, "checkout", self._servers.check)
+        return engine
+
+    @cached_property
+    def migration_engine(self) -> Engine:
+        """It has no pool and no read timeout: altering a large table takes long, and the server would go on alone."""
+        if self.is_sqlite:
+            return self.engine
+        engine = create_engine(self.url, poolclass=NullPool, hide_parameters=True)
+        event.listen(engine, "do_connect", partial(self._servers.connect, read_timeout=None))
+        event.listen(engine, "connect", _set_up_mariadb)
         return engine
 
     @contextmanager

@@ -62,17 +62,19 @@ class Servers:
         self._lost_at = float("-inf")
         self._lock = threading.Lock()
 
-    def connect(self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any]) -> Any:
+    def connect(
+        self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any], **overrides: Any
+    ) -> Any:
         """Connect to the current server, or to the next one that accepts writes."""
         if len(self.urls) == 1:
-            return dialect.connect(*arguments, **{**options, **driver_options(self.urls[0])})
+            return dialect.connect(*arguments, **{**options, **driver_options(self.urls[0]), **overrides})
         start = self._current
         error = None
         for index in [*range(start, len(self.urls)), *range(start)]:
             url = self.urls[index]
             address = {"host": url.host, "port": url.port or PORT}
             try:
-                connection = dialect.connect(*arguments, **{**options, **driver_options(url), **address})
+                connection = dialect.connect(*arguments, **{**options, **driver_options(url), **address, **overrides})
                 with connection.cursor() as cursor:
                     cursor.execute("SELECT @@global.read_only")
                     (read_only,) = cursor.fetchone()

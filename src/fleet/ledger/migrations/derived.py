@@ -7,16 +7,14 @@ write the old definition into that revision, as r0001 does for an index.
 from typing import Any
 
 from alembic import op
-from sqlalchemy import CheckConstraint, UniqueConstraint
+from sqlalchemy import CheckConstraint, Column, Computed, DefaultClause, UniqueConstraint
 
 from fleet.ledger.db.schema import TABLE_OPTIONS, metadata
 
 
 def add(number: int) -> None:
     for table in metadata.tables.values():
-        columns = [column._copy() for column in table.columns if _since(column, table) == number]  # noqa: SLF001
-        for column in columns:
-            column.index = column.unique = None  # created below, with their names
+        columns = [_bare_copy(column) for column in table.columns if _since(column, table) == number]
         if _since(table) == number:
             rules: list[Any] = []
             for rule in table.constraints:
@@ -44,6 +42,21 @@ def drop(number: int) -> None:
         for column in table.columns:
             if _since(column, table) == number:
                 op.drop_column(table.name, column.name)
+
+
+def _bare_copy(column: Column[Any]) -> Column[Any]:
+    """Leave out its table, its index and its unique constraint. `add` creates the last two with their names."""
+    generated = [] if column.computed is None else [Computed(column.computed.sqltext, column.computed.persisted)]
+    default = column.server_default
+    return Column(
+        column.name,
+        column.type,
+        *generated,
+        primary_key=column.primary_key,
+        autoincrement=column.autoincrement,
+        nullable=column.nullable,
+        server_default=DefaultClause(default.arg) if isinstance(default, DefaultClause) else None,
+    )
 
 
 def _since(*items: Any) -> int:

@@ -8,7 +8,7 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.migrations.online import online_ddl
 
 database = context.config.attributes["database"]
-with database.engine.connect() as connection, nullcontext() if database.is_sqlite else online_ddl(connection):
+with database.migration_engine.connect() as connection, nullcontext() if database.is_sqlite else online_ddl(connection):
     context.configure(connection=connection, target_metadata=metadata, transaction_per_migration=True)
     with context.begin_transaction():
         context.run_migrations()

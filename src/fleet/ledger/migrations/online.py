@@ -23,9 +23,6 @@ ALREADY_APPLIED = {ER.TABLE_EXISTS_ERROR, ER.DUP_FIELDNAME, ER.DUP_KEYNAME, ER.C
 def online_ddl(connection: Connection) -> Iterator[None]:
     """Retry DDL that finds its table locked, and skip DDL that an earlier run has applied."""
     driver: Any = connection.connection.driver_connection
-    connection.detach()  # so that these settings do not return to the pool
-    # Altering a large table outlasts the read timeout, and the server would continue without us.
-    driver._read_timeout = None  # noqa: SLF001
     driver.query(f"SET SESSION lock_wait_timeout = {LOCK_WAIT_SECONDS}")
 
     def execute(cursor: Any, statement: str, parameters: Any, context: Any) -> bool:

@@ -49,10 +49,6 @@ class FailureCounter(NamedTuple):
         return BUDGETS[self.budget][0]
 
 
-class _RedisCounters(RedisStorage):
-    DEPENDENCIES = {"redis": RedisStorage.DEPENDENCIES["redis"]}  # noqa: RUF012 - else each worker imports valkey too
-
-
 class FailedLogins:
     """Raises RateLimited above a limit. Calls `on_limit` once per window in which a limit is reached."""
 
@@ -68,7 +64,7 @@ class FailedLogins:
         self._shared: Storage = self._memory
         if shared is not None:
             pool = shared.connection_pool
-            self._shared = _RedisCounters("redis://", connection_pool=pool, key_prefix="fleet:failed-logins")
+            self._shared = RedisStorage("redis://", connection_pool=pool, key_prefix="fleet:failed-logins")
         self._on_limit = on_limit
         self._elapsed = elapsed
         self._retry_redis_at = -math.inf
