@@ -39,9 +39,9 @@ def test_new_seed_is_in_utc_and_a_moved_one_keeps_its_offset(rig: Rig, monkeypat
     specs = []
     create = SimulatedHypervisor.create
 
-    def record_create(driver, spec):
+    def record_create(driver, spec, progress):
         specs.append(spec)
-        create(driver, spec)
+        create(driver, spec, progress)
 
     monkeypatch.setattr(SimulatedHypervisor, "create", record_create)
     monkeypatch.setattr(SimulatedHypervisor, "receive", lambda _self, spec, *_, **__: specs.append(spec))

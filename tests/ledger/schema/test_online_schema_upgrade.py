@@ -38,11 +38,11 @@ def test_migration_continues_after_interruptions(db: Database) -> None:
             if len(applied) % sized(12, soak=1) == 0:
                 raise Interrupted
 
-    event.listen(db.engine, "after_cursor_execute", interrupt)
+    event.listen(db.migration_engine, "after_cursor_execute", interrupt)
     while migrate.current(db) != migrate.head():
         with suppress(Interrupted):
             migrate.migrate(db)
-    event.remove(db.engine, "after_cursor_execute", interrupt)
+    event.remove(db.migration_engine, "after_cursor_execute", interrupt)
 
     assert len(applied) > 30
     migrated = reflected(db)
