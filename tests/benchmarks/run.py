@@ -79,6 +79,7 @@ NAMES = (
     "idle-fleet",
     "whole-create",
     "views",
+    "metrics",
     "growth",
     "creates",
     "larger-fleet",
@@ -129,6 +130,8 @@ class Bench:
             self._whole_creates()
         if "views" in self._only:
             self._measure(lambda: views.measure(peer_release(), self._pace[0]))
+        if "metrics" in self._only:
+            self._measure(lambda: views.metrics(peer_release(), self._pace[0]))
         if "growth" in self._only:
             self._measure(growth.measure)
             self._measure(lambda: growth.of_idle_fleet(self._releases()))

@@ -11,7 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import psutil
@@ -23,10 +23,10 @@ from fleet.ledger.records import cluster_config, leases, summaries
 from fleet.ledger.records.summaries import Subject
 from fleet.services.monitoring import node_troubles, overview, rule_check, verification
 from tests.benchmarks.figures import Figure
-from tests.benchmarks.peer import FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
+from tests.benchmarks.peer import COST_RATIO_MAX, FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
 from tests.servers import HOST
-from tests.support import fleet_history, large_fleet
+from tests.support import fleet_history, fleet_setup, large_fleet
 from tests.support.production_site import ProductionSite, production_site
 from tests.support.releases import Release
 
@@ -38,7 +38,9 @@ MARIADB_OPTIONS = ("--innodb-buffer-pool-size=3G", "--innodb-log-file-size=1G") 
 CREATES = 200  # before any view, so that the worker has the memory of one that places instances
 LEASE_SECONDS = 3600
 TENANT = "tenant-1"
-WHOLE_FLEET = ("/metrics", "/admin/resources")
+METRICS_RATIO_MAX = 0.5
+# Between two scrapes of deploy/monitoring/prometheus.yml, a quarter of the nodes send a sample.
+NEW_SAMPLES = "UPDATE node_metrics SET updated_at = {now} WHERE MOD(node_id, 4) = 0"
 OF_EVERY_OVERVIEW = ("/attention", "/instances?limit=8", "/decisions?limit=8")
 ADMIN_LISTS = (
     *("/nodes", "/admin/load", "/instances", "/instances?state=deleted", "/instances?state=paused"),
@@ -68,13 +70,14 @@ class Viewer:
     tokens: Mapping[str, str]
     api: Sequence[psutil.Process]
 
-    def send(self, method: str, path: str, caller: str = "admin", body: object = None) -> None:
+    def send(self, method: str, path: str, caller: str = "admin", body: object = None) -> bytes:
         headers = {"Authorization": f"Bearer {self.tokens[caller]}", "Content-Type": "application/json"}
         self.connection.request(method, path, None if body is None else json.dumps(body), headers)
         response = self.connection.getresponse()
         content = response.read()
         assert response.status < http.HTTPStatus.MULTIPLE_CHOICES, (path, content)
         assert b"\nfleet_ledger_up 0" not in content
+        return content
 
     def milliseconds(self, caller: str, paths: Sequence[str]) -> float:
         """Return the processor time of the API host and the database."""
@@ -100,11 +103,29 @@ def measure(peer: Release | None, rounds: int) -> list[Figure]:
         releases = {FLEET: large}
         if peer is not None:
             releases[PEER] = stack.enter_context(_viewer(sites[LARGE], peer))
-        figures += _beside_peer(releases, rounds)
-        large.milliseconds("admin", LONGEST_PAGES)
+        figures += _beside_peer(releases, "/admin/resources", rounds, COST_RATIO_MAX)
+        large.milliseconds("admin", ["/metrics", *LONGEST_PAGES])
         name = f"memory of an API worker at {LARGE:,} nodes, after all views"
         detail = f"{before_mb:.0f} MB before any view"
         return [*figures, Figure(name=name, value=_largest_mb(large), unit="MB", below=WORKER_MB_BELOW, detail=detail)]
+
+
+def metrics(peer: Release | None, rounds: int) -> list[Figure]:
+    with _fleet(LARGE) as site, ExitStack() as stack:
+        lease = leases.acquire(site.database, "reconciler", "bench", LEASE_SECONDS)
+        while event_counts.advance_stored(site.database, lease):
+            pass
+        viewers = {FLEET: stack.enter_context(_viewer(site))}
+        if peer is not None:
+            viewers[PEER] = stack.enter_context(_viewer(site, peer))
+            differences = _series_of_nodes(viewers[FLEET]) ^ _series_of_nodes(viewers[PEER])
+            assert not differences, sorted(differences)[:10]
+        return _beside_peer(viewers, "/metrics", rounds, METRICS_RATIO_MAX)
+
+
+def _series_of_nodes(viewer: Viewer) -> set[bytes]:
+    lines = (line for line in viewer.send("GET", "/metrics").splitlines() if b'node="' in line)
+    return {line.split()[0] if line.startswith(b"node_sample_age") else line for line in lines}
 
 
 def _against_small(viewers: Mapping[int, Viewer], held: Mapping[int, leases.LeaderLease], rounds: int) -> list[Figure]:
@@ -142,22 +163,21 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
         namespace_use.store_large(db, lease)
 
 
-def _beside_peer(viewers: Mapping[str, Viewer], rounds: int) -> list[Figure]:
-    figures = []
-    for path in WHOLE_FLEET:
-        for viewer in viewers.values():
-            viewer.send("GET", path)  # warms up
-        turns = defaultdict(list)
-        for name in in_rotation(list(viewers), rounds * TURNS_PER_ROUND):
-            turns[name].append(viewers[name].milliseconds("admin", [path]))
-        costs = {}
-        for name, own in turns.items():
-            medians = [statistics.median(of_round) for of_round in by_round(own)]
-            title = f"{path} at {LARGE:,} nodes, {name}"
-            costs[name] = Figure(name=title, value=statistics.median(medians), unit="ms", rounds=medians)
-        figures += costs.values()
-        if PEER in costs:
-            figures.append(against_peer(path, costs[FLEET], costs[PEER]))
+def _beside_peer(viewers: Mapping[str, Viewer], path: str, rounds: int, ratio_max: float) -> list[Figure]:
+    for viewer in viewers.values():
+        viewer.send("GET", path)  # warms up
+    turns = defaultdict(list)
+    for name in in_rotation(list(viewers), rounds * TURNS_PER_ROUND):
+        fleet_setup.execute(viewers[name].site.database, NEW_SAMPLES)
+        turns[name].append(viewers[name].milliseconds("admin", [path]))
+    costs = {}
+    for name, own in turns.items():
+        medians = [statistics.median(of_round) for of_round in by_round(own)]
+        title = f"{path} at {LARGE:,} nodes, {name}"
+        costs[name] = Figure(name=title, value=statistics.median(medians), unit="ms", rounds=medians)
+    figures = list(costs.values())
+    if PEER in costs:
+        figures.append(replace(against_peer(path, costs[FLEET], costs[PEER]), at_most=ratio_max))
     return figures
 
 

@@ -3,7 +3,7 @@
 Samples of older nodes lack the reservations; the configuration supplies them. Placement does the same for columns.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any
 
@@ -12,12 +12,21 @@ from fleet.model.cluster_config import ClusterConfig
 from fleet.model.sample import HUGE_PAGES_MB
 
 FIGURE_MAX = 2**40  # at the largest ratio, sums over thousands of nodes still fit in 64 bits
+_NUMBERS = (int, float)
+SHORTFALL_METRICS = ("memory_max", "memory_swap_mb", "memory_ksm_saved_mb", HUGE_PAGES_MB)  # of `memory_shortfall_of`
 
 
 def whole_or_none(value: Any) -> int | None:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= FIGURE_MAX:
+    if type(value) is int:  # the common case, which a scrape of the metrics has for each node
+        return value if 0 <= value <= FIGURE_MAX else None
+    if value is None or isinstance(value, bool) or not isinstance(value, _NUMBERS) or not 0 <= value <= FIGURE_MAX:
         return None
     return int(value)
+
+
+def known_figures(values: Iterable[Any]) -> list[float | None]:
+    """Replace the unknown figures in a column of JSON values with None."""
+    return [value if type(value) in _NUMBERS and 0 <= value <= FIGURE_MAX else None for value in values]
 
 
 def real_or_none(value: Any) -> Decimal | None:

@@ -1,13 +1,16 @@
 """Operations that meet a lock on their disk, or a storage that is offline."""
 
+import re
+
 from fleet.api.routers.tasks import task_answer
-from fleet.ledger.nodes import node_figures, node_registry
+from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.task import Task
+from fleet.services.monitoring import node_metrics
 from fleet.services.operations.disk_waits import START_WAIT_SECONDS_MAX
 from fleet.services.operations.power import change_power
 from fleet.services.tasks import steps
@@ -103,7 +106,8 @@ def test_evacuation_waits_while_the_storage_of_its_destinations_is_offline(site:
 
     assert (task.moves[0].state, task.moves[0].attempts) == ("waiting", 0)
     assert "storage does not answer" in task.moves[0].why
-    assert [node.name for node in node_figures.gauged(site.db, 10, "") if node.storage_offline] == ["n2"]
+    exposed = b"".join(node_metrics.exposition(site.db)).decode()
+    assert re.findall(r'node_storage_offline{node="(\w+)"} 1', exposed) == ["n2"]
     site.publish("n2", storage="nfs")
     site.context.views.refresh()
     assert site.run(task).state == "done"

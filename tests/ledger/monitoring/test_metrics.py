@@ -18,7 +18,7 @@ from fleet.ledger.checks import event_counts, metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import gauge_columns, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, leases
 from fleet.ledger.records.cluster_config import load
@@ -106,6 +106,16 @@ def test_node_shows_the_expiry_of_its_certificates(db: Database, sent: object, s
     samples.publish(db, [SampleIn(node_name="n1", metrics={**METRICS, "certificate_expiry": sent})], load(db))
 
     assert scrape(db).get(("node_certificate_expiry_timestamp_seconds", (("node", "n1"),))) == shown
+
+
+def test_next_scrape_shows_a_new_sample_and_keeps_the_others(db: Database) -> None:
+    gauges = Gauges(db)
+    for node, kills in (("n2", 1), ("n1", 2), ("n1", 3)):
+        samples.publish(db, [SampleIn(node_name=node, metrics={**METRICS, "oom_kills": kills})], load(db))
+        found = scrape(db, gauges)
+
+        assert found["node_oom_kills", (("node", node),)] == kills
+        assert found["node_oom_kills", (("node", "n2"),)] == 1
 
 
 def test_missing_limit_is_infinite_not_zero(db: Database) -> None:
@@ -266,7 +276,7 @@ def test_new_process_continues_the_tally_that_the_reconciler_stored_in_steps(
 
 
 def test_text_of_the_nodes_equals_that_of_the_prometheus_client(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node_metrics, "NODES_PER_READ", 1)
+    monkeypatch.setattr(gauge_columns, "IDS_PER_PAGE", 1)
     db.unit(lambda conn: UNLIMITED.run(conn).rowcount)
     text = b"".join(node_metrics.exposition(db))
 

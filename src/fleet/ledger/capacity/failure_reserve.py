@@ -19,14 +19,16 @@ from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts, Dimen
 
 LOCK = Sql("SELECT id FROM cluster_capacity WHERE id = 1 {for_update}")
 _FREE = "usable * {greatest}(0, COALESCE(limit_# - used_#, 0))"
+_UNLIMITED_USE = "CASE WHEN limit_# IS NULL AND usable THEN used_# END"
 _SUMS = f"""SUM({_FREE}) AS free_#, MAX(used_# + {_FREE}) AS largest_#, SUM(used_#) AS used_#,
-    SUM(usable AND limit_# IS NULL) AS unlimited_#, SUM((usable AND limit_# IS NULL) * used_#) AS unlimited_used_#"""
+    COUNT({_UNLIMITED_USE}) AS unlimited_#, SUM({_UNLIMITED_USE}) AS unlimited_used_#"""
+# The LIMIT keeps MariaDB from merging the two queries, which would compute `usable` again for each sum.
 SUMS = Sql(f"""
     SELECT MAX(shared) AS shared, MIN(shared) AS all_shared, {each(_SUMS, DIMENSIONS)} FROM (
         SELECT {each("limit_#, used_#", ("cpus", "memory_mb", "instances"))}, storage <> '' AS shared,
             {each("CASE WHEN storage = '' THEN #_disk_gb ELSE 0 END AS #_disk_gb", ("limit", "used"))},
             (state = 'active' AND scheduling = 'enabled' AND counted = 1 AND sample_at > {{now}} - :age_us) AS usable
-        FROM scheduler_node_capacity) c
+        FROM scheduler_node_capacity LIMIT {2**62}) c
 """)
 
 

@@ -22,10 +22,10 @@ OPERATIONS = Sql("""
         MAX({now} - next_attempt_at) / 1e6 AS overdue_seconds
     FROM operations WHERE state IN ('pending', 'running', 'failed') GROUP BY kind, state
 """)
-# Each part reads one index, or few rows.
+# Each part reads one index, or few rows. A GROUP BY would compare the state of each row once more.
+_IN_STATE = "SELECT '#' AS state, COUNT(*) AS count FROM instances FORCE INDEX (ix_instances_state_created_at)"
 INSTANCES = Sql(f"""
-    SELECT state, COUNT(*) AS count FROM instances FORCE INDEX (ix_instances_state_created_at)
-        WHERE state IN ({each("'#'", LIVE)}) GROUP BY state
+    {each(_IN_STATE + " WHERE state = '#'", sorted(LIVE), " UNION ALL ")}
     UNION ALL SELECT 'pending', COUNT(*) FROM instances i WHERE {IS_PENDING}
     UNION ALL SELECT 'sleeping', COUNT(*) {ALL_SLEEPING}
     UNION ALL SELECT 'paused', COUNT(*) {ALL_PAUSED}

@@ -249,7 +249,12 @@ def _create_private_file(_dialect: object, _record: object, arguments: Sequence[
             os.mknod(path, 0o600)
 
 
+def _concat_ws(separator: str, *values: object) -> str:
+    return separator.join(str(value) for value in values if value is not None)
+
+
 def _set_up_sqlite(connection: Any, _record: object) -> None:
+    connection.create_function("CONCAT_WS", -1, _concat_ws, deterministic=True)  # built in only since SQLite 3.44
     connection.isolation_level = None
     for pragma in ("journal_mode = WAL", "synchronous = FULL", f"busy_timeout = {SQLITE_WAIT_SECONDS * 1000}"):
         connection.execute(f"PRAGMA {pragma}").close()

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
-from fleet.ledger.nodes import node_rows, supplies
+from fleet.ledger.nodes import node_rows
 from fleet.model import storage_pools
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.resources import DIMENSIONS
@@ -41,25 +41,6 @@ class SampledNode(NamedTuple):
     counters: Counters | None  # None before the first sample
 
 
-class GaugedNode(NamedTuple):
-    """What the metrics show of a node. A flag is 1 or 0. Without counters, the fields after them are None."""
-
-    name: str
-    state: str
-    scheduling: str
-    failing: int
-    emulated: int
-    storage_offline: int
-    metrics: Mapping[str, Any]  # as the node has sent them
-    counters: Counters | None
-    counted: int | None
-    cpu_load_1: float | None
-    cpu_schedulable: int | None
-    sample_age_seconds: float | None
-    memory_available: int | None
-    domain_differences: int | None
-
-
 # Each row travels as JSON arrays, because the driver takes longer for thirty columns than the parser for one.
 _COUNTERS = f"""CASE WHEN c.node_id IS NOT NULL THEN JSON_ARRAY({each("c.limit_#", DIMENSIONS)},
     c.used_cpus, c.used_memory_mb, COALESCE(s.used_disk_gb, c.used_disk_gb), c.used_instances,
@@ -69,19 +50,6 @@ _PAGE = "WHERE n.state <> 'deleted' AND n.name > :after ORDER BY n.name LIMIT :l
 _SAMPLED = "SELECT JSON_ARRAY(n.id, n.name, n.state, n.scheduling, ROUND(({now} - m.sample_at) / 1e6, 3)), m.metrics"
 SAMPLED = Sql(f"{_SAMPLED}, {_COUNTERS} FROM {node_rows.TABLES} {_PAGE}")
 SAMPLED_ONLY = Sql(f"{_SAMPLED}, NULL FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id {_PAGE}")
-GAUGED = Sql(f"""
-    SELECT JSON_ARRAY(n.name, n.state, n.scheduling, n.ranks_last_until > {{now}}, JSON_EXTRACT(n.worker, '$.emulated'),
-            CASE WHEN m.disk_total_gb IS NULL THEN JSON_EXTRACT(m.metrics, '$.storage_offline') END,
-            c.counted, c.cpu_load_1, c.cpu_schedulable, ({{now}} - c.sample_at) / 1e6, m.memory_available),
-        m.metrics, {_COUNTERS}, n.domain_differences
-    FROM {node_rows.TABLES} {_PAGE}
-""")
-SUPPLY_SUMS = Sql(f"""
-    SELECT JSON_ARRAY(n.name, r.name, SUM(r.total), SUM(COALESCE(s.used, r.used)))
-    FROM nodes n JOIN node_resources r ON r.node_id = n.id {supplies.WITH_SHARED}
-    WHERE n.name > :after AND n.name <= :last AND n.state <> 'deleted' AND (r.declared_by <> '' OR r.used > 0)
-    GROUP BY n.name, r.name
-""")
 POOL_SAMPLES = Sql("""
     SELECT n.name, m.metrics
     FROM nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.name IN :names AND n.state <> 'deleted'
@@ -96,28 +64,6 @@ def sampled(db: Database, limit: int, after: str, *, with_counters: bool = True)
         SampledNode._make([*json.loads(node), json.loads(metrics or "{}"), _counters(counters)])
         for node, metrics, counters in rows
     ]
-
-
-def gauged(db: Database, limit: int, after: str) -> list[GaugedNode]:
-    """Return nodes by name."""
-    with db.read() as conn:
-        rows: Sequence[Any] = GAUGED.run(conn, limit=limit, after=after).all()
-    nodes = []
-    for array, metrics, counters, differences in rows:
-        name, state, scheduling, failing, emulated, offline, *figures = json.loads(array)
-        unresolved = len(json.loads(differences)) if differences else 0
-        status = (name, state, scheduling, int(bool(failing)), int(bool(emulated)), int(bool(offline)))
-        parsed = (json.loads(metrics or "{}"), _counters(counters))
-        nodes.append(GaugedNode._make([*status, *parsed, *figures, unresolved if counters else None]))
-    return nodes
-
-
-def supply_sums(db: Database, after: str, last: str) -> dict[str, dict[str, tuple[int, int]]]:
-    """Return the total and the use of a range of nodes, by resource and then by node."""
-    sums: dict[str, dict[str, tuple[int, int]]] = {}
-    for node, name, total, used in map(json.loads, SUPPLY_SUMS.scalars(db, after=after, last=last)):
-        sums.setdefault(name, {})[node] = (total, used)
-    return sums
 
 
 def offline_pools(db: Database, among: Sequence[str]) -> dict[str, set[str]]:

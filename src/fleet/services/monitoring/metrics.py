@@ -14,6 +14,7 @@ from fleet.ledger.capacity import failure_reserve
 from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes.gauge_columns import SampleCache
 from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_hosts, snapshot_schedules, tasks
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
@@ -27,16 +28,17 @@ Series = tuple[str, list[str], SupportsFloat | None]
 
 
 class Gauges:
-    """Keep one for each process: it remembers which events it has counted."""
+    """Keep one for each process: it remembers which events it has counted, and which samples it has parsed."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self._events = EventCounts()
+        self._samples = SampleCache(node_metrics.SAMPLED)
         self._lock = threading.Lock()
 
     def exposition(self) -> list[bytes]:
         """Return all metrics of the fleet in Prometheus's text format, in parts."""
-        return [*node_metrics.exposition(self._database), generate_latest(self)]
+        return [*node_metrics.exposition(self._database, self._samples), generate_latest(self)]
 
     def collect(self) -> list[Metric]:
         """Return the metrics that have no series for each node."""

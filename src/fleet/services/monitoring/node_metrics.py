@@ -1,24 +1,29 @@
 """The metrics that have a series for each node."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from enum import StrEnum
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from prometheus_client.utils import floatToGoString
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import fencings, maintenance_nodes, node_figures, recovery_obstacles
-from fleet.ledger.nodes.node_figures import GaugedNode
+from fleet.ledger.nodes import fencings, gauge_columns, maintenance_nodes, node_figures, recovery_obstacles
+from fleet.ledger.nodes.gauge_columns import Columns, SampleCache, where
 from fleet.model import capacity, pressure
-from fleet.model.figures import memory_shortfall_of, whole_or_none
+from fleet.model.figures import SHORTFALL_METRICS, known_figures, memory_shortfall_of, whole_or_none
 from fleet.model.load import NodeLoad
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.resources import DIMENSIONS
 from fleet.model.storage_pools import pool_of
 from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 
-NODES_PER_READ = 500
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
+SAMPLED = frozenset(
+    {*NodeLoad._fields, *pressure.FLAGS.values(), *SHORTFALL_METRICS}
+    | {"storage_offline", "certificate_expiry", "memory_reserved_mb"}
+)
+"""All that the gauges read from a sample."""
 
 _number: Callable[[float], str] = floatToGoString  # which has no annotations
 
@@ -31,7 +36,7 @@ class Column(NamedTuple):
     values: Sequence[float | None]
 
 
-def exposition(db: Database) -> list[bytes]:
+def exposition(db: Database, samples: SampleCache | None = None) -> list[bytes]:
     """Return the gauges in Prometheus's text format, in parts.
 
     `prometheus_client` builds two objects for each series. For 10,000 nodes that takes seconds and 90 MB.
@@ -42,33 +47,27 @@ def exposition(db: Database) -> list[bytes]:
     parts = {
         spec.name: [f"# HELP {spec.name} {spec.meaning}\n# TYPE {spec.name} gauge\n".encode()] for spec in NODE_GAUGES
     }
-    after = ""
-    while nodes := node_figures.gauged(db, NODES_PER_READ, after):
-        names = [node.name for node in nodes]
-        for column in _columns(nodes, not_fenced):
+
+    def add(names: Sequence[str], *columns: Column) -> None:
+        for column in columns:
             parts[column.name].append(_lines(column, names))
+
+    for page in gauge_columns.pages(db, samples or SampleCache(SAMPLED)):
+        nodes = page.nodes
+        names = nodes["name"]
+        add(names, *_state_columns(nodes))
+        add(names, Column("node_fencing_failed", {}, [name in not_fenced for name in names]))
+        add(names, Column("node_in_maintenance", {}, [name in in_maintenance for name in names]))
+        sized = where(nodes, [counted is not None for counted in nodes["counted"]])
+        add(sized["name"], *_counter_columns(sized))
+        present = where(nodes, [not is_missing for is_missing in _equal(nodes["state"], NodeState.MISSING)])
+        add(present["name"], *_load_columns(present["metrics"]))
         reasons = {name: obstacle.reason for name in names if (obstacle := obstacles.of(name))}
         for reason in sorted(set(reasons.values())):
             affected = [name for name in reasons if reasons[name] == reason]
-            column = Column("node_not_recoverable", {"reason": reason}, [1] * len(affected))
-            parts[column.name].append(_lines(column, affected))
-        present = [node for node in nodes if node.state != NodeState.MISSING]
-        present_names = [node.name for node in present]
-        for column in _load_columns(present):
-            parts[column.name].append(_lines(column, present_names))
-        for resource, by_node in node_figures.supply_sums(db, after, names[-1]).items():
-            totals, used = zip(*by_node.values(), strict=True)
-            for name, values in ((CAPACITY + "node_limit", totals), (CAPACITY + "node_used", used)):
-                parts[name].append(_lines(Column(name, {"dimension": resource}, values), list(by_node)))
-            if pool := pool_of(resource):
-                # An offline pool has the limit 0, so the samples of the other nodes need no parsing.
-                suspects = [node for node, (total, _) in by_node.items() if total == 0]
-                offline = {node for node, pools in node_figures.offline_pools(db, suspects).items() if pool in pools}
-                column = Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
-                parts[column.name].append(_lines(column, list(by_node)))
-        column = Column("node_in_maintenance", {}, [name in in_maintenance for name in names])
-        parts[column.name].append(_lines(column, names))
-        after = names[-1]
+            add(affected, Column("node_not_recoverable", {"reason": reason}, [1] * len(affected)))
+        for resource, by_node in page.supplies.items():
+            add(list(by_node), *_supply_columns(db, resource, by_node))
     return [part for of_gauge in parts.values() for part in of_gauge]
 
 
@@ -89,58 +88,62 @@ def _lines(column: Column, nodes: Sequence[str]) -> bytes:
     return "".join([f"{start}{node}{ends[value]}" for node, value in pairs if value is not None]).encode()
 
 
-def _columns(nodes: Sequence[GaugedNode], not_fenced: Collection[str]) -> Iterator[Column]:
-    yield Column("node_resource_health", {}, [node.state != NodeState.ERROR for node in nodes])
-    yield Column("node_fencing_failed", {}, [node.name in not_fenced for node in nodes])
+def _equal(values: Sequence[str], wanted: StrEnum) -> list[bool]:
+    text = wanted.value  # plain strings compare faster
+    return [value == text for value in values]
+
+
+def _state_columns(nodes: Columns) -> Iterator[Column]:
+    yield Column("node_resource_health", {}, [not in_error for in_error in _equal(nodes["state"], NodeState.ERROR)])
     for state in NodeState:
         if state is not NodeState.DELETED:
-            yield Column("node_state", {"state": state}, [node.state == state for node in nodes])
+            yield Column("node_state", {"state": state}, _equal(nodes["state"], state))
     for scheduling in Scheduling:
-        yield Column("node_scheduling", {"scheduling": scheduling}, [node.scheduling == scheduling for node in nodes])
-    for name in ("failing", "emulated", "storage_offline", "sample_age_seconds", "domain_differences"):
-        yield Column(f"node_{name}", {}, [getattr(node, name) for node in nodes])
-    for name in ("counted", "cpu_load_1", "cpu_schedulable"):
-        yield Column(f"{CAPACITY}node_{name}", {}, [getattr(node, name) for node in nodes])
-    yield Column("node_wake_risk_mb", {}, [_wake_risk_mb(node) for node in nodes])
-    yield Column("node_memory_shortfall_mb", {}, [_memory_shortfall_mb(node) for node in nodes])
-    expiries = [whole_or_none(node.metrics.get("certificate_expiry")) for node in nodes]
+        yield Column("node_scheduling", {"scheduling": scheduling}, _equal(nodes["scheduling"], scheduling))
+    yield Column("node_failing", {}, nodes["failing"])
+    yield Column("node_emulated", {}, list(map(bool, nodes["emulated"])))
+    samples = zip(nodes["lacks_disk"], nodes["metrics"], strict=True)
+    offline = [bool(lacks_disk and metrics.get("storage_offline")) for lacks_disk, metrics in samples]
+    yield Column("node_storage_offline", {}, offline)
+    expiries = [whole_or_none(metrics.get("certificate_expiry")) for metrics in nodes["metrics"]]
     yield Column("node_certificate_expiry_timestamp_seconds", {}, expiries)
-    yield Column("node_sleepy_memory_mb", {}, _counter(nodes, "sleepy_memory_mb"))
-    yield Column(CAPACITY + "node_expected_demand", {}, _counter(nodes, "expected_demand"))
+
+
+def _counter_columns(nodes: Columns) -> Iterator[Column]:
+    yield Column("node_sample_age_seconds", {}, [age_us / 1e6 for age_us in nodes["sample_age_us"]])
+    yield Column("node_domain_differences", {}, nodes["differences"])
+    yield Column("node_sleepy_memory_mb", {}, nodes["sleepy_memory_mb"])
+    risks = map(_wake_risk_mb, nodes["sleepy_memory_mb"], nodes["memory_available"], nodes["metrics"])
+    yield Column("node_wake_risk_mb", {}, list(risks))
+    yield Column(
+        "node_memory_shortfall_mb", {}, list(map(memory_shortfall_of, nodes["metrics"], nodes["used_memory_mb"]))
+    )
+    for name in ("counted", "cpu_load_1", "cpu_schedulable", "expected_demand"):
+        yield Column(f"{CAPACITY}node_{name}", {}, nodes[name])
     for dimension in DIMENSIONS:
-        yield Column(CAPACITY + "node_limit", {"dimension": dimension}, _counter(nodes, f"limit_{dimension}"))
-        yield Column(CAPACITY + "node_used", {"dimension": dimension}, _counter(nodes, f"used_{dimension}"))
+        limits = [inf if limit is None else limit for limit in nodes[f"limit_{dimension}"]]
+        yield Column(CAPACITY + "node_limit", {"dimension": dimension}, limits)
+        yield Column(CAPACITY + "node_used", {"dimension": dimension}, nodes[f"used_{dimension}"])
 
 
-def _load_columns(nodes: Sequence[GaugedNode]) -> Iterator[Column]:
+def _load_columns(samples: Sequence[Mapping[str, Any]]) -> Iterator[Column]:
     for cause, flag in pressure.FLAGS.items():
-        yield Column("node_under_pressure", {"cause": cause}, [node.metrics.get(flag) is True for node in nodes])
+        yield Column("node_under_pressure", {"cause": cause}, [metrics.get(flag) is True for metrics in samples])
     for name in NodeLoad._fields:
-        figures = [node.metrics.get(name) for node in nodes]
-        yield Column(f"node_{name}", {}, [None if whole_or_none(figure) is None else figure for figure in figures])
+        yield Column(f"node_{name}", {}, known_figures([metrics.get(name) for metrics in samples]))
 
 
-def _counter(nodes: Sequence[GaugedNode], name: str) -> list[float | None]:
-    """A node without counters has no value. Among its counters, None is an unlimited limit."""
-    values: list[float | None] = []
-    for node in nodes:
-        if node.counters is None:
-            values.append(None)
-        else:
-            value = getattr(node.counters, name)
-            values.append(inf if value is None else value)
-    return values
+def _supply_columns(db: Database, resource: str, by_node: Mapping[str, tuple[int, int]]) -> Iterator[Column]:
+    totals, used = zip(*by_node.values(), strict=True)
+    yield Column(CAPACITY + "node_limit", {"dimension": resource}, totals)
+    yield Column(CAPACITY + "node_used", {"dimension": resource}, used)
+    if pool := pool_of(resource):
+        # An offline pool has the limit 0, so the samples of the other nodes need no second look.
+        suspects = [node for node, (total, _) in by_node.items() if total == 0]
+        offline = {node for node, pools in node_figures.offline_pools(db, suspects).items() if pool in pools}
+        yield Column("node_storage_pool_offline", {"pool": pool}, [node in offline for node in by_node])
 
 
-def _wake_risk_mb(node: GaugedNode) -> int | None:
-    if node.counters is None:
-        return None
-    sleepy_mb = node.counters.sleepy_memory_mb
-    reserved_mb = whole_or_none(node.metrics.get("memory_reserved_mb")) if sleepy_mb else 0
-    return capacity.wake_risk_mb(sleepy_mb, node.memory_available, reserved_mb)
-
-
-def _memory_shortfall_mb(node: GaugedNode) -> int | None:
-    if node.counters is None:
-        return None
-    return memory_shortfall_of(node.metrics, node.counters.used_memory_mb)
+def _wake_risk_mb(sleepy_mb: int, available_mb: int | None, metrics: Mapping[str, Any]) -> int | None:
+    reserved_mb = whole_or_none(metrics.get("memory_reserved_mb")) if sleepy_mb else 0
+    return capacity.wake_risk_mb(sleepy_mb, available_mb, reserved_mb)
