@@ -97,7 +97,7 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
         kind = "namespace"
     if kind == "key":
         return f"{message}: {names['key']} of {names['namespace']}", [f"List them: fleet key list {names['namespace']}"]
-    if kind in names:
+    if kind in names and kind != "disk":  # The API names a missing disk, and suggests another.
         message = f"no such {kind}: {names[kind]}"
     return message, [f"List them: fleet {kind} list"] if kind in LISTABLE else []
 

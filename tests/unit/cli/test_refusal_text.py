@@ -140,3 +140,8 @@ def test_remedies_that_a_busy_api_leaves_out_are_read_from_the_decision(
 
     assert code == 1
     assert "Ask for less" in capsys.readouterr().err
+
+
+def test_missing_disk_keeps_the_suggestion_of_the_api() -> None:
+    detail = "instance db has no disk 'dta'; did you mean data?"
+    assert message_of(absent("disk") | {"detail": detail}, f"/instances/{UUID}/disks/dta/move", {}) == detail
