@@ -107,6 +107,14 @@ def test_refusal_names_nodes_with_room_unless_they_are_hidden(site):
     site.ends_with(DATA, ARCHIVE)
 
 
+def test_refusal_does_not_blame_the_pin(site):
+    site.uuid = site.create(placement={"node": "small"}).uuid
+    finish_operations(site.db, site.worker, site.uuid)
+    detail = site.call("POST", "/disks", 507, name="x", size_gb=490)["detail"]
+    assert "node small cannot give it" in detail
+    assert "names another node" not in detail
+
+
 def test_hard_claim_refuses_a_growth(site):
     site.configure("CLAIM_ENFORCEMENT", "hard")
     claim_setup.granted(site.db, fleet_setup.NAMESPACE, 2, 1024, 13)

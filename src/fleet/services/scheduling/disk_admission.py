@@ -18,6 +18,7 @@ from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.explanation import reasons_of_one_node
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.placement.pipeline import decide
+from fleet.placement.stages.node_pin import NOT_THE_PINNED
 from fleet.placement.stages.scheduling_state import NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.scheduling import reschedule
@@ -90,7 +91,7 @@ def disk_refusal(
         stage: {reason: count}
         for stage, reasons in refusal.counts.items()
         for reason, count in reasons.items()
-        if reason != NOT_A_DESTINATION.code
+        if reason not in {NOT_A_DESTINATION.code, NOT_THE_PINNED.code}
     }
     refusal = replace(refusal, counts=counts, remedies=None)
     if counts and refusal.stage not in {"capacity_guard", "failure_reserve"}:
