@@ -234,7 +234,7 @@ def test_purge_removes_only_an_entry_that_is_as_listed(rig: PoolRig) -> None:
     rig.volumes.create(ROOT, 1)
     rig.volumes.aside(SUFFIX).take_all()
     rig.volumes.create(ROOT, 1)
-    current, aside = rig.pool.entries().entries
+    current, root, aside = rig.pool.entries().entries
     assert (aside.suffix, aside.disks) == (SUFFIX, (ROOT,))
     rig.volumes.add_marker("arriving")
 
@@ -243,7 +243,8 @@ def test_purge_removes_only_an_entry_that_is_as_listed(rig: PoolRig) -> None:
     rig.pool.require_unchanged(aside.name, aside.footprint.stamp)
     rig.pool.erase(rig.pool.withdraw(aside.name, aside.footprint.stamp, "2" * 16))
 
-    assert [(entry.name, entry.disks) for entry in rig.pool.entries().entries] == [(GUEST, (ROOT,))]
+    remaining = [(entry.name, entry.disks) for entry in rig.pool.entries().entries]
+    assert remaining == [(GUEST, (ROOT,)), (root.name, (ROOT,))]
 
 
 def test_markers_prove_that_two_nodes_share_the_pool(rig: PoolRig) -> None:

@@ -69,8 +69,10 @@ class Pool:
         found = []
         for name, folder in sorted(self.folders.items()):
             found.append(self._entry(name, folder.files, folder.mark))
-            data_disks = [] if "." in name else sorted(folder.files.keys() - {ROOT})
-            found += [self._entry(f"{name}/data.{disk}.qcow2", {disk: folder.files[disk]}) for disk in data_disks]
+            nested = [] if "." in name else sorted(folder.files)
+            for disk in nested:
+                file_name = "disk.qcow2" if disk == ROOT else f"data.{disk}.qcow2"
+                found.append(self._entry(f"{name}/{file_name}", {disk: folder.files[disk]}))
         return {entry.name: entry for entry in found}
 
     def purge(self, name: str, stamp: str) -> None:

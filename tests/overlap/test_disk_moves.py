@@ -128,3 +128,28 @@ def test_only_copy_is_not_purged_under_a_ledger_from_before_its_move(world):
 
     with pytest.raises(Conflict, match="may be the only copy"):
         leftovers.purge(world, leftover)
+
+
+def test_stale_root_disk_in_the_home_is_a_leftover(world):
+    do(world, "back_up")
+    pause(world, "hypervisor.pivoted")
+    do(world, "kill_worker n1; restore_ledger")
+    recover(world)
+    [leftover] = leftovers.listed(world)
+    assert (leftover.pool, leftover.disks) == ("default", ("root",))
+
+    leftovers.purge(world, leftover)
+
+    assert outcome(world) == ("n1", "bulk", [])
+
+
+def test_sleeping_guest_wakes_before_its_disk_moves():
+    with simulated_world() as world:
+        do(world, "node n1 4; pool n1; create_with_disks a sleepy; run n1 a.create")
+        do(world, "run n1 idleness; wait 20; run n1 idleness; run n1 a.sleep")
+        assert instance(world).shown_state == "sleeping"
+
+        do(world, "move_disk a root")
+        settle(world)
+
+        assert (instance(world).shown_state, guest(world, "n1").spec.pool) == ("running", "bulk")

@@ -88,7 +88,7 @@ class Footprint:
 
 @dataclass(frozen=True, slots=True)
 class PoolEntry:
-    """A guest's folder, a folder that was set aside, or a data disk or staged restore inside a guest's folder."""
+    """A guest's folder, a folder that was set aside, or a disk or staged restore inside a guest's folder."""
 
     name: str  # relative to the pool; see `ENTRY_NAME`
     disks: tuple[str, ...]

@@ -138,9 +138,11 @@ class PoolPlace:
         return None if entry.is_nested else origin
 
     def _origin_at_home(self, entry: PoolEntry, instance: ExpectedInstance) -> LeftoverOrigin | None:
+        uses_folder = self.pool in {DEFAULT_POOL, instance.pool, *(disk.pool for disk in instance.data_disks)}
         if not entry.is_nested:
-            used_pools = {DEFAULT_POOL, instance.pool, *(disk.pool for disk in instance.data_disks)}
-            return LeftoverOrigin.DISK_MOVE if ROOT in entry.disks and self.pool not in used_pools else None
+            return LeftoverOrigin.DISK_MOVE if ROOT in entry.disks and not uses_folder else None
+        if ROOT in entry.disks:
+            return LeftoverOrigin.DISK_MOVE if uses_folder and self.pool != instance.pool else None
         if not entry.disks:  # the staging folder in the default pool stands for the whole restore
             return LeftoverOrigin.UNFINISHED_RESTORE if self.pool == DEFAULT_POOL else None
         listed = {disk.name for disk in instance.data_disks if disk.pool == self.pool}
@@ -180,7 +182,7 @@ class PoolPlace:
 
     def _is_defined_in(self, domain: Domain, entry: PoolEntry) -> bool:
         if entry.is_nested:
-            return any(disk.pool == self.pool and disk.name in entry.disks for disk in domain.data_disks)
+            return any(disk.pool == self.pool and disk.name in entry.disks for disk in domain.disks)
         return not entry.suffix and (self.pool in domain.pools or ROOT not in entry.disks)
 
     def _require_moved_disks(self, leftover: Leftover, instance: InstanceView, home: PoolNode | None) -> None:

@@ -18,7 +18,7 @@ from typing import Final
 from fleet.model.driver_errors import refused
 from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, AsideReason, PoolEntry, PoolPage, is_note
 from fleet.storage import kept_disks
-from fleet.storage.directory.disk_files import all_disk_files, disk_name_of, files_of
+from fleet.storage.directory.disk_files import all_disk_files, disk_name_of
 from fleet.storage.files import files_in, is_present, rename_durably
 from fleet.storage.footprints import CHANGED, footprint_of, require_unchanged
 from fleet.storage.pool import STAGING_PREFIX
@@ -41,7 +41,7 @@ def read_page(pool: Path, start: str) -> PoolPage:
         is_folder = top.is_dir()
         disk_files = {top: all_disk_files(top) if is_folder else []}
         if is_folder and len(name) == UUID_CHARACTERS:
-            disk_files |= {file: [file] for file in files_of(top, "*")}
+            disk_files |= {file: [file] for file in disk_files[top]}
             disk_files |= {staging: [] for staging in files_in(top, f"{STAGING_PREFIX}*")}
         for path, files in disk_files.items():
             disks = tuple(sorted(set(map(disk_name_of, files))))

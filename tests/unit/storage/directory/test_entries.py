@@ -27,7 +27,7 @@ def pool(tmp_path: Path) -> Path:
 
 
 def only_entry(pool: Path) -> PoolEntry:
-    (entry,) = pool_entries.read_page(pool, "").entries
+    (entry,) = [entry for entry in pool_entries.read_page(pool, "").entries if not entry.is_nested]
     return entry
 
 
@@ -48,6 +48,7 @@ def test_pages_have_only_what_fleet_has_made(pool, monkeypatch):
     assert last.next_start is None
     assert [(entry.name, entry.disks) for entry in (*first.entries, *last.entries)] == [
         (GUEST, ("logs", "root")),
+        (f"{GUEST}/disk.raw", ("root",)),
         (f"{GUEST}/data.logs.qcow2", ("logs",)),
         (f"{GUEST}.old", ()),
     ]
