@@ -41,6 +41,12 @@ def assert_once(db: Database, wanted: NodeAsk, outcome: AdmissionOutcome) -> Non
     fleet_setup.assert_exact(db)
 
 
+def assert_guard_was_locked(injector: Injector, number: int) -> None:
+    """The guard never waits, so 1205 in its round trip means that the row is locked."""
+    sent = [step for step in injector.steps if step != "next_result"]
+    assert (number, sent[-1].startswith("SET STATEMENT")) == (1205, True)
+
+
 def _session_of(connection: Connection) -> int:
     return int(connection.thread_id())  # type: ignore[no-untyped-call]
 
@@ -103,9 +109,7 @@ def test_admission_survives_conflict_at_every_step(
             outcome = fleet_setup.admit(maria, wanted)
         assert injector.struck
         if isinstance(outcome, Busy):
-            # The guard never waits, so 1205 in its round trip means that the row is locked.
-            sent = [step for step in injector.steps if step != "next_result"]
-            assert (number, sent[-1].startswith("SET STATEMENT")) == (1205, True)
+            assert_guard_was_locked(injector, number)
             continue
         assert_once(maria, wanted, outcome)
 
@@ -153,7 +157,7 @@ def test_growth_in_place_survives_conflict_at_every_step(
             outcome = fleet_setup.grow(maria, wanted)
         assert injector.struck
         if isinstance(outcome, Busy):
-            assert (number, injector.steps[-1].startswith("SET STATEMENT")) == (1205, True)
+            assert_guard_was_locked(injector, number)
             continue
         assert isinstance(outcome, Admitted)
         assert_grown(maria, wanted)
