@@ -283,6 +283,13 @@ def test_no_disk_is_put_back_over_a_guest_that_was_evacuated_since(world):
     assert_job_refused(world, "n1", "clean", "node n3 has the guest's domain")
 
 
+def test_a_guest_that_has_left_the_dead_node_is_not_evacuated(world):
+    do(world, f"{SHARED}; node n3")
+    lose(world, "migrate a n3; run n3 a.migrate; run n1 a.migrate; run n3 a.migrate")
+    do(world, FENCE)
+    assert_job_refused(world, "n2", "evacuate", "the guest runs on node n3 already")
+
+
 def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
     do(world, "node n1; create a; node n2")
     lose(world, f"run n1 a.create; {TO_N2}; run n1 a.clean")
@@ -292,7 +299,7 @@ def test_a_create_makes_no_twin_of_a_guest_that_has_moved_with_its_disk(world):
 
 def test_a_late_create_asks_no_node_of_a_large_fleet(world, monkeypatch):
     asked = []
-    monkeypatch.setattr("fleet.services.recovery.safeguard.LATE_CREATE_NODES_MAX", 1)
+    monkeypatch.setattr("fleet.services.recovery.safeguard.UNSUSPECTED_NODES_MAX", 1)
     monkeypatch.setattr("fleet.services.operations.domain_search.ask_domain", lambda *args: asked.append(args[2]))
     do(world, "node n1; create a; create b; node n2; wait 31; run n1 a.create")
     assert asked == ["n2"]

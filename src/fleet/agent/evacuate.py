@@ -36,6 +36,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         if job.displacement or job.definition.snapshot:
             safeguard.require_safe(attempt)
         if not has_begun:
+            safeguard.require_lost(attempt)
             _prepare(attempt, job, spec)
             attempt.call(held_operation.mark_creating, attempt.lease_seconds)
             has_begun = True

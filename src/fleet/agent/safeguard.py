@@ -4,7 +4,7 @@
 |------------------------------|-------------------------------------------------------------------|
 | the domain's record          | it has a later revision than the ledger, or is protected          |
 | markers in a shared folder   | another node has marked the folder, or this node lacks the domain |
-| the domains of other nodes   | a delete finds no domain, or a create begins late                 |
+| the domains of other nodes   | a delete finds no domain, a create is late, or it evacuates       |
 | QEMU's lock                  | never: the driver refuses by itself                               |
 
 Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
@@ -59,6 +59,12 @@ def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_
     is_in_doubt = any(markers.values()) if has_domain else bool(markers) or expects_domain or leased.is_late_create
     if is_in_doubt:
         _stop_if(attempt.call(safeguard.check_other_nodes, markers, has_domain=has_domain))
+
+
+def require_lost(attempt: OperationAttempt) -> None:
+    """Stop the evacuation of a guest that runs. No lock shows that if it has moved to local disks."""
+    if attempt.leased.revision is not None:
+        _stop_if(attempt.call(safeguard.check_evacuation))
 
 
 def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Collection[str]) -> list[str]:

@@ -5,6 +5,7 @@
 | the domain's record is newer                              | fails         | takes the record                         |
 | a clean-up finds a domain that the instance's node lacks  | fails         | stays, for a rebuild                     |
 | another node has the domain                               | fails         | follows the guest, on the same storage   |
+| an evacuation finds its guest running on a third node     | fails         | stays, for a rebuild                     |
 | a node that has marked or reported the guest is silent    | waits         |                                          |
 
 The ledger takes no record while destructive work is open. So each outdated operation meets the old revision.
@@ -22,7 +23,7 @@ from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.domain import ComparedNode, Domain
+from fleet.model.domain import ComparedNode, Domain, DomainState
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.newer_record import DESTRUCTIVE_KINDS, is_later
 from fleet.model.node import WITHOUT_DRIVER, NodeState
@@ -38,7 +39,8 @@ from fleet.services.recovery import domain_comparison
 from fleet.storage.markers import marker_key
 
 SILENCE_SECONDS: Final = 15.0
-LATE_CREATE_NODES_MAX: Final = 32  # in a backlog every create is late, and asking a large fleet would lengthen it
+# Late creates and evacuations come in bursts, so only a small fleet is asked without a sign of the domain.
+UNSUSPECTED_NODES_MAX: Final = 32
 REFUSED: Final = "outdated work refused"
 _KEPT: Final = "as after a restore of the database, so its disks stay"
 _REPEAT: Final = "check the instance, and repeat the request if you still want it"
@@ -123,6 +125,24 @@ def check_other_nodes(
     return None
 
 
+@operation_call("safeguard.evacuation", OperationKind.EVACUATE, lane=Lane.SLOW)
+def check_evacuation(operation: HeldOperation) -> WorkResult | None:
+    """The guest may have left the dead node since the backup. No silent node holds a recovery up."""
+    instance = operation.instance()
+    if instance is None or not instance.guest:
+        return None
+    skipped_ids = {operation.leased.node_id, *_nodes_with_stale_domain(operation, instance)}
+    nodes = observed_domains.nodes(operation.db)
+    hypervisors = [node for node in nodes if node.node_id not in skipped_ids and node.backend not in WITHOUT_DRIVER]
+    if len(hypervisors) > UNSUSPECTED_NODES_MAX:
+        hypervisors = [node for node in hypervisors if instance.uuid in node.reported]
+    for seen in search(operation.ctx, instance.uuid, hypervisors).found:
+        if seen.domain.state is DomainState.RUNNING:
+            why = f"the guest runs on node {seen.node.name} already; {_REBUILD}"
+            return _refuse(operation, why, InstanceState.LOST, is_replay=True)
+    return None
+
+
 def _nodes_with_keys(operation: HeldOperation, keys: Collection[str]) -> set[int]:
     nodes = abilities.listing(operation.db) if keys else []
     return {node.node_id for node in nodes if node.endpoint and marker_key(node.endpoint.uri) in keys}
@@ -137,7 +157,7 @@ def _possible_hosts(
         return nodes_sharing(operation.db, node_id, shared_pools)
     others = [node for node in observed_domains.nodes(operation.db) if node.node_id != node_id]
     hypervisors = [node for node in others if node.backend not in WITHOUT_DRIVER]
-    if operation.leased.kind is OperationKind.CREATE and len(hypervisors) <= LATE_CREATE_NODES_MAX:
+    if operation.leased.kind is OperationKind.CREATE and len(hypervisors) <= UNSUSPECTED_NODES_MAX:
         return hypervisors  # a comparison skips an instance with an open create
     if instance is not None and instance.guest:
         return hypervisors  # no comparison may have seen the loss of this real guest yet
