@@ -18,7 +18,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
 from fleet.model.resources import DIMENSIONS
 
-IDS_PER_PAGE = 1000
+IDS_PER_PAGE = 2500
 _LONG_TEXT: Final = "group_concat_max_len = 16777216"  # MariaDB cuts a longer text
 
 Columns = Mapping[str, Sequence[Any]]

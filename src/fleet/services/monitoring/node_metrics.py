@@ -68,7 +68,7 @@ def exposition(db: Database, samples: SampleCache | None = None) -> list[bytes]:
             add(affected, Column("node_not_recoverable", {"reason": reason}, [1] * len(affected)))
         for resource, by_node in page.supplies.items():
             add(list(by_node), *_supply_columns(db, resource, by_node))
-    return [part for of_gauge in parts.values() for part in of_gauge]
+    return [part for of_gauge in parts.values() for part in of_gauge if part]
 
 
 def _lines(column: Column, nodes: Sequence[str]) -> bytes:
