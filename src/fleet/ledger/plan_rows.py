@@ -27,9 +27,10 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
             if not (isinstance(change, operations.Ending) and change.optional):
                 required[len(batch)] = "operation"
             operations.change(batch, change)
-    for namespace in sorted({plan.instance.namespace for plan in plans if plan.instance is not None}):
+    owners = {plan.instance.namespace for plan in plans if plan.instance is not None}
+    if owners:
         required[len(batch)] = "namespace"
-        namespaces.HOLD.into(batch, name=namespace)
+        namespaces.HOLD_ALL.into(batch, names=owners, skipped=len(owners) - 1)
     for plan in plans:
         if plan.instance is not None:
             assert isinstance(plan.charge, AddCharge), "a new instance needs a charge"
