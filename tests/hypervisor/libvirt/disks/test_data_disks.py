@@ -218,7 +218,7 @@ def test_neither_ports_nor_data_disks_move_another_device(nodes: list[Node]) -> 
     assert addresses(GUEST) == addresses(SPEC) == before
 
 
-@pytest.mark.parametrize("step", ["put_disk", "_repeat_list", "detached_disks"])
+@pytest.mark.parametrize("step", ["put_disk", "repeat_list", "detached_disks"])
 def test_change_that_was_killed_is_completed_by_its_repeat(nodes: list[Node], step: str) -> None:
     a, _ = nodes
     a.driver.create(GUEST)
