@@ -15,6 +15,10 @@ class MaintenanceOptions(TypedDict, total=False):
     ignore_pins: bool
     stop_unmovable: bool
     shutdown_seconds: int | None
+    settle_seconds: int | None
+    ignore_reserve: bool
+    ignore_down_siblings: bool
+    pause_after_wave: bool
     dry_run: bool
 
 
@@ -24,7 +28,8 @@ class Maintenances:
 
     def start(self, **options: Unpack[MaintenanceOptions]) -> Maintenance:
         """Begin to empty the hypervisors in waves."""
-        body = without_none(**options)
+        # compat(0.3.0): its API refuses the flags that it does not know, even if they are false.
+        body = {name: value for name, value in without_none(**options).items() if value is not False}
         return Maintenance.of(self._session.request("POST", "/maintenance", body, timeout=PLAN_SECONDS))
 
     def get(self) -> Maintenance:

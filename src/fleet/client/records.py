@@ -352,6 +352,10 @@ class Maintenance(Record):
     ignore_pins: bool
     stop_unmovable: bool
     shutdown_seconds: int | None = None
+    settle_seconds: int = 0
+    ignore_reserve: bool = False
+    ignore_down_siblings: bool = False
+    pause_after_wave: bool = False
     warnings: list[str] = field(default_factory=list)
     expected_moves: int | None
     nodes: list[MaintenanceNode]

@@ -12,9 +12,9 @@
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, fields
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from fleet.model.task import Task
 
@@ -34,6 +34,31 @@ IN_MAINTENANCE: Final = (MaintenanceState.READY, MaintenanceState.RETURNING)
 IN_WAVE: Final = (MaintenanceState.DRAINING, *IN_MAINTENANCE)
 UNFINISHED: Final = (MaintenanceState.WAITING, *IN_WAVE)
 NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maintenance; try again later"
+SETTLE_SECONDS_DEFAULT: Final = 60
+SETTLE_SECONDS_MAX: Final = 86_400
+
+
+@dataclass(frozen=True, kw_only=True)
+class Options:
+    """What the operator has asked for. The task's `details` store it."""
+
+    nodes_at_once: int
+    ignore_pins: bool
+    stop_unmovable: bool
+    shutdown_seconds: int | None = None
+    settle_seconds: int = SETTLE_SECONDS_DEFAULT
+    ignore_reserve: bool = False
+    ignore_down_siblings: bool = False
+    pause_after_wave: bool = False
+
+    @classmethod
+    def of(cls, task: Task) -> Self:
+        return cls(**{field.name: task.details[field.name] for field in fields(cls) if field.name in task.details})
+
+    def stored(self) -> dict[str, Any]:
+        """Defaults are left out, so that only an option in use blocks a rollback."""
+        defaults = {field.name: field.default for field in fields(self)}
+        return {name: value for name, value in asdict(self).items() if value != defaults[name]}
 
 
 @dataclass(frozen=True, kw_only=True)

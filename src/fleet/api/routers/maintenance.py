@@ -1,6 +1,7 @@
 """`/maintenance`: emptying nodes in waves, for an operator's tool. Admin only."""
 
 import re
+from dataclasses import asdict
 from typing import Final
 
 from pydantic import BaseModel, Field, field_validator
@@ -13,7 +14,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.model.body_problems import StrictModel
 from fleet.model.labels import parse_labels
-from fleet.model.maintenance import Maintenance, MaintenanceState
+from fleet.model.maintenance import SETTLE_SECONDS_DEFAULT, SETTLE_SECONDS_MAX, Maintenance, MaintenanceState, Options
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.task import TaskState
 from fleet.services.tasks import maintenance
@@ -28,6 +29,15 @@ class MaintenanceBody(StrictModel):
     ignore_pins: bool = Field(False, description="Move pinned instances, and their pins")
     stop_unmovable: bool = Field(False, description="Stop the guests that cannot move, and start them again")
     shutdown_seconds: ShutdownSeconds | None = Field(None, description="Overrides the timeouts of the stopped guests")
+    settle_seconds: int = Field(
+        SETTLE_SECONDS_DEFAULT,
+        ge=0,
+        le=SETTLE_SECONDS_MAX,
+        description="How long a restarted guest runs before a sibling is stopped",
+    )
+    ignore_reserve: bool = Field(False, description="Go below the failure reserve of SURVIVE=node")
+    ignore_down_siblings: bool = Field(False, description="Stop a guest even if a sibling is down for another cause")
+    pause_after_wave: bool = Field(False, description="Wait for `resume` after each wave, as for a health check")
     dry_run: bool = Field(False, description="Only return the plan")
 
     @field_validator("nodes_at_once", mode="before")
@@ -67,6 +77,10 @@ class MaintenanceAnswer(ResponseModel):
     ignore_pins: bool
     stop_unmovable: bool
     shutdown_seconds: int | None = Field(None, description="null: each guest has its own timeout")
+    settle_seconds: int
+    ignore_reserve: bool
+    ignore_down_siblings: bool
+    pause_after_wave: bool
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
     warnings: list[str] = Field(description="names each guest whose stop had to cut the power")
@@ -82,7 +96,7 @@ def _answer(found: Maintenance) -> MaintenanceAnswer:
         nodes=nodes,
         expected_moves=found.expected_moves,
         warnings=list(found.warnings),
-        **found.task.details,
+        **asdict(Options.of(found.task)),
     )
 
 

@@ -31,6 +31,18 @@ def start(
         bool, Option("--stop-unmovable", help="Stop the guests that cannot move, and start them again")
     ] = False,
     shutdown_timeout: Annotated[int | None, duration_option("Overrides the timeouts of the stopped guests")] = None,
+    settle: Annotated[
+        int | None, duration_option("How long a restarted guest runs before a sibling is stopped; 60s by default")
+    ] = None,
+    ignore_reserve: Annotated[
+        bool, Option("--ignore-reserve", help="Go below the failure reserve of SURVIVE=node")
+    ] = False,
+    ignore_down_siblings: Annotated[
+        bool, Option("--ignore-down-siblings", help="Stop a guest even if a sibling is down for another cause")
+    ] = False,
+    pause_after_wave: Annotated[
+        bool, Option("--pause-after-wave", help="Wait for `resume` after each wave, as for a health check")
+    ] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan")] = False,
 ) -> None:
     """Empty the hypervisors in waves. Work on each node that is ready, and report it with `done`."""
@@ -41,6 +53,10 @@ def start(
         ignore_pins=ignore_pins,
         stop_unmovable=stop_unmovable,
         shutdown_seconds=shutdown_timeout,
+        settle_seconds=settle,
+        ignore_reserve=ignore_reserve,
+        ignore_down_siblings=ignore_down_siblings,
+        pause_after_wave=pause_after_wave,
         dry_run=dry_run,
     )
     _print(cli.output, started)

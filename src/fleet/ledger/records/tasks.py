@@ -66,6 +66,7 @@ CHANGE = Sql("""
     UPDATE tasks SET [params = :params,] [details = :details,] updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
+PATCH_PARAMS = Sql("UPDATE tasks SET params = {merge_patch}(params, :patch), updated_at = {now} WHERE id = :id")
 SET_DEADLINE = Sql("""
     UPDATE tasks SET deadline_at = :deadline_at, params = :params, updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
@@ -137,6 +138,11 @@ def change(batch: Batch, wanted: TaskChange) -> None:
 def set_reason(conn: Connection, task: Task, reason: str) -> bool:
     """Say what a running task waits for. False: it has ended, or another reconciler leads."""
     return bool(SET_REASON.run(conn, vars(task), reason=reason[:TEXT_MAX]).rowcount)
+
+
+def patch_params(conn: Connection, task_id: str, patch: Mapping[str, Any]) -> None:
+    """Apply a JSON merge patch, so that several writers can share the parameters. The task may have ended."""
+    PATCH_PARAMS.run(conn, id=task_id, patch=to_json(patch))
 
 
 def save_deadline(conn: Connection, task: Task) -> None:

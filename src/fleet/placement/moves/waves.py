@@ -31,6 +31,8 @@ LASTING_STAGES: Final = frozenset(
 
 Unit = Sequence[int]
 """The guests of one node that require each other, or a single guest."""
+Apart = Mapping[str, set[str]]
+"""For a node, the nodes that may not share its wave."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +81,11 @@ class Waves:
         uuids = (self._uuids[guest] for guest in self._guests(at))
         return {uuid: self._staying[uuid] for uuid in uuids if uuid in self._staying}
 
-    def next(self, waiting: Collection[str], size: int) -> Wave:
-        """Plan a wave of at most `size` nodes. Afterwards, the layout is as when they have returned."""
+    def next(self, waiting: Collection[str], size: int, held: Collection[str] = (), apart: Apart | None = None) -> Wave:
+        """Plan a wave of at most `size` nodes. Afterwards, the layout is as when they have returned.
+
+        The `held` nodes wait too, but may not go now.
+        """
         for node in set(waiting) - self._examined:
             self.unmovable(node)
         frame = self._layout.frame
@@ -89,6 +94,7 @@ class Waves:
         order = sorted((self._nodes.index[node] for node in waiting), key=lambda at: (used_mb[at], names[at]))
         pressed = frame.mask([]) if self._nodes.pressed is None else self._nodes.pressed
         finished = ~frame.mask(order) & ~pressed
+        order = [at for at in order if names[at] not in held]
         later = ~frame.mask(order[:size])
         closed = frame.mask([])
         receiving = frame.mask([])
@@ -97,7 +103,8 @@ class Waves:
         for at in order:
             if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):
                 break
-            if receiving[at]:
+            rivals = (apart or {}).get(names[at], set())
+            if receiving[at] or not rivals.isdisjoint(wave.nodes):
                 continue
             closed[at] = True
             guests = self._guests(at)
@@ -116,11 +123,11 @@ class Waves:
         self._layout.settle()
         return wave
 
-    def all(self, waiting: Collection[str], size: int) -> Iterator[Wave]:
+    def all(self, waiting: Collection[str], size: int, apart: Apart | None = None) -> Iterator[Wave]:
         """Yield the waves until no node waits. If some can never go, the last wave has no nodes."""
         remaining = set(waiting)
         while remaining:
-            wave = self.next(remaining, size)
+            wave = self.next(remaining, size, apart=apart)
             yield wave
             if not wave.nodes:
                 return

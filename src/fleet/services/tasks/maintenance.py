@@ -17,7 +17,15 @@ from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
-from fleet.model.maintenance import IN_WAVE, Maintenance, MaintenanceState, Member, wave_size
+from fleet.model.maintenance import (
+    IN_WAVE,
+    SETTLE_SECONDS_DEFAULT,
+    Maintenance,
+    MaintenanceState,
+    Member,
+    Options,
+    wave_size,
+)
 from fleet.model.node import WITHOUT_DRIVER
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 from fleet.model.task import Task, TaskKind, TaskState
@@ -41,6 +49,10 @@ def start(
     ignore_pins: bool = False,
     stop_unmovable: bool = False,
     shutdown_seconds: int | None = None,
+    settle_seconds: int = SETTLE_SECONDS_DEFAULT,
+    ignore_reserve: bool = False,
+    ignore_down_siblings: bool = False,
+    pause_after_wave: bool = False,
     dry_run: bool = False,
     by: str = "",
 ) -> Maintenance:
@@ -49,18 +61,22 @@ def start(
     tasks.require_none_running(ctx.database, TaskKind.MAINTENANCE)
     maintenance_nodes.require_all_returned(ctx.database)
     nodes = _selected(ctx, labels or {}, exclude)
-    options = {
-        "nodes_at_once": wave_size(nodes_at_once, len(nodes)),
-        "ignore_pins": ignore_pins,
-        "stop_unmovable": stop_unmovable,
-    }
+    options = Options(
+        nodes_at_once=wave_size(nodes_at_once, len(nodes)),
+        ignore_pins=ignore_pins,
+        stop_unmovable=stop_unmovable,
+        shutdown_seconds=shutdown_seconds,
+        settle_seconds=settle_seconds,
+        ignore_reserve=ignore_reserve,
+        ignore_down_siblings=ignore_down_siblings,
+        pause_after_wave=pause_after_wave,
+    )
     if shutdown_seconds is not None:
-        options["shutdown_seconds"] = shutdown_seconds
         outdated = [node.name for node in nodes if not has_feature(ctx.database, node.name, Feature.SHUTDOWN_TIMEOUT)]
         if outdated and shutdown_seconds != SHUTDOWN_SECONDS_DEFAULT:
             problem = f"the workers of {steps.listed(outdated)} lack the feature `{Feature.SHUTDOWN_TIMEOUT}`"
             raise Conflict(f"{problem}; upgrade or exclude them", feature=str(Feature.SHUTDOWN_TIMEOUT))
-    task = Task(kind=TaskKind.MAINTENANCE, details=options, by=by)
+    task = Task(kind=TaskKind.MAINTENANCE, details=options.stored(), by=by)
     planner = Planner(ctx, ignore_pins=ignore_pins)
     unmovable = _by_node(planner.unmovable(node.name for node in nodes))
     members = []
@@ -165,7 +181,8 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
             db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains))
     else:
         db.unit(lambda conn: tasks.set_reason(conn, task, f"no node can go: {_obstacles(wave.blocked)}"))
-        steps.save(ctx, task, params={"plan_at": task.read_at + PLAN_AGAIN_SECONDS * 1_000_000})
+        plan_at = task.read_at + PLAN_AGAIN_SECONDS * 1_000_000
+        db.unit(lambda conn: tasks.patch_params(conn, task.id, {"plan_at": plan_at}))
 
 
 def _selected(ctx: Context, labels: Mapping[str, str], exclude: Collection[str]) -> list[NodeView]:

@@ -11,7 +11,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import PARALLEL, Task, TaskKind
-from fleet.placement.moves.waves import Wave, Waves
+from fleet.placement.moves.waves import Apart, Wave, Waves
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.migration_destinations import allowed_destinations
@@ -63,14 +63,16 @@ class Planner:
         ]
         return sorted(found, key=lambda guest: (guest.node, guest.namespace, guest.name))
 
-    def next_wave(self, waiting: Sequence[str], size: int) -> Wave:
+    def next_wave(
+        self, waiting: Sequence[str], size: int, held: Collection[str] = (), apart: Apart | None = None
+    ) -> Wave:
         """Unmovable guests stay, and hold back no node."""
-        wave = self._waves.next(self._known(waiting), size)
+        wave = self._waves.next(self._known(waiting), size, held, apart)
         wave.blocked.update({node: "it was removed" for node in waiting if node not in self._nodes.index})
         return wave
 
-    def forecast(self, waiting: Sequence[str], size: int) -> list[Wave]:
-        return list(self._waves.all(self._known(waiting), size))
+    def forecast(self, waiting: Sequence[str], size: int, apart: Apart | None = None) -> list[Wave]:
+        return list(self._waves.all(self._known(waiting), size, apart))
 
     def drain_of(self, wave: Wave, node: str) -> Task:
         """Return the drain of one of the wave's nodes, ready to be stored. It leaves the unmovable guests alone."""
