@@ -23,7 +23,7 @@ from fleet.services.recovery import fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
-from fleet.services.tasks import runner, steps
+from fleet.services.tasks import restart_plan, runner, steps
 from fleet.services.tasks.fence import Fencer
 from fleet.services.tasks.recovery_forecast import Forecaster
 
@@ -54,7 +54,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         PeriodicTask(lambda: removed_node.end_stranded(context), seconds=3),
         PeriodicTask(lambda: steps.withdraw_stalled_after_end(context), seconds=10),
         PeriodicTask(lambda: delete.record_finished(context), seconds=60),  # compat(0.3.0)
-        PeriodicTask(wait_queue.WaitQueue(context).advance, wait_queue.POLL_SECONDS),
+        PeriodicTask(wait_queue.WaitQueue(context, restart_plan.needed_nodes).advance, wait_queue.POLL_SECONDS),
         PeriodicTask(lambda: snapshot_schedule.start_due(context), snapshot_schedule.POLL_SECONDS),
         PeriodicTask(auto_spawn.Spawner(context).advance, auto_spawn.POLL_SECONDS),
     )

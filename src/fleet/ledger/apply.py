@@ -29,7 +29,7 @@ from fleet.ledger.plan import (
     SettleMove,
     Written,
 )
-from fleet.ledger.records import idempotency, operations
+from fleet.ledger.records import idempotency, operations, tasks
 from fleet.model.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.telemetry import get_logger
 
@@ -56,7 +56,7 @@ def apply(db: Database, plans: Sequence[Plan]) -> list[Outcome]:
     ]
 
 
-def apply_group(db: Database, plans: Sequence[Plan]) -> bool:
+def apply_group(db: Database, plans: Sequence[Plan], task_changes: Sequence[tasks.TaskChange] = ()) -> bool:
     """Write all of these reservations with their operations, or none (`capacity/group_admission.py`)."""
     last = plans[-1]
     operation = last.operation
@@ -64,6 +64,9 @@ def apply_group(db: Database, plans: Sequence[Plan]) -> bool:
 
     def work(conn: Connection) -> bool:
         group_admission.reserve(conn, plans)
+        for change in task_changes:
+            if not tasks.save_moves(conn, change.task, change.moves):
+                raise Rollback(Outdated("task"))
         db.fault(last.fault)
         return True
 

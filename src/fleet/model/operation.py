@@ -30,6 +30,7 @@ POWER_CUT = "power_cut"  # likewise, added when its worker gives up on the guest
 # A value of `lost_from`, and a parameter of the start that follows: the guest should run, but another node may have
 # changed its disk. Resuming from the memory on its own node would corrupt its file systems.
 STALE_MEMORY = "stale_memory"
+KEEPS_PIN = "keeps_pin"  # a parameter of a move: the guest is away from its pin only for a maintenance
 KEEPS_ROOT: Final = "keeps_root"  # a parameter of an evacuation that rebuilds only data disks
 ONLY_DISKS: Final = "only_disks"  # a parameter of a restore or an evacuation that installs a part of its snapshot
 RECEIVING_STEP: Final = "receive"  # of an evacuation: from now on, its destination may have files of the guest

@@ -11,6 +11,8 @@ from fleet.model.affinity import AffinitySpec
 from fleet.model.neighbour_rules import Search, Tag, matching_tags
 from fleet.model.rules import Node, Operator, Resource, leaves
 
+APART = "apart from its siblings"  # as the rule check names the constraint
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kin:

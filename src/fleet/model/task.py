@@ -97,6 +97,19 @@ class Task:
     def overdue(self) -> bool:
         return self.deadline_at is not None and self.read_at >= self.deadline_at
 
+    @property
+    def is_in_wave(self) -> bool:
+        """Whether it is a drain of a maintenance. Such a drain moves no pin, and leaves stopped guests alone."""
+        return "staying" in self.details
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether it neither moves a guest nor is about to."""
+        moving = self.having(MoveState.MOVING)
+        if moving:
+            return all(move.disk_wait for move in moving)
+        return not self.having(MoveState.PLANNED)
+
     def having(self, *states: MoveState) -> list[Move]:
         return [move for move in self.moves if move.state in states]
 

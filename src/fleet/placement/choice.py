@@ -9,7 +9,7 @@ import numpy as np
 from fleet.model.decision import Decision
 from fleet.model.request import Reason
 from fleet.model.walk_outcome import WalkOutcome
-from fleet.placement.columns import Indexes, Mask
+from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.trace import DecisionTrace
 
 TAKEN_WEIGHT_MAX: Final = 1 / 8  # of the best band
@@ -37,8 +37,13 @@ class Choice:
         return replace(self, nodes=self.nodes[count:], passed_over=passed_over)
 
 
-def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Collection[int] = ()) -> Choice:
-    """`failing` are the ids of the nodes on which creates fail; `excluded` are those that must not be chosen."""
+def choose(
+    decision: Decision, *, failing: Collection[int] = (), excluded: Collection[int] = (), tiers: Ints | None = None
+) -> Choice:
+    """`failing` are the ids of the nodes on which creates fail; `excluded` are those that must not be chosen.
+
+    `tiers` has a number for each node, and the lowest comes first. It overrides only the order of the strategy.
+    """
     trace = decision.evidence
     assert isinstance(trace, DecisionTrace)
     request = trace.query.request
@@ -50,6 +55,10 @@ def choose(decision: Decision, *, failing: Collection[int] = (), excluded: Colle
     def among(node_ids: Collection[int]) -> Mask:
         return np.isin(ranked, [node_index.by_id.get(node_id, -1) for node_id in node_ids])
 
+    if tiers is not None:
+        order = np.argsort(tiers[ranked], kind="stable")
+        ranked = ranked[order]
+        over = over[order]
     if excluded:
         allowed = ~among(excluded)
         ranked = ranked[allowed]
@@ -136,8 +145,8 @@ def as_tried(decision: Decision, failing: Collection[int] = ()) -> Decision:
     )
 
 
-def best_node(decision: Decision, failing: Collection[int] = ()) -> int:
+def best_node(decision: Decision, failing: Collection[int] = (), tiers: Ints | None = None) -> int:
     """Return the index of the node that a placement would try first. The decision must not be a refusal."""
-    best = choose(decision, failing=failing).best
+    best = choose(decision, failing=failing, tiers=tiers).best
     assert best is not None
     return best

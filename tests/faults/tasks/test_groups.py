@@ -10,7 +10,7 @@ from fleet.services.operations.cancel import cancel
 from fleet.services.operations.delete import delete_instance
 from fleet.services.tasks import drain, steps
 from tests.faults import sites
-from tests.faults.operation_steps import begin, carry_on
+from tests.faults.operation_steps import carry_on
 from tests.faults.rig import assert_made_once
 from tests.faults.sites import OTHERS, REFUSES
 from tests.support.fleet_setup import execute, rows
@@ -239,7 +239,7 @@ def test_group_goes_elsewhere_if_its_destination_dies(site, is_one_prepared):
 
 @pytest.mark.parametrize("group", [mutual, chain])
 def test_group_is_joined_again_if_its_destination_dies_with_one_member(site, group):
-    arrived, behind = uuids = group(site)
+    arrived, _ = uuids = group(site)
     site.publish(storage="nfs")
     task = site.step(site.drain(destinations=["n2"], allow_any=True))
     carry_on(site, *operations_of(task, [arrived]))
@@ -248,9 +248,6 @@ def test_group_is_joined_again_if_its_destination_dies_with_one_member(site, gro
     assert (task.progress["waiting"], nodes_of(site, uuids)) == (1, ["n2", "n1"])
 
     evacuation = site.run(site.evacuate("n2"), 4)
-    if group is mutual:  # each waits for the other, until an operator names a node
-        assert evacuation.progress["waiting"] == 1
-        carry_on(site, begin(site, behind, "n3"))
 
     assert (site.run(evacuation).state, finish(site, task).state, broken(site)) == ("done", "done", set())
 

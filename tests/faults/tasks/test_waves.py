@@ -3,10 +3,12 @@
 import pytest
 
 from fleet.ledger.records import cluster_config
-from fleet.services.tasks import drain
+from fleet.services.operations.wait_queue import WaitQueue
+from fleet.services.tasks import drain, maintenance, restart_plan, steps
 from fleet.services.tasks.maintenance_plan import Planner
-from tests.faults.operation_steps import running
-from tests.faults.sites import DrainRig, site_on_emptied_ledger
+from tests.faults.maintenance_steps import advance, n1, start_n1
+from tests.faults.operation_steps import power, running
+from tests.faults.sites import OTHERS, DrainRig, Outage, site_on_emptied_ledger
 from tests.support import placement_setup
 from tests.support.rule_setup import apart
 
@@ -44,6 +46,9 @@ def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: DrainRig
 
     assert wave.nodes == []
     assert "would lack a node to restart" in wave.blocked["n1"]
+    for ignores, number in ((False, None), (True, 1)):
+        plan = maintenance.start(placement_setup.process(site.db), exclude=OTHERS, ignore_reserve=ignores, dry_run=True)
+        assert plan.members[0].wave == number
 
 
 def test_guests_go_elsewhere_when_their_planned_node_closes(site: DrainRig) -> None:
@@ -57,3 +62,50 @@ def test_guests_go_elsewhere_when_their_planned_node_closes(site: DrainRig) -> N
 
     assert (task.state, task.progress["done"]) == ("done", 3)
     assert site.homes(pair[0]) == site.homes(pair[1]) != ["n1"]
+
+
+def test_stopped_guest_stays_unless_an_active_guest_requires_it(site: Outage) -> None:
+    alone, db, web = site.fill(1) + site.fill(1, tags={"role": "db"}) + site.fill(1, **BESIDE_DB)
+    site.stop(alone)
+    site.stop(db)
+    site.work()
+    site.schedule("cordoned", "n3", "n4")
+    site.limit("n2", 2)
+
+    start_n1(site)
+    advance(site)
+
+    assert (n1(site).state, [site.homes(uuid) for uuid in (alone, db, web)]) == ("ready", [["n1"], ["n2"], ["n2"]])
+
+
+def test_stopped_guest_that_starts_after_the_drain_moves_too(site: Outage) -> None:
+    (uuid,) = site.fill(1)
+    site.stop(uuid)
+    site.work()
+    site.step(start_n1(site))
+    assert site.step(steps.get(site.context, n1(site).drain_id or "")).state == "done"
+
+    power(site, uuid, "start")
+    advance(site)
+
+    assert (n1(site).state, site.instance(uuid).state, site.instance(uuid).node in OTHERS) == ("ready", "running", True)
+
+
+def test_evacuation_gets_room_before_a_drain_and_a_waiting_create(site: Outage) -> None:
+    (drained,) = site.fill(1)
+    lost = running(site, "n2")
+    running(site, "n3")
+    site.limit("n3", 1)
+    site.limit("n4", 0)
+    evacuation = site.evacuate("n2", rebuild=True)
+    task = site.drain()
+    pending = site.create("pending", wait_for_capacity_seconds=600).uuid
+    assert site.run(evacuation, 2).progress["waiting"] == 1
+    assert restart_plan.needed_nodes(site.context) == set()
+
+    site.limit("n3", 2)
+    WaitQueue(site.context, restart_plan.needed_nodes).advance()
+    assert "an evacuation gets the room first on n3" in site.step(task).moves[0].why
+
+    assert site.run(evacuation).state == "done"
+    assert [site.instance(uuid).node for uuid in (lost, drained, pending)] == ["n3", "n1", None]

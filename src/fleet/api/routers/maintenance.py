@@ -26,7 +26,7 @@ class MaintenanceBody(StrictModel):
     labels: dict[str, str] = Field({}, description="Take only the nodes with all these labels")
     exclude: list[Name] = Field([], description="Do not take these nodes")
     nodes_at_once: int | str = Field(1, description="The largest wave: a number, or a percentage such as `10%`")
-    ignore_pins: bool = Field(False, description="Move pinned instances, and their pins")
+    ignore_pins: bool = Field(False, description="Move pinned instances away and back")
     stop_unmovable: bool = Field(False, description="Stop the guests that cannot move, and start them again")
     shutdown_seconds: ShutdownSeconds | None = Field(None, description="Overrides the timeouts of the stopped guests")
     settle_seconds: int = Field(

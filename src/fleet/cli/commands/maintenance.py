@@ -26,7 +26,7 @@ def start(
         list[str] | None, Option(metavar="NODE", help="Not this node; repeatable", autocompletion=completion.nodes)
     ] = None,
     nodes_at_once: Annotated[str, Option(metavar="N|N%", help="The size of the largest wave")] = "1",
-    ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances, and their pins")] = False,
+    ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances away and back")] = False,
     stop_unmovable: Annotated[
         bool, Option("--stop-unmovable", help="Stop the guests that cannot move, and start them again")
     ] = False,

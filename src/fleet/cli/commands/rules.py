@@ -8,10 +8,12 @@ from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED
 from fleet.cli.output import note
 from fleet.cli.session import CliContext
+from fleet.model.siblings import APART
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "node", "constraint", "neighbours")
 HINT: Final = "`fleet instance show NAME` prints the rules; migrate or update an instance, or run `fleet rebalance`"
+APART_HINT: Final = "a maintenance has joined siblings; open another node or make room there, or migrate an instance"
 
 
 @app.command()
@@ -22,5 +24,9 @@ def check(cli: CliContext, namespace: Annotated[str | None, Option(help="Only in
     cli.output.listing(broken if cli.output.is_json else named, COLUMNS, title="broken constraints")
     if broken:
         if cli.output.is_human:
-            note(HINT)
+            kinds = {item["constraint"] for item in broken}
+            if kinds != {APART}:
+                note(HINT)
+            if APART in kinds:
+                note(APART_HINT)
         raise Exit(REFUSED)

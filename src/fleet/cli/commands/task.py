@@ -127,6 +127,8 @@ def _summary(task: Mapping[str, Any]) -> str:
     subject = f"{task['kind'].replace('_', ' ')} {task['node'] or ''}".strip()
     if task.get("relieve"):
         subject += " to relieve pressure"
+    if task.get("put_back"):
+        subject += " to put guests back"
     progress = task["progress"]
     if task["state"] == "planned":
         return f"{subject}: dry run, nothing was changed"

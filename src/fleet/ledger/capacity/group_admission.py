@@ -16,7 +16,7 @@ from fleet.model.admission import RuleBroken
 
 
 def reserve(conn: Connection, plans: Sequence[Plan]) -> None:
-    """Raises what `admission.grow` raises. Pass the plans sorted by instance; only the last may change a task."""
+    """Raises what `admission.grow` raises. Pass the plans sorted by instance."""
     growths = [plan.charge for plan in plans if isinstance(plan.charge, ReserveCharge)]
     nodes = [node_rows.lock(conn, node_id) for node_id in sorted({growth.node_id for growth in growths})]
     storages.lock(conn, {node["storage"] for node in nodes if node and node["storage"]})

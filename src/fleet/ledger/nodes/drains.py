@@ -14,12 +14,13 @@ from fleet.ledger.records import tasks
 from fleet.ledger.records.instances import ROOT_POOL
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import Disk, disks_from_json, with_root
+from fleet.model.lifecycle import InstanceState
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import Task, TaskState
 
 # The largest instances come first, while the destinations still have the most room.
 RESIDENTS = Sql(f"""
-    SELECT i.uuid, i.name, i.namespace, i.state, i.cpus, i.memory_mb, i.disk_gb, c.holdings,
+    SELECT i.uuid, i.name, i.namespace, i.state, i.sleeping, i.cpus, i.memory_mb, i.disk_gb, c.holdings,
         {ROOT_POOL} AS pool, JSON_EXTRACT(i.request, '$.data_disks') AS stored_disks,
         EXISTS (SELECT 1 FROM charges m WHERE m.instance_uuid = i.uuid AND m.role = 'incoming') AS is_moving
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
@@ -52,6 +53,7 @@ class NodeResident:
     name: str
     namespace: str
     state: str
+    sleeping: bool
     cpus: int
     memory_mb: int
     disk_gb: int
@@ -59,6 +61,11 @@ class NodeResident:
     holdings: str | None  # as stored
     stored_disks: str | None
     is_moving: bool
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether it is stopped without saved memory, and is not being moved."""
+        return self.state == InstanceState.STOPPED and not self.sleeping and not self.is_moving
 
     @property
     def disks(self) -> tuple[Disk, ...]:
@@ -74,10 +81,14 @@ def residents(source: Source, node_id: int) -> list[NodeResident]:
     return RESIDENTS.load(NodeResident, source, node_id=node_id)
 
 
-def leaving(source: Source, node_id: int, task: Task) -> list[NodeResident]:
-    """Return the residents that a drain must move. That of a maintenance leaves the unmovable ones alone."""
+def movable(source: Source, node_id: int, task: Task) -> list[NodeResident]:
+    """Return the residents that a drain may move. That of a maintenance leaves the unmovable ones alone."""
     staying = set(task.details.get("staying", ()))
     return [resident for resident in residents(source, node_id) if resident.uuid not in staying]
+
+
+def is_drained(source: Source, node_id: int, task: Task) -> bool:
+    return all(task.is_in_wave and resident.is_at_rest for resident in movable(source, node_id, task))
 
 
 def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Linkable]:
@@ -103,7 +114,9 @@ def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
 def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
     """End the task and cordon the node. A cancelled drain restores the scheduling that it found."""
     node_id, scheduling = lock_node(conn, task.node)
-    if (state is TaskState.DONE and leaving(conn, node_id, task)) or not tasks.finish(conn, task, state, reason, by):
+    if (state is TaskState.DONE and not is_drained(conn, node_id, task)) or not tasks.finish(
+        conn, task, state, reason, by
+    ):
         return False
     if scheduling == Scheduling.DRAINING:
         reopens = state is TaskState.CANCELLED and task.params["was_enabled"]

@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
 from fleet.ledger.nodes import drains, node_rows, samples
-from fleet.ledger.records import events, maintenance_guests, tasks
+from fleet.ledger.records import displaced_guests, events, maintenance_guests, tasks
 from fleet.model.errors import Conflict
 from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, UNFINISHED, MaintenanceState, Member
 from fleet.model.node import Scheduling
@@ -33,6 +33,7 @@ INSERT = Insert("""
 SET_STATE = Sql(f"UPDATE maintenance_nodes SET state = :to, why = :why, state_at = {{now}} WHERE {_AS_READ}")
 SET_WHY = Sql(f"UPDATE maintenance_nodes SET why = :why WHERE {_AS_READ}")
 SET_WAVE = Sql("UPDATE maintenance_nodes SET wave = :wave, drain_id = :drain_id, reopens = :reopens WHERE node = :node")
+SET_DRAIN = Sql(f"UPDATE maintenance_nodes SET drain_id = :new_id WHERE {_AS_READ} AND drain_id = :drain_id")
 KEEP_CORDONED = Sql("UPDATE maintenance_nodes SET reopens = 0 WHERE node = :node")
 SKIP_ALL = Sql("UPDATE maintenance_nodes SET state = 'skipped', why = :why, state_at = {now} WHERE state IN :states")
 NODE_IDS = Sql("SELECT id FROM nodes WHERE name IN :names ORDER BY id")
@@ -76,11 +77,13 @@ def begin(conn: Connection, task: Task, members: Sequence[Member]) -> None:
         return
     tasks.insert(conn, task, DEADLINE_SECONDS_MAX)
     require_all_returned(conn)
+    displaced = displaced_guests.notes(conn)
     DELETE_ALL.run(conn)
     batch = Batch(conn)
     for member in members:
         INSERT.into(batch, vars(member), task_id=task.id, unmovable=to_json(member.unmovable))
     batch.send()
+    displaced_guests.store(conn, displaced)
 
 
 def begin_wave(conn: Connection, task: Task, wave: int, planned_drains: Sequence[Task]) -> None:
@@ -93,6 +96,13 @@ def begin_wave(conn: Connection, task: Task, wave: int, planned_drains: Sequence
         if change_state(conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING):
             drain = drains.begin(conn, replace(planned, by=task.by), DEADLINE_SECONDS)
             SET_WAVE.run(conn, node=drain.node, wave=wave, drain_id=drain.id, reopens=drain.params["was_enabled"])
+
+
+def drain_again(conn: Connection, member: Member, ended: Task, new_id: str) -> None:
+    """Repeat the drain of a node on which a stopped guest has started since."""
+    _, scheduling = drains.lock_node(conn, member.node)
+    if scheduling == Scheduling.CORDONED and SET_DRAIN.run(conn, vars(member), new_id=new_id).rowcount:
+        drains.begin(conn, replace(ended, id=new_id, moves=()), DEADLINE_SECONDS)
 
 
 def change_state(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
@@ -156,3 +166,4 @@ def discard(conn: Connection, why: str) -> None:
     """Skip all nodes, without opening one or starting a guest."""
     SKIP_ALL.run(conn, why=why, states=UNFINISHED)
     maintenance_guests.forget_all(conn)
+    displaced_guests.store(conn, dict.fromkeys(displaced_guests.notes(conn)))

@@ -97,7 +97,7 @@ SET_OPTIONS = Sql(f"""
 """)
 # MariaDB extracts a JSON null as a text. Within an array, it looks like a missing key in both databases.
 _PIN_MOVES = "node_id <> :node_id AND JSON_ARRAY(JSON_EXTRACT(request, '$.placement.node')) <> JSON_ARRAY(NULL)"
-_WITH_PIN = f"""CASE WHEN {_PIN_MOVES}
+_WITH_PIN = f"""CASE WHEN {_PIN_MOVES} AND :keeps_pin = 0
     THEN JSON_REPLACE(request, '$.placement.node', (SELECT n.name FROM nodes n WHERE n.id = :node_id))
     ELSE request END"""
 # `node_id` comes after its readers, because a later assignment sees the new value in MariaDB.
@@ -240,7 +240,7 @@ class InstanceView:
 
     @property
     def pin(self) -> str | None:
-        """The node that it belongs on. A pin follows the instance to each new node."""
+        """The node that it belongs on. A pin follows the instance to each new node, except in a maintenance."""
         return (self.request.get("placement") or {}).get("node")
 
     @property
@@ -249,7 +249,7 @@ class InstanceView:
 
     @property
     def broken_pin(self) -> str | None:
-        """Its pin, if a forced update has named another node than its own. fleet then moves it only to that node."""
+        """Its pin, if it is elsewhere after a forced update or a maintenance. fleet then moves it only to that node."""
         return None if self.node in {None, self.pin} else self.pin
 
     def ids_with_new(self, disk_names: Iterable[str]) -> DiskIds:
@@ -303,6 +303,7 @@ class InstanceChange:
     panicked: bool = False
     error: str | None = None  # a new state without an error clears the old one
     node_id: int | None = None  # if it leaves another node, its pin comes along
+    keeps_pin: bool = False  # unless this is set
     decision_id: str | None = None  # also counts a placement attempt
     size: Amounts | None = None
     next_size: Mapping[str, Any] | None = None

@@ -21,6 +21,7 @@ from fleet.model.operation import disk_wait
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
+RUNNING_READ_MAX = 1000
 SKIPPED_MARK = "skipped"  # compat(0.1.0): it cannot read that state, so such a move is stored as cancelled
 
 _FIXED = ("task_id", "position", "instance_uuid", "name", "namespace")
@@ -135,6 +136,16 @@ def change(batch: Batch, wanted: TaskChange) -> None:
     _save(batch, wanted.task, wanted.moves)
 
 
+def save_moves(conn: Connection, task: Task, moves: Sequence[Move]) -> bool:
+    """False: the task has ended, or another reconciler leads."""
+    if not CHANGE.run(conn, vars(task), params=None, details=None).rowcount:
+        return False
+    batch = Batch(conn)
+    _save(batch, task, moves)
+    batch.send()
+    return True
+
+
 def set_reason(conn: Connection, task: Task, reason: str) -> bool:
     """Say what a running task waits for. False: it has ended, or another reconciler leads."""
     return bool(SET_REASON.run(conn, vars(task), reason=reason[:TEXT_MAX]).rowcount)
@@ -182,6 +193,10 @@ def get(source: Source, task_id: str) -> Task | None:
 
 def running(source: Source, kind: TaskKind, node: str = "") -> Task | None:
     return next(iter(listing(source, 1, state=TaskState.RUNNING, kind=kind, node=node)), None)
+
+
+def all_running(source: Source, kind: TaskKind | None = None) -> list[Task]:
+    return listing(source, RUNNING_READ_MAX, state=TaskState.RUNNING, kind=kind)
 
 
 def activity(db: Database) -> list[TaskActivity]:

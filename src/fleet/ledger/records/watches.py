@@ -17,11 +17,11 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Insert, Record, Source, Sql, to_json
-from fleet.model.affinity import parse_affinity
+from fleet.model.affinity import AffinitySpec, parse_affinity
 from fleet.model.errors import InvalidRequest
 from fleet.model.lifecycle import InstanceState
 from fleet.model.neighbour_rules import NeighbourRules, Tag, matching_tags
-from fleet.model.rules import parse_rules
+from fleet.model.rules import Node, parse_rules
 
 ROWS_PER_STEP = 500
 
@@ -194,12 +194,16 @@ def rules_of(column: str) -> NeighbourRules | None:
 @lru_cache(maxsize=256)  # replicas have equal rules
 def rules_and_tags_of(column: str) -> NeighbourRules:
     """Parse the column `RULES`, even if its rules concern only the labels of nodes."""
+    rules, affinity = parse_column(column)
+    return NeighbourRules(rules, affinity.require_with, affinity.require_without)
+
+
+def parse_column(column: str) -> tuple[tuple[Node, ...], AffinitySpec]:
     rules, given, given_in_metadata = json.loads(column)
     try:
-        affinity = parse_affinity(given or given_in_metadata or {})
-        return NeighbourRules(parse_rules(rules), affinity.require_with, affinity.require_without)
+        return parse_rules(rules), parse_affinity(given or given_in_metadata or {})
     except InvalidRequest:  # stored by a newer release
-        return NeighbourRules()
+        return (), AffinitySpec()
 
 
 def _rows(namespace: str, rules: NeighbourRules | None) -> list[tuple[str, str]]:

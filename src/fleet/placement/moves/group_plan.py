@@ -20,7 +20,7 @@ from fleet.model.resources import Amounts
 from fleet.model.rules import AnyOf, Node, Operator, Resource, Rule, within_keys
 from fleet.placement import stocks
 from fleet.placement.choice import choose
-from fleet.placement.columns import Mask
+from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.instances import InstanceIndex, InstanceRecord
@@ -55,11 +55,17 @@ class Stuck:
 
 
 def plan_group(
-    frame: FleetColumns, leaving: Sequence[Member], fixed: Sequence[Member], seed: int, failing: Collection[int] = ()
+    frame: FleetColumns,
+    leaving: Sequence[Member],
+    fixed: Sequence[Member],
+    seed: int,
+    failing: Collection[int] = (),
+    tiers: Ints | None = None,
 ) -> Places | Stuck:
     """Return a node for each member that is `leaving`. The `fixed` ones have left already, or stay.
 
     A constraint of a fixed member must hold too, unless it would fail even with all the others beside it.
+    `failing` and `tiers` are as for `choose`.
     """
 
     def is_placed(member: Member) -> bool:
@@ -70,10 +76,10 @@ def plan_group(
     fixed = list(filter(is_placed, fixed))
     if frame.nodes.pressed is not None:
         calm = {frame.nodes.names[at] for at in np.flatnonzero(~frame.nodes.pressed).tolist()}
-        places = _Search(frame, [_limited_to(member, calm) for member in leaving], fixed, seed, failing).run()
+        places = _Search(frame, [_limited_to(member, calm) for member in leaving], fixed, seed, failing, tiers).run()
         if not isinstance(places, Stuck):
             return places
-    return _Search(frame, leaving, fixed, seed, failing).run()
+    return _Search(frame, leaving, fixed, seed, failing, tiers).run()
 
 
 def _limited_to(member: Member, nodes: set[str]) -> Member:
@@ -98,10 +104,12 @@ class _Search:
         fixed: Sequence[Member],
         seed: int,
         failing: Collection[int],
+        tiers: Ints | None,
     ) -> None:
         self._start = frame
         self._seed = seed
         self._failing = failing
+        self._tiers = tiers
         self._fixed = fixed
         self._settled = {member.uuid: member.record.incoming_node or member.record.node or "" for member in fixed}
         self._required = requirements({member.uuid: member.request for member in (*leaving, *fixed)}, frame.config)
@@ -175,7 +183,7 @@ class _Search:
         for variant in variants:
             decision = self._decide(frame, member, variant, places)
             if not decision.refused:
-                choice = choose(decision, failing=self._failing)
+                choice = choose(decision, failing=self._failing, tiers=self._tiers)
                 ranked |= dict.fromkeys(
                     [*choice.nodes.tolist(), *choice.over_demand.tolist(), *choice.pressed.tolist()]
                 )

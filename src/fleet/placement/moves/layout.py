@@ -7,7 +7,7 @@ from typing import Final
 
 import numpy as np
 
-from fleet.model.capacity import lost_overcommit_mb, measured_share, pending_use, to_milli
+from fleet.model.capacity import demand_at_admission, lost_overcommit_mb, measured_share, pending_use, to_milli
 from fleet.model.hardware import is_device, locked_mb_of
 from fleet.model.neighbour_rules import NeighbourRules, Tag
 from fleet.model.request import PlacementRequest
@@ -306,6 +306,8 @@ class Layout:
 
     def settle(self) -> None:
         """Take the moves so far as finished. They cannot be undone any more, and their instances can move again."""
+        self._ledger[LEDGER_AT["expected_demand"]] = 0  # it decays within minutes
+        self._frame = None
         self.start = self.frame
         for instance, holdings in self._holdings.items():
             self._records[instance] = replace(self._records[instance], holdings=holdings)
@@ -343,6 +345,8 @@ class Layout:
                 self._add(at, count, cpu_total_instance_vcpus=size.cpus, memory_total_instance_actual=size.memory_mb)
             if self.copies_disk(instance, to):
                 self._add(self.sharing(at), count, used_disk_gb=size.disk_gb, disk_free_gb=-disk_gb)
+        demand = demand_at_admission(size.cpus, self.start.config.scheduler_demand_per_vcpu)
+        self._add(to, sign, expected_demand=to_milli(demand))
         self._frame = None
 
     def _add(self, at: int | Indexes, count: int, **figures: int) -> None:

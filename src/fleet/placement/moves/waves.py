@@ -2,23 +2,29 @@
 
 A wave grows node by node, the emptiest first. A node joins if all its guests find a place after those of the earlier
 nodes, so the drains of a wave do not count on the same room. The search is greedy, and can miss a very tight packing.
+
+Each guest gets the decision and the choice that a drain would make: rules, preferences, pressure and the load target
+come first. Among the nodes that these leave equal, the lowest `Tier` wins, and then the guest's strategy.
 """
 
 from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, IntEnum, auto
 from typing import Final
 
 import numpy as np
 
 from fleet.model.node import Scheduling
 from fleet.model.request import PlacementRequest, Reason
-from fleet.placement.columns import SCHEDULINGS, Mask
+from fleet.placement.choice import best_node
+from fleet.placement.columns import SCHEDULINGS, Ints, Mask
+from fleet.placement.moves.cpu_demand import CpuDemand, Reading
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
 from fleet.placement.moves.groups import find_groups
 from fleet.placement.moves.guests_by_node import GuestsByNode
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.wave_reserve import WaveReserve
-from fleet.placement.pipeline import walk_stages
+from fleet.placement.pipeline import decide_on, walk_stages
 from fleet.placement.stage import all_stages
 from fleet.placement.trace import DecisionTrace
 
@@ -35,17 +41,34 @@ Apart = Mapping[str, set[str]]
 """For a node, the nodes that may not share its wave."""
 
 
+class Tier(IntEnum):
+    PIN = auto()  # the guest is pinned there
+    FINISHED = auto()  # the guest need not leave again
+    LATER = auto()  # it waits for a later wave
+    CANDIDATE = auto()  # it could join this wave, unless it receives a guest
+    BUSY = auto()  # the guest's measured demand would bring it close to pressure
+    CLOSED = auto()  # it is in this wave, and takes no guest
+
+
+class Fit(Enum):
+    """The order within a tier. The strategy can leave no gap for a large guest, so the others are tried after it."""
+
+    STRATEGY = auto()
+    FULLEST = auto()
+    EMPTIEST = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Wave:
     nodes: list[str] = field(default_factory=list)
     destinations: dict[str, str] = field(default_factory=dict)  # by uuid
     blocked: dict[str, str] = field(default_factory=dict)  # why a node that was tried could not join
-    preferred: list[str] = field(default_factory=list)  # the nodes that a guest need not leave again
 
 
 class Waves:
     """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid.
 
+    A guest that is `off` moves only in a unit with an active guest. `failing` is as for `choose`.
     With the `guests_by_node` of the same fleet, each wave keeps the failure reserve.
     """
 
@@ -57,6 +80,9 @@ class Waves:
         *,
         guests_by_node: GuestsByNode | None = None,
         ignore_pins: bool = False,
+        off: Collection[str] = (),
+        readings: Mapping[str, Reading] | None = None,
+        failing: Collection[int] = (),
     ) -> None:
         self._layout = layout
         self._guests_by_node = guests_by_node
@@ -64,6 +90,9 @@ class Waves:
         self._names = names
         self._staying = dict(staying)
         self._ignore_pins = ignore_pins
+        self._off = off
+        self._cpu_demand = CpuDemand(layout, readings or {}, is_cautious=False)
+        self._failing = failing
         self._uuids = [resident.record.uuid for resident in layout.residents]
         self._index = {uuid: guest for guest, uuid in enumerate(self._uuids)}
         self._examined: set[str] = set()
@@ -92,14 +121,13 @@ class Waves:
         names = self._nodes.names
         used_mb = frame.used[1].tolist()
         order = sorted((self._nodes.index[node] for node in waiting), key=lambda at: (used_mb[at], names[at]))
-        pressed = frame.mask([]) if self._nodes.pressed is None else self._nodes.pressed
-        finished = ~frame.mask(order) & ~pressed
+        finished = ~frame.mask(order)
         order = [at for at in order if names[at] not in held]
         later = ~frame.mask(order[:size])
         closed = frame.mask([])
         receiving = frame.mask([])
         reserve = None if self._guests_by_node is None else WaveReserve(self._guests_by_node, frame)
-        wave = Wave(preferred=self._named(finished))
+        wave = Wave()
         for at in order:
             if len(wave.nodes) == size or (wave.nodes and len(wave.blocked) >= REFUSALS_MAX):
                 break
@@ -108,10 +136,10 @@ class Waves:
                 continue
             closed[at] = True
             guests = self._guests(at)
-            calm = ~closed & ~pressed
-            # A node that receives a guest cannot join, so the wave's other candidates come late.
-            tiers = [finished, (later | receiving) & calm, calm, ~closed]
-            why = self._why_not_now(at) or self._join(at, tiers, reserve, closed)
+            tiers = np.select(
+                [closed, finished, later | receiving], [Tier.CLOSED, Tier.FINISHED, Tier.LATER], Tier.CANDIDATE
+            )
+            why = self._why_not_now(at) or self._join(at, tiers, reserve)
             if why:
                 closed[at] = False
                 wave.blocked[names[at]] = why
@@ -166,14 +194,12 @@ class Waves:
                 return f"instance {self._names[self._uuids[guest]]} is migrating from or to it"
         return None
 
-    def _join(self, at: int, tiers: Sequence[Mask], reserve: WaveReserve | None, closed: Mask) -> str | None:
-        """Empty a node, or leave the layout as it is and return why.
-
-        Spreading evens out the nodes, but can leave no gap for a large guest. So packing gets a second try.
-        """
+    def _join(self, at: int, tiers: Ints, reserve: WaveReserve | None) -> str | None:
+        """Empty a node, or leave the layout as it is and return why."""
         guests = self._guests(at)
-        for packs in (False, True):
-            why = self._empty(at, tiers, packs=packs)
+        closed = tiers == Tier.CLOSED
+        for fit in Fit:
+            why = self._empty(at, tiers, fit)
             moved = self._moved(guests)
             if why is None and reserve:
                 why = reserve.join(self._nodes.names[at], self._destinations(moved), self._layout.frame, closed)
@@ -191,43 +217,50 @@ class Waves:
     def _destinations(self, guests: Sequence[int]) -> dict[str, str]:
         return {self._uuids[guest]: self._nodes.names[self._layout.home[guest]] for guest in guests}
 
-    def _empty(self, at: int, tiers: Sequence[Mask], *, packs: bool) -> str | None:
-        """Move each unit to the first tier of nodes that takes it, or return why one finds no place."""
+    def _empty(self, at: int, tiers: Ints, fit: Fit) -> str | None:
+        """Move the node's units away, or return why a unit finds no place."""
         for unit in self._units(at):
-            places = self._plain_place(unit[0], tiers, packs=packs) or self._search(unit, tiers)
+            if all(self._uuids[guest] in self._off for guest in unit):
+                continue
+            places = self._search(
+                unit, self._reachable(unit) & (tiers != Tier.CLOSED), self._tiers_for(unit, tiers, fit)
+            )
             if isinstance(places, Stuck):
                 return self._in_words(places)
             for uuid, node in places.items():
                 self._layout.move(self._index[uuid], self._nodes.index[node])
         return None
 
-    def _plain_place(self, guest: int, tiers: Sequence[Mask], *, packs: bool) -> Places | None:
-        """Choose by free memory alone. Whole decisions for all guests of a fleet would take minutes."""
-        if not self._is_plain(guest):
-            return None
-        frame = self._layout.frame
-        fitting = self._layout.fitting(guest, frame)
-        for tier in tiers:
-            nodes = np.flatnonzero(fitting & tier)
-            if len(nodes):
-                free_mb = frame.headroom_memory[nodes]
-                best = nodes[free_mb.argmin() if packs else free_mb.argmax()]
-                return {self._uuids[guest]: self._nodes.names[best]}
-        return None
+    def _tiers_for(self, unit: Unit, tiers: Ints, fit: Fit) -> Ints:
+        self._cpu_demand.recount()
+        is_clear = np.logical_and.reduce([self._cpu_demand.clear_with(guest) for guest in unit])
+        tiers = np.where(is_clear, tiers, Tier.BUSY)
+        for guest in unit:
+            pin = self._layout.residents[guest].broken_pin
+            if pin and pin in self._nodes.index:
+                tiers[self._nodes.index[pin]] = Tier.PIN
+        if fit is Fit.STRATEGY:
+            return tiers
+        free_mb = self._layout.frame.headroom_memory
+        order = np.lexsort((free_mb if fit is Fit.FULLEST else -free_mb, tiers))
+        return np.argsort(order).astype(np.int64)  # each node is a tier of its own
 
-    def _search(self, unit: Unit, tiers: Sequence[Mask]) -> Places | Stuck:
+    def _search(self, unit: Unit, nodes: Mask, tiers: Ints | None = None) -> Places | Stuck:
         """Find places that keep the unit's constraints, and those of the guests that rely on it."""
         layout = self._layout
+        names = self._named(nodes)
+        members = [self._among(self._member(guest), names) for guest in unit]
+        seed = unit[0]
+        if self._is_plain(unit[0]):
+            (member,) = members
+            decision = decide_on(member.request, layout.frame.with_instances(member.neighbours), seed)
+            if decision.refused:
+                return Stuck(member.uuid, decision)
+            return {member.uuid: self._nodes.names[best_node(decision, self._failing, tiers)]}
         departed = [replace(layout.residents[guest].record, node=None) for guest in unit]
         relying = {self._index[broken.instance] for broken in layout.neighbourhood.newly_broken(*departed)}
         fixed = [self._member(guest) for guest in sorted(relying)]
-        members = [self._member(guest) for guest in unit]
-        for tier in tiers:
-            nodes = self._named(tier & self._reachable(unit))
-            result = plan_group(layout.frame, [self._among(member, nodes) for member in members], fixed, seed=unit[0])
-            if not isinstance(result, Stuck):
-                break
-        return result
+        return plan_group(layout.frame, members, fixed, seed, self._failing, tiers)
 
     def _request(self, guest: int) -> PlacementRequest:
         resident = self._layout.residents[guest]
@@ -255,7 +288,7 @@ class Waves:
             if shape in self._roomy_shapes or np.count_nonzero(layout.fitting(unit[0], layout.frame)) > 1:
                 self._roomy_shapes.add(shape)
                 return None
-        result = self._search(unit, [self._reachable(unit)])
+        result = self._search(unit, self._reachable(unit))
         if not isinstance(result, Stuck):
             return None
         if result.refusal is None:

@@ -1,4 +1,4 @@
-"""Finds the enforced constraints of placed instances that do not hold now."""
+"""Finds the enforced constraints of placed instances that do not hold now, and siblings that a maintenance joined."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -8,16 +8,20 @@ from typing import Any, Final
 from fleet.ledger.checks import constraints
 from fleet.ledger.checks.constraints import Row
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import leases, summaries
+from fleet.ledger.nodes import maintenance_nodes
+from fleet.ledger.records import displaced_guests, instances, leases, summaries
 from fleet.ledger.records.summaries import Subject
 from fleet.model.affinity import TagMatch
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.maintenance import IN_WAVE
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.rules import rules_form
+from fleet.model.siblings import APART
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.neighbourhood import Neighbourhood
 from fleet.placement.rules import Constraints, pin_constraint
+from fleet.services.tasks import displaced
 
 NEIGHBOURS_SHOWN_MAX: Final = 3
 
@@ -44,11 +48,21 @@ def broken_constraints(db: Database, config: ClusterConfig, namespace: str | Non
         return []
     nodes = constraints.nodes(db)
     found = [broken for name, own in by_namespace.items() for broken in _in_namespace(db, nodes, name, own)]
+    found += _joined_siblings(db, namespace)
     return sorted(found, key=lambda broken: (broken.namespace, broken.name, broken.instance))
 
 
 def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> None:
-    by_namespace = Counter(broken.namespace for broken in broken_constraints(db, config))
+    """The count feeds an alert, so it leaves out the guests that are away only until their wave ends."""
+    in_wave = {member.node for member in maintenance_nodes.listing(db, IN_WAVE)}
+    expected = {
+        (uuid, constraint)
+        for uuid, note in displaced_guests.notes(db).items()
+        if note.node in in_wave
+        for constraint in (APART, pin_constraint(note.node))
+    }
+    found = broken_constraints(db, config)
+    by_namespace = Counter(broken.namespace for broken in found if (broken.instance, broken.constraint) not in expected)
     body = {"count": by_namespace.total(), "by_namespace": by_namespace}
     leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
 
@@ -63,6 +77,23 @@ def last_count(db: Database, namespace: str | None = None) -> int | None:
     if "by_namespace" not in stored.body:  # compat(0.2.0): its reconciler stores only the sum
         return None
     return int(stored.body["by_namespace"].get(namespace, 0))
+
+
+def _joined_siblings(db: Database, namespace: str | None) -> Iterator[BrokenConstraint]:
+    """Other preferences that do not hold are no fault: a service can have more replicas than there are nodes."""
+    for guest in displaced.find(db, displaced_guests.notes(db), namespace):
+        instance = guest.instance
+        if instance.pin:  # its pin is listed
+            continue
+        names = instances.names_by_uuid(db, guest.beside[:NEIGHBOURS_SHOWN_MAX])
+        yield BrokenConstraint(
+            instance=instance.uuid,
+            name=instance.name,
+            namespace=instance.namespace,
+            node=instance.node or "",
+            constraint=APART,
+            neighbours=[{"uuid": uuid, "name": name} for uuid, name in names.items()],
+        )
 
 
 def _in_namespace(

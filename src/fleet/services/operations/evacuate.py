@@ -18,6 +18,7 @@ from fleet.model.errors import FencedOff
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
     CREATING_STEP,
+    KEEPS_PIN,
     KEEPS_ROOT,
     RECEIVING_STEP,
     STALE_MEMORY,
@@ -165,6 +166,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
         states={InstanceState.LOST},
         to_state=InstanceState.RUNNING if instance.lost_from in STARTED_AGAIN else InstanceState.STOPPED,
         node_id=reservation.destination,
+        keeps_pin=KEEPS_PIN in leased.params,
         guest=facts,
         descent=descent,
         unconfirmed_disks=() if instance.unconfirmed_disks else None,
@@ -183,7 +185,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     ]
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
-    payload = {name: value for name, value in leased.params.items() if name != KEEPS_ROOT}
+    payload = {name: value for name, value in leased.params.items() if name not in {KEEPS_PIN, KEEPS_ROOT}}
     events = [operation.event("instance evacuated", "warning", previous_node=instance.node, **payload)]
     if kept_paths:
         events += clean.kept_events(operation, clean.DISK_KEPT, path=", ".join(map(str, kept_paths.values())))

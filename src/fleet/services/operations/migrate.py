@@ -58,6 +58,7 @@ from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operation import (
+    KEEPS_PIN,
     Interruption,
     LeasedOperation,
     MigrationStep,
@@ -155,7 +156,9 @@ def begin_migration(
         else:
             plan = reschedule.named_move_plan(ctx, current, Reason.MIGRATE, on)
         operation = new_migration(operation_id, instance, on.node_id)
-        plan = with_migration(plan, operation, queue, by=by, parallel=task_move.parallel if task_move else None)
+        if task_move:
+            operation = for_task(operation, task_move.task, task_move.parallel)
+        plan = with_migration(plan, operation, queue, by=by)
         if task_move is None:
             return plan
         started = task_move.move.started(task_move.task, on.node, operation_id)
@@ -188,13 +191,16 @@ def begin_migration(
     raise Conflict(CONTENDED)
 
 
-def with_migration(
-    plan: Plan, operation: NewOperation, queue: Sequence[OperationView], *, by: str, parallel: int | None
-) -> Plan:
+def for_task(operation: NewOperation, task: Task, parallel: int) -> NewOperation:
+    params = {**(operation.params or {}), "parallel": parallel}
+    if task.is_in_wave:
+        params[KEEPS_PIN] = True
+    return replace(operation, params=params)
+
+
+def with_migration(plan: Plan, operation: NewOperation, queue: Sequence[OperationView], *, by: str) -> Plan:
     """Add the operation that holds the plan's reservation, behind the `queue` that the caller has checked."""
-    operation = replace(
-        operation, known=[earlier.uuid for earlier in queue], params={"parallel": parallel} if parallel else None
-    )
+    operation = replace(operation, known=[earlier.uuid for earlier in queue])
     requested = Event(
         "instance", operation.instance_uuid, "instance migrate requested", {"operation": operation.uuid}, by=by
     )
@@ -426,7 +432,9 @@ def arrived(operation: HeldOperation, guest: GuestInfo | None, *, is_offline: bo
 def arrival(instance: InstanceView, move: StoredOperation, reservation: Reservation) -> InstanceChange:
     """Return the change that goes with `SettleMove`. A move for a resize has the new charge, but not yet the size."""
     sizes = {**instance.sizes.as_json(), "target": move.params["size"]} if move.resizes else None
-    return InstanceChange(uuid=instance.uuid, node_id=reservation.destination, next_size=sizes)
+    return InstanceChange(
+        uuid=instance.uuid, node_id=reservation.destination, next_size=sizes, keeps_pin=KEEPS_PIN in move.params
+    )
 
 
 @operation_call("migrate.missing", OperationKind.MIGRATE)

@@ -5,6 +5,7 @@ appears during a pass therefore goes to the oldest instance in the next one. A f
 """
 
 from collections import defaultdict, deque
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -92,7 +93,7 @@ def _read_pending(ctx: Context, uuid: str) -> _Pending | None:
     return _Pending(creation, instance.revision)
 
 
-def _place_pending(ctx: Context, pending: _Pending) -> Refusal | None:
+def _place_pending(ctx: Context, pending: _Pending, excluded: Collection[int]) -> Refusal | None:
     """None: it no longer waits, or was updated meanwhile."""
     new = pending.creation
 
@@ -116,7 +117,9 @@ def _place_pending(ctx: Context, pending: _Pending) -> Refusal | None:
             fault="reconciler_before_pending_commit",
         )
 
-    result = place(ctx, new.applicant, make_plan)
+    result = place(ctx, replace(new.applicant, excluded=excluded), make_plan)
+    if excluded and isinstance(result, Refusal) and not result.stage:  # the counts lack the excluded nodes
+        return replace(result, counts={})
     if isinstance(result, Placed) and new.operation_id:
         ctx.fault("reconciler_after_pending_commit_before_wake")
         ctx.wake(WakeUp(new.operation_id, result.node_id))
@@ -124,7 +127,9 @@ def _place_pending(ctx: Context, pending: _Pending) -> Refusal | None:
 
 
 class WaitQueue:
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, ctx: Context, needed_nodes: Callable[[Context], Collection[str]] = lambda _ctx: ()) -> None:
+        """`needed_nodes` returns the nodes whose room an evacuation gets first."""
+        self._needed_nodes = needed_nodes
         self._ctx = ctx
         self._changes: Record | None = None
         self._began = float("-inf")
@@ -214,7 +219,10 @@ class WaitQueue:
         pending = _read_pending(ctx, uuid)
         if pending is None:
             return None
-        refusal = _place_pending(ctx, pending)
+        needed = self._needed_nodes(ctx)
+        nodes = ctx.views.peek().frame.nodes
+        excluded = [nodes.node_ids[nodes.index[name]] for name in needed if name in nodes.index]
+        refusal = _place_pending(ctx, pending, excluded)
         if refusal:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
             self._frames[1:] = [ctx.views.peek().frame]

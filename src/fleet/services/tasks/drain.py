@@ -3,7 +3,7 @@
 Each step compares the task with the node's charges, so it also handles instances that arrive or leave by other means.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -33,7 +33,7 @@ from fleet.services.operations.submit import require_confirmed
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
-from fleet.services.tasks import group_moves, steps
+from fleet.services.tasks import group_moves, restart_plan, steps
 from fleet.services.tasks.group_moves import Group, Leaver
 
 # `max_client_requests` in libvirtd.conf defaults to 5. Each migration occupies one request, and other calls need one.
@@ -72,16 +72,26 @@ def preview(
     task = replace(task, moves=tuple(steps.new_moves(task, residents.values())))
     foreseen: list[Move] = []
     for unit in group_moves.units(ctx, task, task.moves):
-        if isinstance(unit, Group):
-            foreseen += _foresee_group(ctx, task, forecast, node, residents, unit)[0]
-        else:
-            foreseen.append(_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0])
+        foreseen += foresee(ctx, task, forecast, node, residents, unit)
     moves = sorted(foreseen, key=lambda move: move.position)
     sizes = [residents[move.instance_uuid].memory_mb for move in moves if move.state is MoveState.PLANNED]
     mean_mb = sum(sizes) // max(1, len(sizes))
     seconds = steps.expected_seconds(ctx, len(sizes), parallel, memory_mb=mean_mb, source=name)
     details = options | {"go": len(sizes) == len(moves)}
     return replace(task, moves=tuple(moves), expected_seconds=seconds, details=details)
+
+
+def foresee(
+    ctx: Context,
+    task: Task,
+    forecast: Forecast,
+    node: NodeView,
+    residents: Mapping[str, NodeResident],
+    unit: Move | Group,
+) -> list[Move]:
+    if isinstance(unit, Group):
+        return _foresee_group(ctx, task, forecast, node, residents, unit)[0]
+    return [_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0]]
 
 
 def start(ctx: Context, planned: Task, deadline_seconds: int = DEADLINE_SECONDS, *, by: str = "") -> Task:
@@ -107,9 +117,9 @@ def allow_for_shutdowns(ctx: Context, task: Task) -> Task:
     """
     assert task.created_at is not None
     assert task.deadline_at is not None
-    leaving = {move.instance_uuid for move in task.moves}
+    uuids = {move.instance_uuid for move in task.moves}
     shutdowns = operations.shutdowns_on(ctx.database, task.node, task.created_at)
-    seconds = max((stop.shutdown_seconds for stop in shutdowns if stop.instance_uuid in leaving), default=0)
+    seconds = max((stop.shutdown_seconds for stop in shutdowns if stop.instance_uuid in uuids), default=0)
     further_seconds = seconds - task.params.get("grown_seconds", 0)
     if further_seconds <= 0:
         return task
@@ -125,7 +135,7 @@ def step(ctx: Context, task: Task) -> None:
         steps.cancel(ctx, task.id)
         return
     snapshot_schedule.cancel_among(ctx, operations.open_on(ctx.database, node.node_id, OperationKind.SNAPSHOT), task.by)
-    residents = {resident.uuid: resident for resident in drains.leaving(ctx.database, node.node_id, task)}
+    residents = {resident.uuid: resident for resident in leaving(ctx, task, node.node_id)}
     changed = list(_corrections(task, residents))
     if changed:
         if not steps.save(ctx, task, *changed):
@@ -133,7 +143,7 @@ def step(ctx: Context, task: Task) -> None:
         by_position = {move.position: move for move in (*task.moves, *changed)}
         task = replace(task, moves=tuple(by_position.values()))
     if task.having(MoveState.MOVING, *UNSTARTED):
-        _start_moves(ctx, task, node, residents)
+        start_moves(ctx, task, node, residents)
     elif not residents:
         steps.finish(ctx, task, TaskState.DONE)
     elif not any(map(_why_busy, residents.values())):
@@ -141,25 +151,39 @@ def step(ctx: Context, task: Task) -> None:
         steps.finish(ctx, task, TaskState.FAILED, f"these instances could not move: {steps.listed(names)}")
 
 
+def leaving(ctx: Context, task: Task, node_id: int) -> list[NodeResident]:
+    """In a maintenance, a stopped guest leaves only with a group that cannot go without it."""
+    residents = drains.movable(ctx.database, node_id, task)
+    staying = {resident.uuid for resident in residents if task.is_in_wave and resident.is_at_rest}
+    if staying:
+        for group in group_moves.groups(ctx, task.node, [*task.moves, *steps.new_moves(task, residents)]):
+            if not staying.issuperset(group.moves):
+                staying.difference_update(group.moves)
+    return [resident for resident in residents if resident.uuid not in staying]
+
+
 def _corrections(task: Task, residents: Mapping[str, NodeResident]) -> Iterator[Move]:
     """Yield the moves that are missing, are no longer needed, or get another attempt."""
     for move in task.moves:
         if move.instance_uuid not in residents and move.state not in {MoveState.MOVING, MoveState.DONE}:
-            yield replace(move, state=MoveState.DONE, destination=None, why="it was deleted or moved meanwhile")
+            fate = "stopped, deleted or moved" if task.is_in_wave else "deleted or moved"
+            yield replace(move, state=MoveState.DONE, destination=None, why=f"it was {fate} meanwhile")
         elif move.instance_uuid in residents and move.state is MoveState.DONE:
             yield steps.waiting(task, move, "it has returned to the node")
     yield from (move for move in steps.retries(task) if move.instance_uuid in residents)
     yield from steps.new_moves(task, residents.values())
 
 
-def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
+def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str, NodeResident]) -> None:
     parallel = task.details["parallel"]
     free = parallel - len(task.having(MoveState.MOVING))
-    for unit in group_moves.units(ctx, task, steps.due(task) if free > 0 else []):
+    due = steps.due(task) if free > 0 else []
+    needed = restart_plan.needed_nodes(ctx) if due else set()
+    for unit in group_moves.units(ctx, task, due):
         if free <= 0:
             return
         if isinstance(unit, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
-            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, unit)
+            moves, leavers = _foresee_group(ctx, task, Forecast(ctx), node, residents, unit, needed=needed)
             free -= group_moves.start(ctx, task, leavers, moves)
             continue
         move = unit
@@ -168,8 +192,8 @@ def _start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[st
         foreseen = move
         among = choices[0]
         # A doubtful move gets a dry run first, because each real refusal stores a decision and an event.
-        if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING:
-            foreseen, among = _foresee(ctx, task, Forecast(ctx), node, resident, move)
+        if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING or needed:
+            foreseen, among = _foresee(ctx, task, Forecast(ctx), node, resident, move, needed=needed)
         why = foreseen.why
         if foreseen.state is MoveState.PLANNED:
             try:
@@ -189,6 +213,8 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
     """Return the sets of nodes to try, in order. None is any node. A destination that has failed comes last."""
     # The other drains of a maintenance's wave count on the room elsewhere, so a move keeps to the plan while it can.
     planned = move.details.get("planned")
+    if planned and _is_pressed(ctx, planned):
+        planned = None
     if planned and move.state is MoveState.PLANNED:
         return [[planned]]
     named = task.details["destinations"]
@@ -208,9 +234,20 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
     if task.details["any"]:
         choices.append(None)
     if move.attempts:
-        without_failed = [sorted(set(known if names is None else names) - {move.destination}) for names in choices]
-        return [*without_failed, *choices]
+        return [*_without(ctx, choices, [move.destination or ""]), *choices]
     return choices
+
+
+def _is_pressed(ctx: Context, node: str) -> bool:
+    known = ctx.views.peek().frame.nodes
+    return known.pressed is not None and node in known.index and bool(known.pressed[known.index[node]])
+
+
+def _without(ctx: Context, choices: list[Sequence[str] | None], avoided: Collection[str]) -> list[Sequence[str] | None]:
+    if not avoided:
+        return choices
+    known = node_names.ids(ctx.database)
+    return [sorted(set(known if names is None else names).difference(avoided)) for names in choices]
 
 
 def _may_go_to(task: Task, node: str) -> bool:
@@ -230,9 +267,14 @@ def _foresee(
     node: NodeView,
     resident: NodeResident,
     move: Move,
+    *,
+    needed: Collection[str] = (),
 ) -> tuple[Move, Sequence[str] | None]:
-    """Return the move as planned, waiting or failed, and the first of its choices that has room."""
-    choices = _choices(ctx, task, move)
+    """Return the move as planned, waiting or failed, and the first of its choices that has room.
+
+    It avoids the nodes that are `needed` by an evacuation.
+    """
+    choices = _without(ctx, _choices(ctx, task, move), needed)
     move = replace(move, destination=None, operation_id=None)
     why = _why_not_now(ctx, node, resident)
     instance = None if why else steps.instance_to_move(ctx, task, resident.uuid)
@@ -250,13 +292,22 @@ def _foresee(
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
                 return planned, [result] if warnings else among
             why = steps.in_words(result, resident)
+        if needed:
+            why = f"{restart_plan.EVACUATION_FIRST} on {steps.listed(sorted(needed))}; {why}"
         if instance.broken_pin:
             why = f"it is pinned to node {instance.broken_pin}; {why}"
     return replace(move, state=MoveState.WAITING, why=why or ""), None
 
 
 def _foresee_group(
-    ctx: Context, task: Task, forecast: Forecast, node: NodeView, residents: Mapping[str, NodeResident], group: Group
+    ctx: Context,
+    task: Task,
+    forecast: Forecast,
+    node: NodeView,
+    residents: Mapping[str, NodeResident],
+    group: Group,
+    *,
+    needed: Collection[str] = (),
 ) -> tuple[list[Move], list[Leaver]]:
     """Return the group's unstarted moves as planned, waiting or failed, and those of them that could leave."""
     for move in group.unstarted:
@@ -267,14 +318,11 @@ def _foresee_group(
     failed = {}
     for move in group.unstarted:
         try:
-            queue = operations.unfinished(ctx.database, move.instance_uuid)
-            require_place_in_queue(OperationKind.MIGRATE, queue)
-            if instance := instances.get(ctx.database, move.instance_uuid):
-                require_confirmed(instance, queue)
+            queue = _open_queue(ctx, move.instance_uuid)
         except (Conflict, RateLimited) as error:
             return _all_waiting(group, move, error.detail), []
         try:
-            leavers.append(_leaver(ctx, task, move, queue))
+            leavers.append(_leaver(ctx, task, move, queue, needed))
         except (Conflict, NotFound, InvalidRequest) as error:
             stays = replace(move, state=MoveState.FAILED, destination=None, operation_id=None, why=error.detail)
             failed[move.instance_uuid] = stays
@@ -283,21 +331,47 @@ def _foresee_group(
     return [*foreseen, *failed.values()], leavers
 
 
-def _leaver(ctx: Context, task: Task, move: Move, queue: Sequence[OperationView]) -> Leaver:
+def waiting_leavers(ctx: Context, task: Task, uuids: Collection[str]) -> list[Leaver]:
+    """Return those of the given instances whose moves wait only for a destination."""
+    node = node_registry.get(ctx.database, task.node)
+    if node is None or node.scheduling is not Scheduling.DRAINING:
+        return []
+    waiting = {move.instance_uuid: move for move in task.having(MoveState.WAITING) if move.instance_uuid in uuids}
+    leavers = []
+    for resident in drains.residents(ctx.database, node.node_id):
+        if resident.uuid in waiting and _why_not_now(ctx, node, resident) is None:
+            with suppress(Conflict, NotFound, InvalidRequest, RateLimited):  # the drain's own step reports it
+                leavers.append(_leaver(ctx, task, waiting[resident.uuid], _open_queue(ctx, resident.uuid)))
+    return leavers
+
+
+def _open_queue(ctx: Context, uuid: str) -> Sequence[OperationView]:
+    """Return the unfinished operations. Raises Conflict or RateLimited if no migration can follow them."""
+    queue = operations.unfinished(ctx.database, uuid)
+    require_place_in_queue(OperationKind.MIGRATE, queue)
+    if instance := instances.get(ctx.database, uuid):
+        require_confirmed(instance, queue)
+    return queue
+
+
+def _leaver(
+    ctx: Context, task: Task, move: Move, queue: Sequence[OperationView], needed: Collection[str] = ()
+) -> Leaver:
     current = reschedule.subject(ctx, move.instance_uuid)
     if current.node != move.source:
         raise Conflict(f"the instance is no longer on node {move.source}")
     instance = steps.as_seen_by(task, current.instance)
     _require_reachable_pin(task, instance)
     requests = []
-    for among in _choices(ctx, task, move):
+    for among in _without(ctx, _choices(ctx, task, move), needed):
         destinations = allowed_destinations(ctx, instance, None, among)
         requests.append(reschedule.leaving_request(ctx, current, Reason.MIGRATE, destinations=destinations))
 
     def make_plan(on: Candidate, operation_id: str) -> Plan:
         plan = reschedule.move_plan(current, Reason.MIGRATE, on)
         operation = migrate.new_migration(operation_id, instance, on.node_id)
-        return migrate.with_migration(plan, operation, queue, by=task.by, parallel=task.details["parallel"])
+        operation = migrate.for_task(operation, task, task.details["parallel"])
+        return migrate.with_migration(plan, operation, queue, by=task.by)
 
     unstarted = replace(move, destination=move.failed_on, operation_id=None)
     return Leaver(move=unstarted, current=current, requests=requests, make_plan=make_plan)

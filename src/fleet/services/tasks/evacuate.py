@@ -23,7 +23,7 @@ from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.features import Feature
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
-from fleet.model.operation import KEEPS_ROOT, ONLY_DISKS, EvacuationMethod
+from fleet.model.operation import KEEPS_PIN, KEEPS_ROOT, ONLY_DISKS, EvacuationMethod
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
 from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
@@ -40,7 +40,7 @@ from fleet.services.recovery import fencing
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
-from fleet.services.tasks import drain, evacuation_snapshots, group_moves, restart_plan, steps
+from fleet.services.tasks import displaced, drain, evacuation_snapshots, group_moves, restart_plan, steps
 from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
 from fleet.services.tasks.group_moves import Group, Leaver
 
@@ -161,13 +161,7 @@ def _plan_restarts(ctx: Context, task: Task, node: NodeView, moves: Sequence[Mov
         peers = {peer.node_id: peer for peer in abilities.listing(ctx.database)}
         for instance in instances.listing(ctx.database, None, len(unjudged), uuids=unjudged):
             details[instance.uuid] = verdict_on(ctx, task, node, instance, peers).as_details()
-    restarting = {uuid for uuid, known in details.items() if known.get("action") not in {None, LOST, NO_ACTION}}
-    restored = {
-        uuid: disk_actions.data_disks_of(disk_actions.from_json(known["disks"]))
-        for uuid, known in details.items()
-        if "snapshot" in known and "disks" in known
-    }
-    return restart_plan.plan(ctx, task, node, restarting, restored=restored)
+    return restart_plan.plan_verdicts(ctx, task, node, details)
 
 
 def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> Move | Leaver:
@@ -182,6 +176,8 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         verdict = verdict_on(ctx, task, node, instance, peers)
     verdict = as_announced(verdict, move.details)
     details = verdict.as_details()
+    if instance and displaced.is_away_from_pin(ctx.database, instance):
+        details = {**details, KEEPS_PIN: True}
     failed_on = move.failed_on
     move = replace(move, state=MoveState.PLANNED, destination=failed_on, operation_id=None, details=details)
     held = charges.of_instance(ctx.database, move.instance_uuid)
@@ -248,7 +244,8 @@ def _foresee(
         except InvalidRequest as error:
             return replace(leaver.move, state=MoveState.FAILED, why=error.detail), None
         if not isinstance(result, Refusal):
-            notes = ["its pin moves with it"] if instance.pin not in {None, result} else []
+            moves_pin = instance.pin not in {None, result} and KEEPS_PIN not in leaver.move.details
+            notes = ["its pin moves with it"] if moves_pin else []
             warnings = forecast.warnings(instance.uuid)
             why = "; ".join([*notes, *warnings])
             if warnings:  # they are true only of this node
@@ -298,6 +295,22 @@ def _advance_some(ctx: Context, task: Task, node: NodeView, most: int) -> None:
             _advance_group(ctx, task, node, unit, loss)
         else:
             _advance(ctx, task, node, unit, loss)
+    if task.having(MoveState.WAITING):
+        _advance_split_group(ctx, replace(task, moves=steps.get(ctx, task.id).moves), node, loss)
+
+
+def _advance_split_group(ctx: Context, task: Task, node: NodeView, loss: Loss) -> None:
+    """Start a group whose other members wait on a draining node. Neither node takes a guest, so all must move."""
+    waiting = {move.instance_uuid: move for move in task.having(MoveState.WAITING)}
+    for other in tasks.all_running(ctx.database, TaskKind.DRAIN):
+        if not other.having(MoveState.WAITING):
+            continue
+        for group in group_moves.groups(ctx, task.node, [*other.having(MoveState.WAITING), *waiting.values()]):
+            judged = [_judge(ctx, task, node, waiting[uuid], loss) for uuid in group.moves if uuid in waiting]
+            lost = [leaver for leaver in judged if isinstance(leaver, Leaver)]
+            draining = drain.waiting_leavers(ctx, other, group.moves) if lost else []
+            if draining and group_moves.start_together(ctx, task, other, group, [*lost, *draining]):
+                return
 
 
 def _advance(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> None:
@@ -323,6 +336,8 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
             params[KEEPS_ROOT] = True
     if ONLY_DISKS in move.details:
         params[ONLY_DISKS] = move.details[ONLY_DISKS]
+    if KEEPS_PIN in move.details:
+        params[KEEPS_PIN] = True
     reading = None
     if "snapshot" in move.details:
         params["snapshot"] = move.details["snapshot"]

@@ -10,6 +10,8 @@ another reconciler can continue, and a member that is tried again follows those 
 | cannot move, or was cancelled  | go if no constraint breaks, or fail    | go if their own constraints hold |
 | is deleted                     | go without it                          | go without it                    |
 | has left, or is on its way     | go where its constraints hold, or wait | go there if they can             |
+
+Members on a dead node and on a draining node would wait for each other, so the evacuation starts them together.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -59,11 +61,13 @@ class Leaver:
 
 def units(ctx: Context, task: Task, moves: Sequence[Move]) -> list[Move | Group]:
     """Return the moves in their order, with each group in place of the first of its members."""
-    groups = _groups(ctx, task) if moves else {}
+    if not moves:
+        return []
+    group_of = {uuid: group for group in groups(ctx, task.node, task.moves) for uuid in group.moves}
     found: list[Move | Group] = []
     seen: set[str] = set()
     for move in moves:
-        group = groups.get(move.instance_uuid)
+        group = group_of.get(move.instance_uuid)
         if group is None:
             found.append(move)
         elif move.instance_uuid not in seen:
@@ -72,13 +76,13 @@ def units(ctx: Context, task: Task, moves: Sequence[Move]) -> list[Move | Group]
     return found
 
 
-def _groups(ctx: Context, task: Task) -> dict[str, Group]:
-    """Return the group of each instance of the task that is not alone, by uuid."""
-    rows = drains.linkable(ctx.database, task.node, [move.instance_uuid for move in task.moves])
-    moves = {move.instance_uuid: move for move in task.moves if move.instance_uuid in rows}
+def groups(ctx: Context, node: str, among: Sequence[Move]) -> list[Group]:
+    """Return the groups that have several members."""
+    rows = drains.linkable(ctx.database, node, [move.instance_uuid for move in among])
+    moves = {move.instance_uuid: move for move in among if move.instance_uuid in rows}
     any_move = {"reason": "migrate", "cpus": 1, "memory_mb": 1}
     requests = {uuid: parse_placement_request({**rows[uuid].request, **any_move, "instance": uuid}) for uuid in moves}
-    found: dict[str, Group] = {}
+    found = []
     for members in find_groups(requests, ctx.configuration()):
         if len(members) > 1:
             group = Group(
@@ -86,7 +90,7 @@ def _groups(ctx: Context, task: Task) -> dict[str, Group]:
                 requests={uuid: requests[uuid] for uuid in members},
                 gone=frozenset(uuid for uuid in members if rows[uuid].is_elsewhere),
             )
-            found |= dict.fromkeys(members, group)
+            found.append(group)
     return found
 
 
@@ -134,7 +138,7 @@ def start(ctx: Context, task: Task, leavers: Sequence[Leaver], foreseen: Sequenc
     by_uuid = {leaver.move.instance_uuid: leaver for leaver in leavers}
     ready = [move for move in foreseen if move.instance_uuid in by_uuid and move.state is MoveState.PLANNED]
     others = [move for move in foreseen if move not in ready]
-    if ready and not _reserve(ctx, task, by_uuid, ready):
+    if ready and not _reserve(ctx, [task], by_uuid, ready):
         why = "the fleet changed while destinations were chosen for its group"
         others += [replace(by_uuid[move.instance_uuid].move, state=MoveState.WAITING, why=why) for move in ready]
         ready = []
@@ -142,6 +146,14 @@ def start(ctx: Context, task: Task, leavers: Sequence[Leaver], foreseen: Sequenc
     if stored:
         steps.save(ctx, task, *stored)
     return len(ready)
+
+
+def start_together(ctx: Context, evacuation: Task, drain: Task, group: Group, leavers: Sequence[Leaver]) -> bool:
+    """Begin all moves of a group that is split between the nodes of two tasks, or none."""
+    moves = foresee_all(ctx, Forecast(ctx), group, leavers)
+    if any(move.state is not MoveState.PLANNED for move in moves):
+        return False
+    return _reserve(ctx, [evacuation, drain], {leaver.move.instance_uuid: leaver for leaver in leavers}, moves)
 
 
 def _plan(forecast: Forecast, leavers: Sequence[Leaver], fixed: Sequence[PlacementRequest]) -> Places | Stuck:
@@ -179,7 +191,7 @@ def _waiting(group: Group, leaver: Leaver, leavers: Sequence[Leaver], stuck: Stu
     return replace(leaver.move, state=MoveState.WAITING, why=why)
 
 
-def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Sequence[Move]) -> bool:
+def _reserve(ctx: Context, tasks: Sequence[Task], leavers: Mapping[str, Leaver], moves: Sequence[Move]) -> bool:
     """Each member gets a stored decision for its one destination, which sees the others on their way to theirs."""
     places = {move.instance_uuid: move.destination or "" for move in moves}
     view = ctx.views.view(needs=[need for leaver in leavers.values() for need in leaver.requests[0].needs])
@@ -209,11 +221,12 @@ def _reserve(ctx: Context, task: Task, leavers: Mapping[str, Leaver], moves: Seq
         # The plan has weighed the load. Otherwise the first member's demand could shut out the others.
         on = replace(on, guards=replace(on.guards, target_load=Decimal(0)))
         plans.append(leaver.make_plan(on, operation_id))
-        started.append(move.started(task, on.node, operation_id))
+        started.append(move.started(tasks[0], on.node, operation_id))
         wake_ups.append(WakeUp(operation_id, on.node_id))
     ctx.fault("place_after_decide")
-    plans[-1] = replace(plans[-1], task=TaskChange(task, started), fault="reconciler_before_move_commit")
-    if not apply_group(ctx.database, plans):
+    plans[-1] = replace(plans[-1], fault="reconciler_before_move_commit")
+    changes = [TaskChange(task, [move for move in started if move.source == task.node]) for task in tasks]
+    if not apply_group(ctx.database, plans, changes):
         return False
     ctx.fault("reconciler_after_move_commit")
     for wake_up in wake_ups:

@@ -12,7 +12,7 @@ from typing import Final
 
 from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import instances, operations, tasks
+from fleet.ledger.records import displaced_guests, instances, operations, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
@@ -33,7 +33,7 @@ from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
 from fleet.services.base.similar_names import similar_nodes
-from fleet.services.tasks import maintenance_wave, steps
+from fleet.services.tasks import displaced, maintenance_wave, put_back, steps
 from fleet.services.tasks.maintenance_plan import Planner, Unmovable
 
 PLAN_AGAIN_SECONDS: Final = 15  # while no node can go; a plan reads the whole fleet
@@ -77,7 +77,7 @@ def start(
             problem = f"the workers of {steps.listed(outdated)} lack the feature `{Feature.SHUTDOWN_TIMEOUT}`"
             raise Conflict(f"{problem}; upgrade or exclude them", feature=str(Feature.SHUTDOWN_TIMEOUT))
     task = Task(kind=TaskKind.MAINTENANCE, details=options.stored(), by=by)
-    planner = Planner(ctx, ignore_pins=ignore_pins)
+    planner = Planner(ctx, ignore_pins=ignore_pins, ignore_reserve=ignore_reserve)
     unmovable = _by_node(planner.unmovable(node.name for node in nodes))
     members = []
     for node in nodes:
@@ -150,15 +150,20 @@ def step(ctx: Context, task: Task) -> None:
         return
     members = maintenance_nodes.listing(ctx.database)
     waiting = [member for member in members if member.state is MaintenanceState.WAITING]
-    if not waiting:
-        steps.finish(ctx, task, TaskState.DONE, _summary(members))
-    elif task.read_at >= task.params.get("plan_at", 0):
+    if waiting and task.read_at < task.params.get("plan_at", 0):
+        return
+    if returns := put_back.advance(ctx):
+        ctx.database.unit(lambda conn: tasks.set_reason(conn, task, f"guests return first; see task {returns.id}"))
+    elif not waiting:
+        steps.finish(ctx, task, TaskState.DONE, _summary(ctx, members))
+    else:
         _begin_wave(ctx, task, waiting, number=1 + max(member.wave or 0 for member in members))
 
 
 def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int) -> None:
     db = ctx.database
-    planner = Planner(ctx, ignore_pins=task.details["ignore_pins"])
+    options = Options.of(task)
+    planner = Planner(ctx, ignore_pins=options.ignore_pins, ignore_reserve=options.ignore_reserve)
     unmovable = _by_node(planner.unmovable(member.node for member in waiting))
     registered = node_names.ids(db)
     candidates = {}
@@ -176,6 +181,7 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
     for node, member in candidates.items():
         maintenance_wave.explain(ctx, member, wave.blocked.get(node, ""))
     if wave.nodes:
+        displaced.note_guests_of(db, wave.nodes)
         drains = [replace(planner.drain_of(wave, node), id=ctx.new_uuid()) for node in wave.nodes]
         with suppress(Conflict, NodeNotFound):  # an operator has just drained or removed one; the next step plans again
             db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains))
@@ -242,11 +248,14 @@ def _member(ctx: Context, node: str) -> Member:
     return member
 
 
-def _summary(members: Sequence[Member]) -> str:
+def _summary(ctx: Context, members: Sequence[Member]) -> str:
     finished = [member for member in members if member.state is MaintenanceState.FINISHED]
     parts = [f"{len(finished)} of {len(members)} nodes finished"]
     for state in (MaintenanceState.LEFT_OUT, MaintenanceState.SKIPPED):
         names = [member.node for member in members if member.state is state]
         if names:
             parts.append(f"{state.replace('_', ' ')}: {steps.listed(names)}")
+    away = [guest.instance.name for guest in displaced.find(ctx.database, displaced_guests.notes(ctx.database))]
+    if away:
+        parts.append(f"not put back: {steps.listed(away)} (see `fleet rules check`)")
     return "; ".join([*parts, "`fleet rebalance` shows the moves that even out the nodes"])

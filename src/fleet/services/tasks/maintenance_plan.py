@@ -5,7 +5,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from fleet.ledger.db.row_by_row import chunks
-from fleet.ledger.nodes import drains
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Conflict
@@ -16,8 +15,8 @@ from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.scheduling.reschedule import PLACEABLE
-from fleet.services.tasks import steps
-from fleet.services.tasks.planned_moves import INSTANCES_PER_READ, Survey
+from fleet.services.tasks import drain, steps
+from fleet.services.tasks.planned_moves import INSTANCES_PER_READ, Survey, readings
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +32,7 @@ class Unmovable:
 class Planner:
     """Reads the whole fleet once, and writes nothing. Each wave that it plans follows the ones before."""
 
-    def __init__(self, ctx: Context, *, ignore_pins: bool = False) -> None:
+    def __init__(self, ctx: Context, *, ignore_pins: bool = False, ignore_reserve: bool = False) -> None:
         self._ctx = ctx
         self._ignore_pins = ignore_pins
         ctx.views.refresh()
@@ -49,11 +48,20 @@ class Planner:
         staying = {uuid: why for uuid, why in reasons.items() if why}
         names = {uuid: fields["name"] for uuid, fields in survey.names.items()}
         guests_by_node = None
-        if layout.start.config.survive == "node":
+        if layout.start.config.survive == "node" and not ignore_reserve:
             reader = GuestReader(ctx.database, layout.start)
             reader.read(self._nodes.node_ids)
             guests_by_node = reader.guests_by_node
-        self._waves = Waves(layout, names, staying, guests_by_node=guests_by_node, ignore_pins=ignore_pins)
+        self._waves = Waves(
+            layout,
+            names,
+            staying,
+            guests_by_node=guests_by_node,
+            ignore_pins=ignore_pins,
+            off=survey.off,
+            readings=readings(ctx, layout.start),
+            failing=ctx.failing.last(),
+        )
 
     def unmovable(self, nodes: Iterable[str]) -> list[Unmovable]:
         reasons = {uuid: why for node in self._known(nodes) for uuid, why in self._waves.unmovable(node).items()}
@@ -75,17 +83,17 @@ class Planner:
         return list(self._waves.all(self._known(waiting), size, apart))
 
     def drain_of(self, wave: Wave, node: str) -> Task:
-        """Return the drain of one of the wave's nodes, ready to be stored. It leaves the unmovable guests alone."""
+        """Return the drain of a node of the wave, ready to be stored. It leaves stopped and unmovable guests alone."""
         staying = self._waves.unmovable(node)
         details = {
-            "destinations": wave.preferred or None,
+            "destinations": None,
             "any": True,
             "parallel": PARALLEL,
             "ignore_pins": self._ignore_pins,
             "staying": sorted(staying),
         }
         task = Task(kind=TaskKind.DRAIN, node=node, details=details)
-        residents = drains.leaving(self._ctx.database, self._nodes.node_ids[self._nodes.index[node]], task)
+        residents = drain.leaving(self._ctx, task, self._nodes.node_ids[self._nodes.index[node]])
         moves = []
         for move in steps.new_moves(task, residents):
             destination = wave.destinations.get(move.instance_uuid)
@@ -101,7 +109,7 @@ class Planner:
 
     def _why_unmovable(self, instance: InstanceView) -> str | None:
         if instance.is_on_pin and not self._ignore_pins:
-            return f"the instance is pinned to node {instance.pin}; --ignore-pins moves it and its pin"
+            return f"the instance is pinned to node {instance.pin}; --ignore-pins moves it away and back"
         try:
             allowed_destinations(self._ctx, instance.without_pin() if self._ignore_pins else instance, None, None)
         except Conflict as error:

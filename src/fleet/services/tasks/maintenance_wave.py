@@ -6,7 +6,7 @@ Each pass derives its work from the ledger, so another reconciler can continue a
 from collections.abc import Sequence
 from contextlib import suppress
 
-from fleet.ledger.nodes import maintenance_nodes, node_registry
+from fleet.ledger.nodes import drains, maintenance_nodes, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, maintenance_guests, operations, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
@@ -89,6 +89,9 @@ def _advance_node(ctx: Context, member: Member, node: NodeView | None) -> None:
 
 def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None) -> str | None:
     """Return what a node waits for after its drain, which retention may have deleted."""
+    if drain and drain.state is TaskState.DONE and not drains.is_drained(ctx.database, node.node_id, drain):
+        ctx.database.unit(lambda conn: maintenance_nodes.drain_again(conn, member, drain, ctx.new_uuid()))
+        return None
     domains = domains_if_answering(ctx, node.node_id)
     if domains is None:
         return SILENT

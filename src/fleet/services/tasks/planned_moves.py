@@ -26,10 +26,11 @@ from fleet.placement.moves.layout import Layout, PlannedMove, Resident
 from fleet.placement.moves.receivers import migration_group
 from fleet.placement.moves.relief import SETTLE_SECONDS
 from fleet.services.base.context import Context
+from fleet.services.operations.migrate import Migrating
 from fleet.services.operations.migration_destinations import require_movable
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import PLACEABLE, ChargedInstance, original_request, request_body
-from fleet.services.tasks import steps
+from fleet.services.tasks import restart_plan, steps
 
 PARALLEL: Final = 8  # and one for each node
 TIMER: Final = "timer"  # who starts an automatic run
@@ -54,6 +55,7 @@ class Survey:
         self._requests: dict[str, PlacementRequest] = {}
         self.names: dict[str, dict[str, Any]] = {}
         self.staying: dict[str, str] = {}  # by uuid: why the instance must not migrate
+        self.off: set[str] = set()
         held = defaultdict(list)
         for charge in charges.everything(ctx.database, only):
             held[charge.instance_uuid].append(charge)
@@ -113,6 +115,8 @@ class Survey:
             reason = "unable to migrate"
         if reason:
             self.staying[uuid] = reason
+        if instance.is_off:
+            self.off.add(uuid)
         return Resident(
             record=record,
             request=request,
@@ -228,8 +232,12 @@ def start(ctx: Context, task: Task, move: Move, *, given_up: MoveState) -> bool:
     """Return whether the move has started. If not, it is stored as waiting, or in the state `given_up`."""
     move = unrefused(move)
     tried = replace(move, attempts=move.attempts + 1)
+    result: Migrating | Refusal
     try:
-        result = steps.migrate(ctx, task, move, [move.destination or ""])
+        if move.destination in restart_plan.needed_nodes(ctx):
+            result = Refusal("out_of_capacity", restart_plan.EVACUATION_FIRST, transient=True)
+        else:
+            result = steps.migrate(ctx, task, move, [move.destination or ""])
     except (Conflict, NotFound, NodeNotFound, InvalidRequest) as error:
         steps.save(ctx, task, replace(tried, state=given_up, why=error.public_message))
         return False

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import asdict, replace
 from typing import Final
 
-from fleet.ledger.records import instances, rebalancing
+from fleet.ledger.records import instances, rebalancing, tasks
 from fleet.model.lifecycle import InstanceState
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.loads import Loads
@@ -178,7 +178,7 @@ class Timer:
     def run_if_due(self) -> None:
         ctx = self._ctx
         interval = self._ctx.configuration().rebalance_interval_seconds
-        if not interval or ctx.elapsed() - self._last < interval:
+        if not interval or ctx.elapsed() - self._last < interval or tasks.activity(ctx.database):
             return
         age_seconds = rebalancing.seconds_since_last_run(ctx.database)
         if age_seconds is not None and age_seconds < interval:

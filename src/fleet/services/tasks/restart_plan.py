@@ -2,23 +2,28 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from fleet.ledger.nodes import neighbours
+from fleet.ledger.nodes import neighbours, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records import tasks
+from fleet.model import disk_actions
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.data_disks import as_requested
 from fleet.model.disks import Disk
 from fleet.model.resources import noun_of
-from fleet.model.task import Move, Task
+from fleet.model.task import UNSTARTED, Move, Task, TaskKind
 from fleet.placement.explain.explanation import not_enough
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import Guest, Needs, Place
 from fleet.placement.moves.loss import Loss
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
+from fleet.services.tasks import steps
+from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION
 
 PARAMETER: Final = "restarts"
+EVACUATION_FIRST: Final = "an evacuation gets the room first"
 
 
 def plan(
@@ -53,6 +58,31 @@ def plan(
     without = {guest.uuid for guest in guests if guest.uuid not in restarting or guest.moving_to}
     lost = [node.name] if guests else []
     return Loss(Destinations(frame, guests_by_node), lost, without, task.params.get(PARAMETER, ()))
+
+
+def plan_verdicts(ctx: Context, task: Task, node: NodeView, verdicts: Mapping[str, Mapping[str, Any]]) -> Loss:
+    """Plan the moves that need a destination. `verdicts` are their details, by uuid."""
+    restarting = {uuid for uuid, known in verdicts.items() if known.get("action") not in {None, LOST, NO_ACTION}}
+    restored = {
+        uuid: disk_actions.data_disks_of(disk_actions.from_json(known["disks"]))
+        for uuid, known in verdicts.items()
+        if "snapshot" in known and "disks" in known
+    }
+    return plan(ctx, task, node, restarting, restored=restored)
+
+
+def needed_nodes(ctx: Context) -> set[str]:
+    """Return the nodes on which a running evacuation could restart a guest now. Other tasks send no guest there.
+
+    A guest that fits nowhere needs no node, so an evacuation that only waits holds nothing up.
+    """
+    needed = set()
+    for task in tasks.all_running(ctx.database, TaskKind.EVACUATE):
+        verdicts = {move.instance_uuid: move.details for move in (*task.having(*UNSTARTED), *steps.retries(task))}
+        node = node_registry.get(ctx.database, task.node)
+        if node and verdicts:
+            needed |= {destination for _, destination in plan_verdicts(ctx, task, node, verdicts).remaining}
+    return needed
 
 
 def _with_disks(guest: Guest, data_disks: Sequence[Disk], config: ClusterConfig) -> Guest:

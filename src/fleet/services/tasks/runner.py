@@ -15,7 +15,17 @@ from fleet.ledger.records.tasks import TaskActivity
 from fleet.model.task import UNSTARTED, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
-from fleet.services.tasks import drain, evacuate, maintenance, maintenance_wave, make_room, rebalance, relief, steps
+from fleet.services.tasks import (
+    drain,
+    evacuate,
+    maintenance,
+    maintenance_wave,
+    make_room,
+    put_back,
+    rebalance,
+    relief,
+    steps,
+)
 from fleet.telemetry import get_logger, logged_errors
 
 STEPS: Final[Mapping[TaskKind, Callable[[Context, Task], object]]] = {
@@ -58,7 +68,7 @@ def _run(
     refreshed_at = float("-inf")
     wave_advanced_at = float("-inf")
     pause = 0.0
-    timers = cycle((relief.Timer(ctx).run_if_due, rebalance.Timer(ctx).run_if_due))  # in turns: one run at a time
+    timers = cycle((put_back.Timer(ctx).run_if_due, relief.Timer(ctx).run_if_due, rebalance.Timer(ctx).run_if_due))
     while not stop.wait(pause):
         pause = OUTAGE_SECONDS
         lease = current_lease()
@@ -77,8 +87,8 @@ def _run(
             if lease and TaskKind.MAINTENANCE in kinds and ctx.elapsed() - wave_advanced_at >= STEP_SECONDS:
                 maintenance_wave.advance(ctx)
                 wave_advanced_at = ctx.elapsed()
-            if lease and not running and TaskKind.REBALANCE in kinds:
-                run_if_due = next(timers)
+            if lease and TaskKind.REBALANCE in kinds:
+                run_if_due = next(timers)  # in turns, so that steps run between two plans
                 run_if_due()
             pause = BUSY_SECONDS if due or any(activity.moving for activity in own) else IDLE_SECONDS
 
@@ -101,7 +111,8 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)
-                STEPS[task.kind](ctx, task)
+                step = put_back.step if task.details.get("put_back") else STEPS[task.kind]
+                step(ctx, task)
         if task.overdue:
             if task.kind is TaskKind.REBALANCE and rebalance.end_at_deadline(ctx, task):
                 return

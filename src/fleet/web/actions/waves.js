@@ -56,7 +56,7 @@ export function startButton() {
         name: "ignore_pins",
         label: OPTIONS["--ignore-pins"],
         type: FLAG,
-        hint: "Each pin then names the new node.",
+        hint: "They return when their node is back.",
       },
       {
         name: "stop_unmovable",

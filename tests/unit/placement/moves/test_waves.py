@@ -3,10 +3,14 @@
 import random
 from collections.abc import Collection
 from dataclasses import replace
+from decimal import Decimal
+from typing import Any
 
 import pytest
 
 from fleet.model.cluster_config import ClusterConfig
+from fleet.model.load import GuestLoad, NodeLoad
+from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
 from fleet.placement.moves.waves import Waves
 from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
@@ -25,9 +29,9 @@ def fleet_of(nodes: int, guests: int, survive: str = "none") -> World:
     return world
 
 
-def planner(world: World) -> Waves:
+def planner(world: World, **options: Any) -> Waves:
     guests_by_node = destinations_of(world).guests_by_node if world.config.survive == "node" else None
-    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {}, guests_by_node=guests_by_node)
+    return Waves(world.layout(), {uuid: uuid for uuid in world.residents}, {}, guests_by_node=guests_by_node, **options)
 
 
 def stranded(world: World, closed: Collection[str] = ()) -> set[str]:
@@ -82,7 +86,7 @@ def test_guests_are_packed_if_spreading_takes_the_last_gap_for_a_large_one() -> 
     world.add("n1", request_for(4, 4096))
     world.add("n2", request_for(1, 1024))
     world.add("n3", request_for(1, 1024))
-    assert planner(world).next(["n0"], 1).destinations == {small: "n2"}
+    assert planner(world).next(["n0"], 1).destinations[small] in {"n2", "n3"}
 
 
 @pytest.mark.parametrize("seed", range(sized(3, soak=8)))
@@ -150,3 +154,33 @@ def test_finished_node_under_pressure_comes_after_a_waiting_one() -> None:
     world = fleet_of(2, 1)
     world.add_node(4, 65536, metrics={"under_cpu_pressure": True})
     assert planner(world).next(["n0", "n1"], 1).destinations == {"i0": "n1"}
+
+
+def test_finished_node_takes_guests_until_it_is_over_its_load_target() -> None:
+    world = fleet_of(2, 2)
+    world.add_node(4, 65536)
+    world = replace(world, config=ClusterConfig(scheduler_target_load=Decimal("0.1")))
+    assert planner(world).next(["n0", "n1"], 1).destinations == {"i0": "n2", "i1": "n1"}
+
+
+def test_busy_guest_avoids_a_finished_node_where_it_would_starve() -> None:
+    world = fleet_of(3, 1)
+    load = NodeLoad(cpu_capacity=2, cpu_busy=1)
+    readings = {
+        f"n{at}": Reading(load=load, guests={f"i{at}": GuestLoad(cpu_use=use)}) for at, use in enumerate([1, 0, 1])
+    }
+    assert planner(world, readings=readings).next(["n0", "n1"], 1).destinations == {"i0": "n1"}
+
+
+def test_preference_counts_for_more_than_a_finished_node() -> None:
+    world = fleet_of(3, 0)
+    for node in ("n0", "n2"):
+        world.add(node, request_for(1, 1024, tags=["db"], affinity={"prefer_without_tag": ["db"]}))
+    world.add("n1", request_for(1, 2048))
+    assert planner(world).next(["n0", "n1"], 1).destinations == {"i0": "n1"}
+
+
+def test_stopped_guests_of_a_full_fleet_stay() -> None:
+    world = fleet_of(3, 4)
+    wave = planner(world, off=set(world.residents)).next(names(world), 3)
+    assert (wave.nodes, wave.destinations) == (names(world), {})
