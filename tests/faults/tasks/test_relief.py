@@ -10,7 +10,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records import cluster_config, events, instances, leases, namespaces, rebalancing, tasks
 from fleet.measure.simulated_load import share_cpus
 from fleet.model.sample import SampleIn
-from fleet.model.task import Task, TaskKind
+from fleet.model.task import Move, MoveState, Task, TaskKind
 from fleet.services.access.authentication import Caller
 from fleet.services.tasks import planned_moves, relief, steps
 from tests.faults.planned_cluster import Cluster
@@ -91,12 +91,27 @@ def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet,
     assert left_out_two_hours_later() == {"resting": 1}
 
 
-def test_a_maintenance_pauses_the_timer_and_its_run(fleet):
+def store_task(fleet, kind, node, *moves, **details):
+    task = Task(kind=kind, node=node, moves=moves, details=details, id=fleet.context.new_uuid())
+    fleet.db.unit(lambda conn: tasks.insert(conn, task, 60))
+
+
+def test_the_moves_of_a_wave_pause_the_timer_and_its_run(fleet):
     measure(fleet, 6)
     task = tick(fleet)
-    fleet.db.unit(lambda conn: tasks.insert(conn, Task(kind=TaskKind.DRAIN, id=fleet.context.new_uuid()), 60))
+    store_task(fleet, TaskKind.DRAIN, "n3", *task.moves, staying=[])
     assert states(fleet.finish(task.id)) == ["skipped"]
     assert tick(fleet) is None
+
+
+def test_tasks_that_only_wait_block_no_relief(fleet):
+    measure(fleet, 6)
+    uuid = fleet.context.new_uuid()
+    waiting = Move(position=0, instance_uuid=uuid, name="db", namespace="system", source="n3", state=MoveState.WAITING)
+    store_task(fleet, TaskKind.MAINTENANCE, "")
+    store_task(fleet, TaskKind.DRAIN, "n3", waiting, staying=[])
+    store_task(fleet, TaskKind.EVACUATE, "n3", waiting)
+    assert states(fleet.finish(tick(fleet).id)) == ["done"]
 
 
 def test_one_busy_guest_is_no_pressure_even_if_it_wants_more_than_its_node_has(fleet):

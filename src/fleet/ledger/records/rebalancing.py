@@ -84,7 +84,7 @@ def charged_on(db: Database, nodes: Sequence[str]) -> set[str]:
 
 
 def is_paused(db: Database) -> bool:
-    """Whether a maintenance runs, or one of its nodes has yet to return. No automatic move starts then."""
+    """Whether a maintenance runs, or one of its nodes has yet to return. No automatic rebalance starts then."""
     return MAINTENANCE.first(db) is not None or bool(maintenance_nodes.in_maintenance(db))
 
 

@@ -6,11 +6,11 @@ from typing import Final
 
 import numpy as np
 
-from fleet.ledger.records import rebalancing, watches
+from fleet.ledger.records import rebalancing, tasks, watches
 from fleet.ledger.records.watches import PlacedInstance
 from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.request import PlacementRequest
-from fleet.model.task import Move, Task
+from fleet.model.task import Move, Task, TaskKind
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord
 from fleet.placement.moves import recheck
@@ -32,7 +32,7 @@ class Objection:
 
 def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -> Objection | None:
     """Return why the move should not start, or None."""
-    if task.by == TIMER and rebalancing.is_paused(ctx.database):
+    if task.by == TIMER and _yields_to_maintenance(ctx, task):
         return Objection("a maintenance has begun")
     owner_uuid = move.details.get("repairs")
     uuids = {move.instance_uuid, owner_uuid or move.instance_uuid, *(other.instance_uuid for other in under_way)}
@@ -81,6 +81,13 @@ def objection(ctx: Context, task: Task, move: Move, under_way: Iterable[Move]) -
         if why := recheck.why_harmful(view, at, to, is_repair=bool(owner_uuid)):
             return Objection(why, is_about_rules=True)
     return None
+
+
+def _yields_to_maintenance(ctx: Context, task: Task) -> bool:
+    """A relief yields only to the moves of a wave, which count on the room of their plan."""
+    if not task.details.get("relieve"):
+        return rebalancing.is_paused(ctx.database)
+    return any(drain.is_in_wave and not drain.only_waits for drain in tasks.all_running(ctx.database, TaskKind.DRAIN))
 
 
 def _surroundings(ctx: Context, nodes: NodeIndex, mover: Resident, ends: Collection[int]) -> list[Resident]:

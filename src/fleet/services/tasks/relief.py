@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from fleet.ledger.nodes import loads
-from fleet.ledger.records import events, rebalancing
+from fleet.ledger.records import events, rebalancing, tasks
 from fleet.model.task import Task, TaskKind
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
@@ -88,6 +88,11 @@ def _in_words(survey: planned_moves.Survey, node: str, obstacle: Obstacle) -> st
     return f"{obstacle.value} ({counts}); migrate or stop one yourself"
 
 
+def _goes_first(task: Task) -> bool:
+    """Only one rebalance runs at a time, and a task that makes room relies on its plan."""
+    return task.kind in {TaskKind.REBALANCE, TaskKind.MAKE_ROOM} or not task.only_waits
+
+
 class Timer:
     """With RELIEVE_PRESSURE, starts a run if a move helps. It reads no instance while no node is under pressure."""
 
@@ -103,7 +108,7 @@ class Timer:
             return
         self._due_at = began + CHECK_SECONDS
         is_needed = loads.any_under_pressure(ctx.database, config.node_metrics_max_age_seconds)
-        if not is_needed or rebalancing.is_paused(ctx.database):
+        if not is_needed or any(map(_goes_first, tasks.all_running(ctx.database))):
             return
         task = preview(ctx, max_moves=AUTOMATIC_MOVES_MAX, rounds=1, by=planned_moves.TIMER)
         if task.moves:
