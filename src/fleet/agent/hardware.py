@@ -3,7 +3,8 @@
 from typing import Final
 
 from fleet.agent.attempt import OperationAttempt
-from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled
+from fleet.hypervisor.libvirt.hardware import passthrough
+from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import ProgressReport
 from fleet.services.operations import hardware
 from fleet.services.operations.hardware import Equipment
@@ -30,6 +31,9 @@ def _start_with(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if equipment.problem is not None:
             fault = Fault.HARDWARE_CHANGED if equipment.is_replaceable else Fault.REFUSED
             raise HypervisorError(fault, equipment.problem)
+        obstacle = passthrough.first_obstacle(equipment.spec)
+        if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
+            raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
     attempt.driver.start(attempt.instance_uuid)
 
