@@ -39,12 +39,22 @@ def pages_by_cell(guest, machine) -> Counter[int]:
     return pages
 
 
+def assert_prefers(guest, machine, cell: int) -> None:
+    """Neither a memory policy nor a cgroup may keep QEMU from the other cell."""
+    process = f"/proc/{guest.qemu_pid(machine)}"
+    policies = set(machine.run(f"cut -d' ' -f2 {process}/numa_maps").split())
+    assert policies - {"default"} == {f"prefer:{cell}"}
+    allowed = machine.run(f"grep -sh ^Mems_allowed_list {process}/task/*/status", check=False)
+    assert {line.split()[1] for line in allowed.splitlines()} == {"0-1"}
+
+
 def assert_placed(guest, machine, *, cell: int, cpus: list[int]) -> None:
     vcpus, others = allowed_cpus(guest, machine)
     assert vcpus == [{cpu} for cpu in cpus]
     assert others
     assert others <= CELLS[cell] & {*cpus, *SHARED[machine.name]}
     assert pages_by_cell(guest, machine) == {cell: 64}
+    assert_prefers(guest, machine, cell)
     assert not guest.may_be_merged(machine)
 
 
@@ -113,4 +123,4 @@ def test_stopped_guest_becomes_dedicated_and_avoids_pages_that_are_gone(lab):
         db.wait_for_boot()
         assert pages_by_cell(db, lab.h1) == {}
         assert allowed_cpus(db, lab.h1)[0] == [{4}]
-        assert lab.h1.run(f"grep Mems_allowed_list /proc/{db.qemu_pid(lab.h1)}/status").split()[1] == "1"
+        assert_prefers(db, lab.h1, cell=1)

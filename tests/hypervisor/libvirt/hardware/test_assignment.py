@@ -53,7 +53,7 @@ def test_sibling_vcpus_run_on_sibling_threads():
     assert domain.find("cputune/emulatorpin").get("cpuset") == "4-5,12-13"
     assert domain.find("cpu/topology").attrib == {"sockets": "1", "cores": "2", "threads": "2"}
     assert (domain.findtext("vcpu"), domain.find("vcpu").get("current"), domain.find("vcpus")) == ("4", "3", None)
-    assert domain.find("numatune/memory").attrib == {"mode": "strict", "nodeset": "1"}
+    assert domain.find("numatune/memory").attrib == {"mode": "preferred", "nodeset": "1"}
 
 
 @pytest.mark.parametrize("hardware", [CORES, PAGES, DEVICE])
@@ -90,8 +90,8 @@ def test_allowed_cpus_cover_every_thread_of_a_foreign_domain(parts, allowed):
 @pytest.mark.parametrize(
     ("reserved", "cpus", "mode"),
     [
-        ((), "4-7,12-15", "strict"),
-        ((4, 12), "5-7,13-15", "strict"),
+        ((), "4-7,12-15", "preferred"),
+        ((4, 12), "5-7,13-15", "preferred"),
         ((4, 5, 6, 7, 12, 13, 14, 15), "0-3,8-11", "restrictive"),
     ],
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from uuid import uuid4
 
 import pytest
@@ -21,6 +22,7 @@ from fleet.model.sizes import Size
 from fleet.sysfs.files import text_of
 from tests.hypervisor.libvirt_driver import open_driver
 from tests.hypervisor.libvirt_rig import hosts, uris  # noqa: F401 - fixtures
+from tests.servers import wait_until
 from tests.support.sysfs_tree import SysfsTree
 
 pytestmark = [
@@ -48,10 +50,14 @@ def a_guest(**changes) -> DomainSpec:
     return replace(DomainSpec(uuid=str(uuid4()), name="db", cpus=1, memory_mb=16, disk_gb=1), **changes)
 
 
+def qemu_of(uuid: str) -> Path:
+    [qemu] = [path for path in Path("/proc").glob("[0-9]*") if f"-uuid\0{uuid}" in text_of(path / "cmdline")]
+    return qemu
+
+
 def cpu_lists(uuid: str) -> set[str]:
     """Return the `Cpus_allowed_list` of each thread of a domain's QEMU."""
-    [qemu] = [path for path in Path("/proc").glob("[0-9]*") if f"-uuid\0{uuid}" in text_of(path / "cmdline")]
-    lines = [line for status in qemu.glob("task/*/status") for line in text_of(status).splitlines()]
+    lines = [line for status in qemu_of(uuid).glob("task/*/status") for line in text_of(status).splitlines()]
     return {line.split()[1] for line in lines if line.startswith("Cpus_allowed_list")}
 
 
@@ -154,6 +160,53 @@ def test_live_migration_rewrites_both_definitions(node, here, there, cpus):
     assert cpu_lists(guest.uuid) == {cpus}
     destination.stop(guest.uuid, force=True)
     assert [(domain.hardware, domain.allowed_cpus) for domain in destination.domains()] == [(there, cpus)]
+
+
+def memory_policies(uuid: str) -> set[str]:
+    return {line.split()[1] for line in (qemu_of(uuid) / "numa_maps").read_text().splitlines()} - {"default"}
+
+
+@pytest.mark.skipif(not Path("/proc/self/numa_maps").exists(), reason="it needs a kernel with NUMA")
+@pytest.mark.parametrize("way", ["start", "wake", "migrate"])
+def test_guest_that_is_bound_to_its_cell_only_prefers_it_in_its_next_process(node, way):
+    driver = node()
+    guest = a_guest(hardware=CORE_1, starts=False)
+    driver.create(guest)
+    bound = stored_xml(driver, guest).replace("mode='preferred'", "mode='strict'")
+    import_libvirt()[0].open(driver.uri).defineXML(bound).create()
+    assert memory_policies(guest.uuid) == {"bind:0"}
+
+    if way == "migrate":
+        move(driver, node("n2"), guest, hardware=CORE_0)
+    elif way == "wake":
+        driver.save(guest.uuid, no_progress, never)
+        driver.start(guest.uuid)
+    else:
+        driver.stop(guest.uuid, force=True)
+        driver.start(guest.uuid)
+
+    assert memory_policies(guest.uuid) <= {"prefer:0", "prefer"}  # QEMU 8 shows `prefer (many):0`
+    assert "prefer:0" in memory_policies(guest.uuid)
+
+
+def test_guest_with_a_long_job_is_pinned_after_it(node, tmp_path):
+    guest = a_guest()
+    node().create(guest)
+    driver = node(dedicated="1")
+    domain = import_libvirt()[0].open(driver.uri).lookupByUUIDString(guest.uuid)
+    with TemporaryDirectory() as folder:  # the path of a socket must be short
+        domain.backupBegin(
+            f"<domainbackup mode='pull'><server transport='unix' socket='{folder}/nbd'/><disks>"
+            f"<disk name='vda' type='file'><scratch file='{tmp_path}/scratch'/></disk></disks></domainbackup>"
+        )
+        driver.confine_guests()
+        assert cpu_lists(guest.uuid) != {"0"}
+        domain.abortJob()
+        wait_until(lambda: domain.jobInfo()[0] == 0, seconds=60, what="the backup ends")
+
+    driver.confine_guests()
+
+    assert cpu_lists(guest.uuid) == {"0"}
 
 
 def test_stopped_guest_moves_without_hardware_that_its_host_has_lost(node):

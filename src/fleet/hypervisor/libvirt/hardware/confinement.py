@@ -119,7 +119,7 @@ class Confinement:
         scopes = [lib.VIR_DOMAIN_AFFECT_CONFIG] if domain.isPersistent() else []
         numbers = parse_cpu_list(cpus)
         if domain.isActive():
-            if domain.controlInfo()[0] == lib.VIR_DOMAIN_CONTROL_JOB:  # libvirt would wait for its end
+            if self._has_job(domain):  # libvirt would wait for its end
                 return
             scopes.append(lib.VIR_DOMAIN_AFFECT_LIVE)
             if self._link.host(domain.connect()).qemu_user is None:
@@ -136,6 +136,18 @@ class Confinement:
                 domain.pinIOThread(thread, mask, scope)
             domain.pinEmulator(mask, scope)
         self._link.changed(domain.UUIDString())
+
+    def _has_job(self, domain: Any) -> bool:
+        """`controlInfo` never waits, but shows a migration or a copy only while a short call is under way too."""
+        lib = self._link.libvirt
+        if domain.controlInfo()[0] == lib.VIR_DOMAIN_CONTROL_JOB:
+            return True
+        try:
+            return bool(domain.jobInfo()[0] != lib.VIR_DOMAIN_JOB_NONE)
+        except lib.libvirtError as error:
+            if error.get_error_code() != lib.VIR_ERR_OPERATION_UNSUPPORTED:
+                raise
+            return True  # an incoming migration, of which only the source has figures
 
     def _is_marked(self, domain: Any, scope: int) -> bool:
         lib = self._link.libvirt

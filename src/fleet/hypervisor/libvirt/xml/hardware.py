@@ -126,9 +126,11 @@ def _put_pins(domain: ET.Element, hardware: Assignment, shared: SharedCpus) -> N
 def _put_cell(domain: ET.Element, hardware: Assignment, shared: SharedCpus) -> None:
     remove(domain, "numatune", "memoryBacking/hugepages")
     if hardware.cell is not None:
-        # With `strict`, libvirt 9.0 has QEMU allocate huge pages on the cell's CPUs, and QEMU exits if it may use none
-        # of them. `restrictive` binds the memory through the cgroup alone.
-        mode = "restrictive" if shared.are_remote and not hardware.cores else "strict"
+        # Ordinary guests can fill any cell. Under `strict`, the kernel would then kill a guest although other cells
+        # have room, even a guest with huge pages: the emulator's own memory is bound too (docs/adr/0051).
+        # With either mode, libvirt 9.0 has QEMU allocate huge pages on the cell's CPUs, and QEMU exits if it may use
+        # none of them. `restrictive` binds the memory through the cgroup alone.
+        mode = "restrictive" if shared.are_remote and not hardware.cores else "preferred"
         add(add(domain, "numatune"), "memory", mode=mode, nodeset=str(hardware.cell))
     if hardware.page_size_mb:
         pages = add(find_or_add(domain, "memoryBacking"), "hugepages")
