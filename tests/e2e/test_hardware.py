@@ -65,7 +65,7 @@ cell 0
   cores     AA.
             A system/db: 4 threads (2-3, 10-11)
             . free: 2 threads (4, 12)
-  memory    █░░░░░░░░░░░░░░░░  27648 of 28672 MiB free
+  memory    █░░░░░░░░░░░░░░░░  25736 of 26760 MiB free
             system/db: 1024 MiB
   1G pages  █████████░░░░░░░░  2048 of 4096 MiB free
             system/cache: 2048 MiB
@@ -74,7 +74,7 @@ cell 0
 cell 1
   cores     .
             . free: 2 threads (7, 15)
-  memory    ░░░░░░░░░░░░░░░░░  32768 of 32768 MiB free
+  memory    ░░░░░░░░░░░░░░░░░  30583 of 30583 MiB free
 
 without a cell
   devices   nvme, free: 0000:5e:00.0

@@ -18,13 +18,15 @@ signal.pause()
 
 def test_pages_are_merged_only_while_memory_is_short_and_the_node_reports_it(lab):
     def saved_mb() -> int:
-        return int(lab.h2.run(f"cat {KSM}/pages_sharing")) // 256
+        counts = lab.h2.run(f"cd {KSM}; cat pages_sharing pages_shared pages_unshared pages_volatile")
+        pages = [int(count) for count in counts.split()]
+        return (4096 * pages[0] - 64 * sum(pages)) // 2**20
 
     assert lab.h2.run(f"cat {KSM}/run") == "0"
 
     lab.h2.run("cat >/root/hog.py; systemd-run --unit=hog python3 /root/hog.py", stdin=HOG)
     try:
-        wait_for(lambda: saved_mb() >= 99, "KSM merges the equal pages")
+        wait_for(lambda: saved_mb() >= 97, "KSM merges the equal pages")
         wait_for(
             lambda: lab.json("node show h2")["metrics"]["memory_ksm_saved_mb"] == saved_mb(), "h2 reports the savings"
         )

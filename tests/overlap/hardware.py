@@ -29,6 +29,7 @@ def offer_of(layout: str) -> HardwareOffer:
             cores=() if layout == "bare" else tuple((first, first + 4)[:threads] for first in firsts),
             pools=() if layout == "bare" or (layout, number) == ("fewer-pages", 0) else (PagePool(2, CELL_MB // 2),),
             groups=() if layout == "bare" else (group,),
+            shared_threads=2,
         )
         cells.append(cell)
     return HardwareOffer(cells=tuple(cells))

@@ -188,12 +188,10 @@ class Naive:
             names = {other["name"] for other in self.nodes if other["labels"].get(key) == node["labels"][key]}
         return any(tags <= one["tags"].items() for one in self._on(names)) is (rule["operator"] == "has")
 
-    @staticmethod
-    def _is_calm(node: Form) -> bool:
+    def _is_calm(self, node: Form) -> bool:
         metrics = node["metrics"]
-        return bool(
-            metrics.get("queue_waiting", 0) <= QUEUE_MAX and metrics.get("disk_busy_ms_per_second", 0) <= BUSY_MAX
-        )
+        disks_allow = self.reason in {"migrate", "evacuate"} or metrics.get("disk_busy_ms_per_second", 0) <= BUSY_MAX
+        return bool(metrics.get("queue_waiting", 0) <= QUEUE_MAX and disks_allow)
 
 
 def _carries(one: Form, entry: str) -> bool:

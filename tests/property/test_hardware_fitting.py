@@ -51,6 +51,11 @@ class Host:
         taken = {cpu for _, given in self.guests for cpu in given.cpus}
         return sorted(core for core in cell.cores if taken.isdisjoint(core))
 
+    def loss(self, cell, request):
+        """Whether a dedicated guest stands in the way of a free device there; then the free cores."""
+        free_groups = set(cell.groups) - {group for _, given in self.guests for group in given.groups}
+        return bool(free_groups) and not request.custom_resources.get("nic"), len(self.free_cores(cell))
+
     def has_memory(self, cell, request):
         size_mb = request.huge_pages_mb
         same = [other for other, given in self.guests if (given.cell, given.page_size_mb) == (cell.number, size_mb)]
@@ -116,8 +121,8 @@ def test_fit_agrees_with_a_brute_force_search(threads):
             given = Assignment.of(holdings)
             assert given in solutions, seed
             if request.dedicated:
-                free = {cell.number: len(host.free_cores(cell)) for cell in host.offer.cells}
-                assert free[given.cell] == min(free[solution.cell] for solution in solutions), seed
+                loss = {cell.number: host.loss(cell, request) for cell in host.offer.cells}
+                assert loss[given.cell] == min(loss[solution.cell] for solution in solutions), seed
             host.guests.append((request, given))
             stock = stock.taking(holdings, "guest")
     assert min(outcomes[True], outcomes[False]) > outcomes.total() / 5

@@ -26,6 +26,7 @@ def cell(
         cores=tuple(tuple(range(first, first + threads)) for first in firsts),
         pools=tuple(PagePool(size_mb, total_mb // size_mb) for size_mb, total_mb in (pages_mb or {}).items()),
         groups=device_groups(number, groups),
+        shared_threads=4,
     )
 
 

@@ -62,6 +62,9 @@ class Machine:
     def filesystem(self, _path: str) -> FilesystemFacts:
         return FilesystemFacts("disk", 4000 * 1024**3, int(random.uniform(3590, 3600) * 1024**3))
 
+    def is_spindle(self, disk: str) -> bool:
+        return True
+
     def disk_busy_ms(self) -> dict[str, int]:
         return {"disk": int(10 * time.monotonic())}
 

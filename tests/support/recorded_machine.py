@@ -65,6 +65,9 @@ class RecordedMachine:
             raise FileNotFoundError(2, "No such file or directory", path)
         return self.filesystems[path]
 
+    def is_spindle(self, disk: str) -> bool:
+        return disk.startswith("sd")
+
     def disk_busy_ms(self) -> Mapping[str, int]:
         return _return_or_raise(self.busy)
 

@@ -7,6 +7,7 @@ from fleet.config import Settings
 from fleet.measure.hardware.facts import Problem, Setup
 from fleet.measure.hardware.judge import judge
 from fleet.measure.hardware.meter import ThisHardware, entries_or_problems
+from fleet.measure.hardware.pages import stranded_pages
 from fleet.measure.hardware.suggestion import inventory_lines
 from fleet.model.cpu_list import cpu_list_text
 from fleet.model.domain import Domain
@@ -30,7 +31,7 @@ def check_hardware(
     entries, file_problems = entries_or_problems(source)
     setup = Setup(cpus=settings.node_dedicated_cpus, entries=entries, counted=settings.node_custom_resources, gpus=gpus)
     judgement = judge(setup, host, domains)
-    for problem in (*map(Problem, file_problems), *judgement.problems):
+    for problem in (*map(Problem, file_problems), *judgement.problems, *stranded_pages(host.cells, pages)):
         yield Finding("hardware", Verdict.FAILED if problem.is_invalid else Verdict.WARNING, problem.text)
     for cell in host.cells:
         if cpus := [cpu for core in cell.cores if core in judgement.cores for cpu in core]:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpu_file import read_gpu_file
-from fleet.measure.nvml import pci_link, read_driver
-from fleet.model.gpu_report import HELD_BY, IOMMU_GROUP, ReportedUnit
+from fleet.measure.nvml import pci_cell, pci_link, read_driver
+from fleet.model.gpu_report import CELL, HELD_BY, IOMMU_GROUP, ReportedUnit
 from fleet.time_limit import TimeLimit
 
 READ_SECONDS = 15.0
@@ -63,7 +63,7 @@ class MachineGpus:
             state = self.file.stat()
             declared = _declared(self.file, (state.st_mtime_ns, state.st_size, state.st_ino))
         if declared is not None:
-            declared = replace(declared, gpus=tuple(map(self._with_group, declared.gpus)))
+            declared = replace(declared, gpus=tuple(map(self._with_location, declared.gpus)))
         try:
             reported = self.driver()
             if reported is None and self._reported is not None:
@@ -81,10 +81,12 @@ class MachineGpus:
         cards = tuple(_with_holder(card, reported) for card in declared.gpus)
         return replace(declared, gpus=cards, contradictions=differences, left_out=reported.left_out)
 
-    def _with_group(self, card: ReportedUnit) -> ReportedUnit:
-        """The kernel's number replaces a declared one, because it can change with each boot."""
-        group = pci_link(self.sysfs, card.details.get("pci_bus_id", ""), "iommu_group")
-        return replace(card, details={**card.details, IOMMU_GROUP: group}) if group else card
+    def _with_location(self, card: ReportedUnit) -> ReportedUnit:
+        """The kernel's group and cell replace those that are declared, because they can change with each boot."""
+        address = card.details.get("pci_bus_id", "")
+        location = {IOMMU_GROUP: pci_link(self.sysfs, address, "iommu_group"), CELL: pci_cell(self.sysfs, address)}
+        known = {name: number for name, number in location.items() if number}
+        return replace(card, details={**card.details, **known})
 
     def _with_passed_cards(self, reading: GpuReading, earlier: GpuReading) -> GpuReading:
         """NVML does not see a card while libvirt has bound it to vfio-pci for a guest."""

@@ -11,9 +11,10 @@ from typing import Any
 
 from fleet.measure.facts import GpuReading
 from fleet.model.gpu import parse_profile
-from fleet.model.gpu_report import HELD_BY, UNITS_MAX, CardHolder, ReportedUnit, Unit, pci_address, unit_problem
+from fleet.model.gpu_report import CELL, HELD_BY, UNITS_MAX, CardHolder, ReportedUnit, Unit, pci_address, unit_problem
 from fleet.model.input_errors import shown
 from fleet.model.units import MIB
+from fleet.sysfs.files import text_of
 
 # NVML's error codes.
 NOT_SUPPORTED = 3
@@ -71,6 +72,7 @@ class _NvmlReader:
             **versions,
             "compute_cap": ".".join(map(str, self._optional("nvmlDeviceGetCudaComputeCapability", handle) or ())),
             "iommu_group": pci_link(self._sysfs, address, "iommu_group"),
+            CELL: pci_cell(self._sysfs, address),
             HELD_BY: self._holder(handle),
         }
         card = self._add(
@@ -157,3 +159,11 @@ def pci_link(sysfs: Path, address: str, link: str) -> str:
         with suppress(OSError):
             return (sysfs / "bus/pci/devices" / pci_address(address) / link).readlink().name
     return ""
+
+
+def pci_cell(sysfs: Path, address: str) -> str:
+    """Return the number of a PCI device's NUMA cell; empty if the kernel knows none."""
+    if not address or "/" in address:
+        return ""
+    number = text_of(sysfs / "bus/pci/devices" / pci_address(address) / "numa_node")
+    return number if number.isdecimal() else ""

@@ -16,7 +16,7 @@ from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 from fleet.model.hardware import HardwareOffer
 from fleet.model.load import GuestLoad
-from fleet.model.sample import HUGE_PAGES_MB
+from fleet.model.sample import HUGE_PAGES_MB, SPINDLES_BUSY
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
 from fleet.storage.footprints import guests_occupied_mb
@@ -100,9 +100,10 @@ def measure(
         sample.busy = now, counters = machine.monotonic(), machine.disk_busy_ms()
         then, before = previous.busy if previous and previous.busy else sample.busy
         if now > then and counters and counters.keys() == before.keys():
-            increases = [counters[disk] - before[disk] for disk in counters]
-            if min(increases) >= 0:  # otherwise a counter was reset
-                metrics["disk_busy_ms_per_second"] = round(sum(increases) / (now - then), 3)
+            rates = {disk: (counters[disk] - before[disk]) / (now - then) for disk in counters}
+            if min(rates.values()) >= 0:  # otherwise a counter was reset
+                metrics["disk_busy_ms_per_second"] = round(sum(rates.values()), 3)
+                metrics[SPINDLES_BUSY] = round(sum(rates[disk] for disk in rates if machine.is_spindle(disk)), 3)
 
     if "domains" in sample.failed:
         # Do not call a failing hypervisor again: each call may last until its timeout.

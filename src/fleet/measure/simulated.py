@@ -68,6 +68,9 @@ class SimulatedMachine:
         used = self._node.base_disk_gb + ceil(sum(one.disk_occupied_mb or 0 for one in self._known()) / 1024)
         return facts.FilesystemFacts("", self._node.disk_gb * GIB, max(0, self._node.disk_gb - used) * GIB)
 
+    def is_spindle(self, disk: str) -> bool:
+        return True
+
     def disk_busy_ms(self) -> Mapping[str, int]:
         return {"simulated": int(self._node.disk_busy_ms_per_second * Decimal(str(self.monotonic())))}
 

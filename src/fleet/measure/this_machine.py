@@ -10,9 +10,11 @@ from pathlib import Path
 import psutil
 
 from fleet.measure.facts import CpuCounts, FilesystemFacts, HugePages, HybridCpus, MemoryFacts
+from fleet.sysfs.files import text_of
 from fleet.sysfs.mounts import device_of
 
 CPUS_MAX = 65_536
+KSM_BYTES_PER_PAGE = 64  # the kernel's record of each page that it has scanned
 
 
 @dataclass
@@ -66,6 +68,7 @@ class ThisMachine:
         return 1024 * sum(int(size_kb) for name, _, size_kb, *_ in areas if not name.startswith("/dev/zram"))
 
     def ksm_saved_bytes(self) -> int:
+        """Return what merging has freed, less what its records take; 0 if they take more."""
         ksm = self.sysfs / "kernel/mm/ksm"
         if not ksm.exists() and ksm.parent.exists():
             return 0  # the kernel was built without KSM
@@ -74,7 +77,9 @@ class ThisMachine:
         # Pages merged with the kernel's zero page are not among those. Linux 6.1 does not count them yet.
         with suppress(FileNotFoundError):
             pages += max(0, int((ksm / "ksm_zero_pages").read_text()))
-        return pages * os.sysconf("SC_PAGE_SIZE")
+        states = ("shared", "sharing", "unshared", "volatile")
+        scanned = sum(int(text_of(ksm / f"pages_{state}") or 0) for state in states)
+        return max(0, pages * os.sysconf("SC_PAGE_SIZE") - scanned * KSM_BYTES_PER_PAGE)
 
     def filesystem(self, path: str) -> FilesystemFacts:
         usage = os.statvfs(path)
@@ -87,6 +92,9 @@ class ThisMachine:
         if not physical:
             raise LookupError("the system shows no physical disk")
         return {name: counters[name].busy_time for name in physical}
+
+    def is_spindle(self, disk: str) -> bool:
+        return text_of(self.sysfs / "block" / disk / "queue/rotational") != "0"
 
 
 def parse_cpu_list(text: str) -> list[int]:

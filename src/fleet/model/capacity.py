@@ -97,6 +97,12 @@ def lockable_memory_mb(memory_max: int, reserved_mb: int, huge_pages_mb: int) ->
     return max(0, memory_max - reserved_mb - huge_pages_mb)
 
 
+def cell_reserve_mb(cell_mb: int, all_cells_mb: int, reserved_mb: int, overhead_mb: int) -> int:
+    """Return a cell's share of its node's reservation, plus the overhead of an emulator; at most half the cell."""
+    share_mb = -(reserved_mb * -cell_mb // max(1, all_cells_mb))
+    return kept_memory_mb(share_mb + overhead_mb, cell_mb)
+
+
 def limit_disk_gb(total_gb: int, reservation_gb: Decimal, foreign_gb: int, ratio: Decimal) -> int:
     """Return `max(0, floor((total - reservation - foreign) * ratio))`. The reservation may be a fraction."""
     offered_milli = (total_gb - foreign_gb) * THOUSAND - to_milli(reservation_gb)

@@ -52,6 +52,9 @@ class ClusterConfig(ReservationKeys):
     scheduler_cache_timeout: Decimal = key("5", decimal(0, 3600), "seconds an API worker caches the nodes' samples")
     scheduler_demand_per_vcpu: Decimal = key("0.6", decimal(0, 1000), "load expected of each vCPU of a new instance")
     scheduler_demand_decay_seconds: int = key("600", whole(1, 86_400), "seconds until that expected load reaches zero")
+    disk_busy_ms_max: int = key(
+        "1200", whole(0, 10**6), "summed busy ms per second of a node's spindles above which it takes no new instance"
+    )
     placement_strategy: str = key("load-aware", _STRATEGY, "how the nodes that fit are ordered")
     affinity_matching: str = key(
         "enforced", one_of("enforced", "preferred"), "whether placement rules exclude nodes or only order them"
@@ -88,7 +91,7 @@ class ClusterConfig(ReservationKeys):
     pressure_seconds: int = key("300", whole(1, 86_400), "seconds of shortage after which a node is under pressure")
     pressure_cpu_wait_percent: int = key("10", whole(1, 100), "CPU shortage: the guests' wait, of their use plus wait")
     pressure_cpu_busy_percent: int = key("85", whole(1, 100), "use of the guests' CPUs from which that wait counts")
-    pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: share of time in which a task stalls")
+    pressure_memory_percent: int = key("10", whole(1, 100), "memory shortage: stall time, as a mean over busy CPUs")
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     new_disks_pool: str = key(DEFAULT_POOL, _POOL, "the storage pool of new disks that name none")

@@ -8,6 +8,7 @@ from fleet.model import gpu_report
 from fleet.model.body_problems import StrictModel, field_of, parsed, sentence_of
 from fleet.model.gpu import parse_profile
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, PROFILES_MAX, UNITS_MAX, ReportedUnit, Unit
+from fleet.model.hardware import CELLS_MAX
 from fleet.model.input_errors import Findings
 from fleet.model.request import Amount, GpuKind, GpuProfile
 
@@ -37,6 +38,7 @@ class CardBody(UnitBody):
     cuda_version: Detail = ""
     compute_cap: Detail = ""
     iommu_group: int | None = Field(default=None, ge=0, le=2**31)
+    cell: int | None = Field(default=None, ge=0, lt=CELLS_MAX)
 
 
 class SliceBody(UnitBody):

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final, Self
 
 from fleet.model.gpu import device_kind_matches, mig_kind_matches, scalar_kind_matches
-from fleet.model.supply import Holding, Need, Supply, fit, resource_of
+from fleet.model.supply import Holding, Need, Supply, fit, next_unit, resource_of
 
 GPUS: Final = "gpus"  # the name of the resource; a MIG profile is a variant of it
 
@@ -49,6 +49,7 @@ class GpuDevice:
     bound_to: str | None = None  # an instance's uuid
     missing: bool = False  # the node no longer reports it
     iommu_group: str = ""  # empty if unknown
+    cell: int | None = None
 
     @property
     def is_whole_unit(self) -> bool:
@@ -187,12 +188,8 @@ def _available(inventory: GpuInventory, request: GpuRequest) -> Sequence[GpuDevi
     uuids = {unit.uuid for unit in units} - inventory.withheld().keys()
     groups = _groups_of(card for card in inventory.devices if card.uuid in uuids)
     ordered: list[GpuDevice] = []
-    # To withhold few cards, take the largest group that is needed in full, or else the smallest.
     while groups and len(ordered) < request.count:
-        needed = [group for group in groups if len(ordered) + len(group) <= request.count]
-        best = max(needed, key=len) if needed else min(groups, key=len)
-        groups.remove(best)
-        ordered += best
+        ordered += groups.pop(next_unit([len(group) for group in groups], request.count - len(ordered)))
     return [*ordered, *(card for group in groups for card in group)]
 
 
@@ -268,6 +265,10 @@ def instances_fitting(inventory: GpuInventory, request: GpuRequest) -> int:
         inventory = with_holder(inventory, [Holding(GPUS, 1, uuid) for uuid in uuids], f"instance {count}")
         count += 1
     return count
+
+
+def nearest_first(inventory: GpuInventory, cell: int | None) -> GpuInventory:
+    return replace(inventory, devices=tuple(sorted(inventory.devices, key=lambda card: card.cell != cell)))
 
 
 def without_groups(inventory: GpuInventory) -> GpuInventory:

@@ -21,6 +21,7 @@ BACKENDS_WITH_GPUS = tuple(sorted(set(BACKENDS) - {"firecracker"}))
 
 HELD_BY = "held_by"  # the detail of a card that has a `CardHolder`
 IOMMU_GROUP = "iommu_group"  # another detail
+CELL = "cell"  # another: the NUMA cell of its slot
 
 _PCI_ADDRESS = re.compile(r"(?:([0-9a-f]+):)?([0-9a-f]{1,2}):([0-9a-f]{1,2})\.([0-7])")
 _UUID = re.compile(rf"[\x21-\x7e]{{1,{UUID_CHARACTERS_MAX}}}", re.ASCII)
@@ -50,6 +51,11 @@ class ReportedUnit:
     mig_mode: bool = False
     memory_mb: int | None = None
     details: Mapping[str, str] = field(default_factory=dict)  # such as the PCI address and the driver version
+
+    @property
+    def cell(self) -> int | None:
+        text = self.details.get(CELL, "")
+        return int(text) if re.fullmatch(r"[0-9]{1,4}", text) else None
 
 
 def pci_address(bus_id: str) -> str:

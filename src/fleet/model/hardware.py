@@ -4,28 +4,32 @@
 |---|---|---|---|
 | `dedicated-cpus` | physical core, a unit | its CPUs: `8,40` | its threads |
 | `huge-pages-mb:2`, `:1024` | cell | the cell: `0` | MiB in pages of that size |
-| `cell-memory-mb` | cell with dedicated cores | the cell | MiB outside huge pages |
+| `cell-memory-mb` | cell with dedicated cores | the cell | MiB outside huge pages, less the cell's reserve |
+| `cell/vcpus` | cell with pages and shared threads | the cell | those threads times `VCPUS_PER_THREAD_MAX` |
 | `locked-memory-mb` | node | | MiB that guests may lock outside huge pages |
 | a name of the device file | IOMMU group, a unit | its devices: `8086:154c@0000:03:02.0,…` | its devices |
 
 A part describes its hardware in full. Hardware that has changed is therefore another supply, and a charge alone says
 what its guest must find on the host.
+
+No request needs `cell/vcpus`. It only counts the vCPUs that huge pages confine to each cell, so that they spread.
 """
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple, Self
 
-from fleet.model import custom_resources
+from fleet.model import capacity, custom_resources
 from fleet.model.gpu_inventory import GPUS
-from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts
+from fleet.model.resources import CELL_MEMORY, CELL_VCPUS, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts
 from fleet.model.supply import Holding, Need, Supply, needs_keeping, resource_of, totals_of
 
 PAGE_SIZES: Final = {"2M": 2, "1G": 1024}  # MiB by name
 PAGE_SIZES_MB: Final = tuple(PAGE_SIZES.values())
 CELLS_MAX: Final = 64
 CORE_THREADS_MAX: Final = 8
+VCPUS_PER_THREAD_MAX: Final = 1000  # the highest CPU_OVERCOMMIT_RATIO
 GROUP_DEVICES_MAX: Final = 16  # their names must fit the column `part`
 GROUPS_MAX: Final = 1024  # of one node
 
@@ -69,6 +73,7 @@ class CellOffer:
     cores: tuple[Core, ...] = ()
     pools: tuple[PagePool, ...] = ()
     groups: tuple[DeviceGroup, ...] = ()
+    shared_threads: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,14 +83,25 @@ class HardwareOffer:
     cells: tuple[CellOffer, ...] = ()
     groups: tuple[DeviceGroup, ...] = ()  # those without a cell
 
+    def less_reserves(self, reserved_mb: int, overhead_mb: int) -> Self:
+        """Take each cell's reserve off its memory. `reserved_mb` is the reservation of the whole node."""
+        all_cells_mb = sum(cell.memory_mb for cell in self.cells)
+        cells = []
+        for cell in self.cells:
+            reserve_mb = capacity.cell_reserve_mb(cell.memory_mb, all_cells_mb, reserved_mb, overhead_mb)
+            cells.append(replace(cell, memory_mb=cell.memory_mb - reserve_mb))
+        return replace(self, cells=tuple(cells))
+
     def supplies(self) -> list[Supply]:
         supplies = [_device_unit(group, None) for group in self.groups]
         for cell in self.cells:
             supplies += [_core_unit(core, cell.number) for core in cell.cores]
-            memory = {pages_name(pool.size_mb): pool.size_mb * pool.pages for pool in cell.pools if pool.pages}
+            totals = {pages_name(pool.size_mb): pool.size_mb * pool.pages for pool in cell.pools if pool.pages}
+            if totals and cell.shared_threads:
+                totals[CELL_VCPUS] = cell.shared_threads * VCPUS_PER_THREAD_MAX
             if cell.cores:
-                memory[CELL_MEMORY] = cell.memory_mb
-            supplies += [Supply(name, total, part=str(cell.number), cell=cell.number) for name, total in memory.items()]
+                totals[CELL_MEMORY] = cell.memory_mb
+            supplies += [Supply(name, total, part=str(cell.number), cell=cell.number) for name, total in totals.items()]
             supplies += [_device_unit(group, cell.number) for group in cell.groups]
         return supplies
 
@@ -192,6 +208,11 @@ def is_replaceable(item: Need | Holding) -> bool:
     return resource_of(item.name) in {CORES, CELL_MEMORY, HUGE_PAGES}
 
 
+def is_lost(supply: Supply) -> bool:
+    """Whether its holders cannot rely on it. Memory outside pages can be overdrawn: it spills into other cells."""
+    return supply.used > supply.total and not (supply.name == CELL_MEMORY and supply.total)
+
+
 def is_device(item: Supply | Holding) -> bool:
     return "@" in item.part and custom_resources.is_custom(item.name)
 
@@ -202,7 +223,8 @@ def needs_of(
     """Return all needs of a guest apart from GPUs. Cores come first, because the first need chooses the cell."""
     needs = [Need(CORES, cpus, local=True)] if dedicated else []
     if dedicated or huge_pages_mb:
-        needs.append(Need(_cell_memory_name(huge_pages_mb), memory_mb, local=True))
+        shared_vcpus = 0 if dedicated else cpus
+        needs.append(Need(_cell_memory_name(huge_pages_mb), memory_mb, local=True, shared_vcpus=shared_vcpus))
     names = [name for name, amount in named.items() if amount]
     needs += [Need(name, named[name], local=dedicated) for name in names]
     if huge_pages_mb:  # reserved pages are subtracted from the node's memory already

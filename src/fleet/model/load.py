@@ -45,7 +45,7 @@ class NodeLoad(NamedTuple):
     cpu_busy: float | None = None  # how many of them are in use, by guests or anything else
     guests_cpu_use: float | None = None
     guests_cpu_wait: float | None = None
-    pressure_cpu: float | None = None  # the kernel's PSI: the fraction of time in which some task stalled
+    pressure_cpu: float | None = None  # the kernel's PSI: the fraction of time with a stall, as a mean over busy CPUs
     pressure_memory: float | None = None
     pressure_io: float | None = None
     swap_in_bytes_per_second: float | None = None

@@ -11,6 +11,7 @@ from fleet.model.hardware import HardwareOffer
 GOOD_PROBES_TO_RECOVER = 3
 STORAGE_OFFLINE = "storage_offline"  # a metric that has the cause, and is absent while the storage is online
 HARDWARE_PROBLEMS = "hardware_problems"  # a metric with a sentence for each entry that the node does not offer
+SPINDLES_BUSY = "disk_spindles_busy_ms_per_second"  # a metric: the rotating disks' part of `disk_busy_ms_per_second`
 HUGE_PAGES_MB = "memory_huge_pages_mb"  # a metric: the reserved pages, which ordinary guests cannot use
 
 

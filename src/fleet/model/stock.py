@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self
 
-from fleet.model import gpu_inventory, hardware
+from fleet.model import cell_choice, gpu_inventory, hardware
 from fleet.model.gpu_inventory import GPUS, NO_GPUS, GpuInventory, is_gpu
-from fleet.model.resources import CELL_MEMORY, HUGE_PAGES, LOCKED_MEMORY, DimensionFigure
-from fleet.model.supply import Holding, Need, Supply, fit, held_of
+from fleet.model.resources import CELL_MEMORY, CELL_VCPUS, HUGE_PAGES, LOCKED_MEMORY, DimensionFigure
+from fleet.model.supply import Holding, Need, Supply, available, cells_for, fit, fit_in, held_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,22 +40,51 @@ class Stock:
         offered = {(supply.name, supply.shared) for supply in self.supplies if supply.shared and supply.total}
         return tuple(holding for holding in held if (holding.name, holding.shared) in offered)
 
-    def fit(self, needs: Sequence[Need], held: Sequence[Holding] = ()) -> tuple[Holding, ...] | None:
+    def fit(self, needs: Sequence[Need], held: Sequence[Holding] = (), holder: str = "") -> tuple[Holding, ...] | None:
+        """Meet all needs, in the best cell. `holder` is the instance, if it may have GPUs here already."""
         needs = self.applicable(needs)
         supplies = [supply for need in needs for supply in self.supplies_for(need)]
-        # A device can hold data, so the instance stays in the cell of those that it has.
         local = {need.name for need in needs if need.local}
+        if not local:
+            return fit(supplies, needs, held)
+        # A device can hold data, so the instance stays in the cell of those that it has.
         devices = [holding for holding in held if holding.name in local and hardware.is_device(holding)]
         for cell in {supply.cell for supply in supplies if held_of(supply, devices)} - {None}:
             supplies = [supply for supply in supplies if supply.name not in local or supply.cell in {cell, None}]
-        return fit(supplies, needs, held)
+        supplies = [supply for supply in supplies if not is_gpu(supply.name)]
+        cards = self.gpus.devices
+        candidates = []
+        for cell in cells_for(supplies, needs, held):
+            gpus = self._gpus_near(cell, needs)
+            uuids = {supply.part for supply in gpus}
+            own_cards = [card for card in cards if card.uuid in uuids or card.bound_to == holder]
+            rank = cell_choice.rank(cell, self.supplies, needs, held, cards=cards, own_cards=own_cards)
+            candidates.append((rank, cell, gpus))
+        for _, cell, gpus in sorted(candidates, key=lambda candidate: candidate[0]):
+            if (chosen := fit_in(cell, [*gpus, *supplies], needs, held)) is not None:
+                return (*chosen, *self._confined_vcpus(cell, needs, held))
+        return None
 
-    def fit_anew(self, needs: Sequence[Need], held: Sequence[Holding]) -> tuple[Holding, ...] | None:
+    def _gpus_near(self, cell: int | None, needs: Sequence[Need]) -> list[Supply]:
+        """Return the GPUs that a guest in this cell would take."""
+        for need in needs:
+            if is_gpu(need.name):
+                return gpu_inventory.supplies_for(gpu_inventory.nearest_first(self.gpus, cell), need)[: need.amount]
+        return []
+
+    def _confined_vcpus(self, cell: int | None, needs: Sequence[Need], held: Sequence[Holding]) -> list[Holding]:
+        """Count the guest's shared vCPUs in its cell. The count refuses nobody."""
+        vcpus = sum(need.shared_vcpus for need in needs)
+        counts = (supply for supply in self.supplies if supply.name == CELL_VCPUS and supply.cell == cell)
+        return [count.holding(vcpus) for count in counts if 0 < vcpus <= available(count, held)]
+
+    def fit_anew(self, needs: Sequence[Need], held: Sequence[Holding], holder: str = "") -> tuple[Holding, ...] | None:
         """Like `fit`, but give up the cores and pages that the node no longer offers in full."""
-        overdrawn = {(supply.name, supply.part) for supply in self.supplies if supply.used > supply.total}
+        overdrawn = {(supply.name, supply.part) for supply in self.supplies if hardware.is_lost(supply)}
         lost = [holding for holding in held if (holding.name, holding.part) in overdrawn]
         given_up = [holding for holding in lost if hardware.is_replaceable(holding)]
-        return self.giving_back(given_up).fit(needs, [holding for holding in held if holding not in given_up])
+        kept = [holding for holding in held if holding not in given_up]
+        return self.giving_back(given_up).fit(needs, kept, holder)
 
     def overdraw(self, needs: Sequence[Need], held: Sequence[Holding] = ()) -> tuple[Holding, ...]:
         """Choose for a charge that cannot be refused. Supplies go above their totals; taken GPUs are left out."""
@@ -106,6 +135,6 @@ class Stock:
 
 def _as_if_free(need: Need, part: str) -> Supply:
     """Return a part that a domain has, whether or not its node offers it."""
-    if need.resource in {CELL_MEMORY, HUGE_PAGES}:
+    if need.resource in {CELL_MEMORY, CELL_VCPUS, HUGE_PAGES}:
         return Supply(need.name, total=need.amount, part=part)
     return Supply(need.name, total=hardware.unit_size_of(part), part=part, whole=True)

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum
+from itertools import groupby
 from typing import Final, NamedTuple
 
 NO_NODE: Final = 0  # the node id of a shared counter
@@ -27,6 +28,7 @@ class Need(NamedTuple):
     only_units: bool = False  # a count of that name will not do
     unit_size: int = 0  # if set, only units of this total will do
     only_with: tuple[str, ...] = ()  # if set, it applies only where the node passes one of these resources through
+    shared_vcpus: int = 0  # of huge pages: the vCPUs that they confine to the shared threads of their cell
 
     @property
     def resource(self) -> str:
@@ -63,8 +65,8 @@ class Supply(NamedTuple):
         """Whether it is declared, or still held."""
         return bool(self.declared_by or self.used)
 
-    def holding(self, amount: int, spare: int = 0) -> "Holding":
-        return Holding(name=self.name, amount=amount, part=self.part, shared=self.shared, spare=spare)
+    def holding(self, amount: int) -> "Holding":
+        return Holding(name=self.name, amount=amount, part=self.part, shared=self.shared)
 
 
 class Holding(NamedTuple):
@@ -162,19 +164,31 @@ def available(supply: Supply, held: Sequence[Holding]) -> int:
 
 def fit(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding] = ()) -> tuple[Holding, ...] | None:
     """Choose what meets all needs on one node, or return None. `held` is what the instance has of these supplies."""
-    for cell in _cells(supplies, needs, held):
-        chosen: list[Holding] = []
-        for need in needs:
-            taken = _take(supplies, need, cell, held)
-            if taken is None:
-                break
-            chosen += taken
-        else:
-            return tuple(chosen)
+    for cell in cells_for(supplies, needs, held):
+        if (chosen := fit_in(cell, supplies, needs, held)) is not None:
+            return chosen
     return None
 
 
-def _cells(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding]) -> Sequence[int | None]:
+def fit_in(
+    cell: int | None, supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding]
+) -> tuple[Holding, ...] | None:
+    """Like `fit`, with the local needs in this cell."""
+    chosen: list[Holding] = []
+    for need in needs:
+        taken = _take(supplies, need, cell, held)
+        if taken is None:
+            return None
+        chosen += taken
+    return tuple(chosen)
+
+
+def next_unit(sizes: Sequence[int], missing: int) -> int:
+    """Return the position of the largest unit that is needed in full, or else of the smallest."""
+    return sizes.index(max((size for size in sizes if size <= missing), default=min(sizes)))
+
+
+def cells_for(supplies: Sequence[Supply], needs: Sequence[Need], held: Sequence[Holding]) -> Sequence[int | None]:
     """Order the cells: the instance's own first, then by what is free of the first local need, the least first."""
     local = [need.name for need in needs if need.local]
     in_cells = [supply for supply in supplies if supply.name in local and supply.cell is not None] if local else []
@@ -193,18 +207,27 @@ def _take(supplies: Sequence[Supply], need: Need, cell: int | None, held: Sequen
     own_parts = [holding.part for holding in held if holding.name == need.name] or need.parts
     age = {part: position for position, part in enumerate(own_parts)}
 
-    def rank(supply: Supply) -> tuple[bool, int, bool, bool]:
+    def rank(supply: Supply) -> tuple[bool, int, bool]:
         """Supplies without a cell come late, because the guests of every cell can use them."""
-        is_too_large = supply.whole and supply.total > need.amount
-        return not held_of(supply, held), age.get(supply.part, len(age)), supply.cell is None, is_too_large
+        return not held_of(supply, held), age.get(supply.part, len(age)), supply.cell is None
 
-    usable.sort(key=rank)
     taken = []
     missing = need.amount
-    for supply in usable:
-        most = available(supply, held)
-        if missing > 0 and most > 0:
+    for _, equals in groupby(sorted(usable, key=rank), key=rank):
+        offers = [(supply, most) for supply in equals if (most := available(supply, held))]
+        while missing > 0 and offers:
+            sizes = [most if supply.whole else missing for supply, most in offers]  # a count wastes nothing
+            supply, most = offers.pop(next_unit(sizes, missing))
             amount = most if supply.whole else min(most, missing)
-            taken.append(supply.holding(amount, spare=max(0, amount - missing)))
+            taken.append(supply.holding(amount))
             missing -= amount
-    return None if missing > 0 else taken
+    if missing > 0:
+        return None
+    spare = -missing
+    for holding in reversed(taken[:-1]):  # a large last unit can make earlier units needless
+        if holding.amount <= spare and holding.part not in age:
+            taken.remove(holding)
+            spare -= holding.amount
+    if spare:
+        taken[-1] = taken[-1]._replace(spare=spare)
+    return taken

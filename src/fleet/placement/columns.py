@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from fleet.model.figures import FIGURE_MAX
 from fleet.model.node import NodeRecord, NodeState, Scheduling
+from fleet.model.sample import SPINDLES_BUSY
 
 Ints: TypeAlias = NDArray[np.int64]
 Mask: TypeAlias = NDArray[np.bool_]
@@ -170,6 +171,9 @@ def counter_row(row: CounterRow) -> list[int]:
 
 def sample_row(metrics: Mapping[str, Any], max_instances: int | None) -> list[int]:
     row = {name: figure(name, metrics.get(name)) for name in SAMPLE}
+    spindles = figure("disk_busy_ms_per_second", metrics.get(SPINDLES_BUSY))
+    if spindles != UNKNOWN:
+        row["disk_busy_ms_per_second"] = spindles
     hypervisor = metrics.get("is_hypervisor")
     row["is_hypervisor"] = int(bool(hypervisor)) if isinstance(hypervisor, int) else UNKNOWN
     row["max_instances"] = limit(max_instances)

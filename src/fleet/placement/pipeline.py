@@ -16,10 +16,10 @@ from fleet.placement import cause
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.columns import Mask
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.query import PlacementQuery
+from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.stage import Drops, NamedStage, Ordering, Scorer, all_stages, cluster_strategy, strategy_named
-from fleet.placement.stages import neighbour_rules
+from fleet.placement.stages import neighbour_rules, sufficient_idle_disk
 from fleet.placement.trace import DecisionTrace, StageStep
 
 
@@ -64,8 +64,10 @@ def decide_on(
     ranked = trace.ordering.ranked
     weights = trace.ordering.weights
     home = query.resize_home
-    if home >= 0:  # a resize in place needs no migration, so it comes first under every strategy
-        order = np.argsort(ranked != home, kind="stable")
+    if home >= 0 or request.reason in MOVES:
+        # Under every strategy, a resize in place comes first, and a move onto saturated disks last.
+        is_later = ranked != home if home >= 0 else sufficient_idle_disk.saturated(frame)[ranked]
+        order = np.argsort(is_later, kind="stable")
         ranked = ranked[order]
         weights = weights[order]
     over_demand = frame.over_demand(ranked)

@@ -2,15 +2,18 @@
 
 import re
 from collections.abc import Iterable
+from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from fleet.model.cpu_list import parse_cpu_list
 from fleet.model.hardware import Core
+from fleet.sysfs.files import text_of
 
 CPUS: Final = "sys/devices/system/cpu"
 CELLS: Final = "sys/devices/system/node"
 MEMORY: Final = "sys/kernel/mm"
+SLOW_BELOW_PERCENT: Final = 85  # of the fastest CPU; cores of one kind differ by a few percent
 
 
 class Cell(NamedTuple):
@@ -41,7 +44,7 @@ def reserved_mb(pools: Iterable[CellPages]) -> int:
 
 
 def read_online_cpus(root: Path) -> frozenset[int]:
-    return parse_cpu_list((root / CPUS / "online").read_text())
+    return _cpu_list(root / CPUS / "online")
 
 
 def read_cells(root: Path) -> tuple[Cell, ...]:
@@ -49,11 +52,32 @@ def read_cells(root: Path) -> tuple[Cell, ...]:
     folders = _cell_folders(root)
     if not folders:
         return (Cell(0, _memory_mb(root / "proc/meminfo"), _cores(root, online)),)
+    memory_mb = {number: _memory_mb(folder / "meminfo") for number, folder in folders.items()}
     cells = []
-    for number, folder in folders.items():
-        cpus = parse_cpu_list((folder / "cpulist").read_text()) & online
-        cells.append(Cell(number, _memory_mb(folder / "meminfo"), _cores(root, cpus)))
-    return tuple(cells)
+    unplaced = online
+    # Some firmware lists a CPU in several cells. The first that has memory gets it.
+    for number in sorted(folders, key=lambda number: not memory_mb[number]):
+        cpus = _cpu_list(folders[number] / "cpulist") & unplaced
+        unplaced -= cpus
+        cells.append(Cell(number, memory_mb[number], _cores(root, cpus)))
+    if unplaced:  # their cell is offline, so it has no memory and no folder
+        unused_number = next(number for number in count() if number not in folders)
+        cells.append(Cell(unused_number, 0, _cores(root, unplaced)))
+    return tuple(sorted(cells))
+
+
+def read_slow_cpus(root: Path) -> frozenset[int]:
+    """Return the threads of a hybrid processor's efficiency cores. The first source that tells cores apart decides."""
+    online = read_online_cpus(root)
+    if performance := parse_cpu_list(text_of(root / "sys/devices/cpu_core/cpus")):
+        return online - performance
+    for attribute in ("cpu_capacity", "cpufreq/cpuinfo_max_freq"):
+        texts = {cpu: text_of(root / CPUS / f"cpu{cpu}" / attribute) for cpu in online}
+        speeds = {cpu: int(text) for cpu, text in texts.items() if text.isdecimal()}
+        fastest = max(speeds.values(), default=0)
+        if slow := frozenset(cpu for cpu, speed in speeds.items() if 100 * speed < SLOW_BELOW_PERCENT * fastest):
+            return slow
+    return frozenset()
 
 
 def read_pages(root: Path) -> tuple[CellPages, ...]:
@@ -78,6 +102,10 @@ def pool_folder(root: Path, cell: int, size_kb: int) -> Path:
     return _pool_folders(_cell_folders(root).get(cell, root / MEMORY))[size_kb]
 
 
+def _cpu_list(file: Path) -> frozenset[int]:
+    return parse_cpu_list(file.read_text().replace("\0", ""))  # some kernels end the list with a NUL
+
+
 def _cell_folders(root: Path) -> dict[int, Path]:
     return dict(sorted((int(folder.name.removeprefix("node")), folder) for folder in (root / CELLS).glob("node[0-9]*")))
 
@@ -91,7 +119,7 @@ def _cores(root: Path, cpus: frozenset[int]) -> tuple[Core, ...]:
     """Siblings identify a core. Its `core_id` does not: it repeats between packages and dies."""
     cores = set()
     for cpu in cpus:
-        siblings = parse_cpu_list((root / CPUS / f"cpu{cpu}/topology/thread_siblings_list").read_text())
+        siblings = _cpu_list(root / CPUS / f"cpu{cpu}/topology/thread_siblings_list")
         cores.add(tuple(sorted(siblings & cpus | {cpu})))
     return tuple(sorted(cores))
 

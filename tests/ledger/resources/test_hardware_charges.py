@@ -15,7 +15,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.supplies import SupplyReader
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import cluster_config, events, instances, namespaces, sleepy
-from fleet.model.admission import Admitted, Stage
+from fleet.model.admission import Admitted, AlreadyPlaced, Stage
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
 from fleet.model.request import InstanceRequest
 from fleet.model.resources import Amounts
@@ -26,8 +26,9 @@ from tests.support.sizes import sized
 
 NIC_0 = DeviceGroup("nic", (PciDevice("0000:03:00.1", "8086:154c"),))
 NIC_1 = DeviceGroup("nic", (PciDevice("0000:83:00.1", "8086:154c"),))
-CELL_0 = CellOffer(number=0, memory_mb=4000, cores=((9, 25), (10, 26)), pools=(PagePool(2, 500),), groups=(NIC_0,))
+CELL_0 = CellOffer(number=0, memory_mb=4500, cores=((9, 25), (10, 26)), pools=(PagePool(2, 500),), groups=(NIC_0,))
 CELL_1 = replace(CELL_0, number=1, cores=((12, 28), (13, 29), (14, 30)), groups=(NIC_1,))
+CELL_LIMIT = 4500 - 1000 // 2  # each cell keeps half of the reservation
 EMPTY_LIMIT = (10_000 - 2000) * 3 - 1000  # under the default ratio
 
 
@@ -315,3 +316,45 @@ def test_supplies_are_read_again_only_after_a_change(db):
 
     admitted(db, ask(node_id, {"huge_pages_mb": 2}))
     assert [supply.used for supply in reader.of_nodes(db, [node_id])[node_id] if supply.used] == [1000]
+
+
+def test_reserve_of_a_cell_refuses_new_guests_and_takes_nothing_from_others(db):
+    node_id = node(db)
+    assert admit(db, ask(node_id, {"dedicated": True, "memory_mb": CELL_LIMIT + 1})).failing_stage is Stage.RESOURCES
+    wanted = ask(node_id, {"dedicated": True, "memory_mb": CELL_LIMIT})
+    uuid = admitted(db, wanted)
+
+    cluster_config.store(db, "INSTANCE_OVERHEAD_MB", "100")
+    publish(db, cells=(replace(CELL_0, cores=((10, 26),)), CELL_1))
+
+    assert isinstance(choose_anew(db, wanted), Admitted)
+    assert given(db, uuid) == Assignment(cell=0, cores=((10, 26),))
+    assert verify(db).differences == ()
+    fleet_setup.delete(db, uuid)
+    assert admit(db, ask(node_id, {"dedicated": True, "memory_mb": CELL_LIMIT - 99})).failing_stage is Stage.RESOURCES
+
+
+def test_confined_vcpus_follow_a_resize_and_spread_a_batch(db):
+    node_id = node(db, cells=tuple(replace(cell, shared_threads=2) for cell in (CELL_0, CELL_1)))
+    body = {"huge_pages_mb": 2, "memory_mb": 100, "cpus": 1}
+    uuid = admitted(db, ask(node_id, body))
+    grown = ask(node_id, {**body, "cpus": 3}, instance_uuid=uuid)
+    resize = Plan(charge=grown.resized(), guards=grown.guards)
+    assert isinstance(fleet_setup.applied(db, resize), Admitted)
+    assert isinstance(fleet_setup.applied(db, resize), AlreadyPlaced)
+    batch = [ask(node_id, {**body, "cpus": 2}) for _ in range(3)]
+
+    apply(db, [fleet_setup.plan_of(wanted) for wanted in batch])
+
+    assert sorted(given(db, wanted.instance_uuid).cell for wanted in batch) == [0, 1, 1]
+    fleet_setup.assert_exact(db)
+
+
+def test_guest_that_becomes_dedicated_gets_cores_beside_its_card(db):
+    node_id = node(db, gpus=[replace(gpu_setup.card(), details={"cell": "1"})])
+    uuid = admitted(db, ask(node_id, {"gpus": 1}))
+    wanted = ask(node_id, {"gpus": 1, "dedicated": True}, instance_uuid=uuid)
+
+    fleet_setup.applied(db, Plan(charge=wanted.resized(), guards=wanted.guards))
+
+    assert given(db, uuid).cell == 1

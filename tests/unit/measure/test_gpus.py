@@ -249,14 +249,16 @@ def test_gpus_of_simulated_nodes_are_read_as_strictly() -> None:
         nodes_from([SMALL | {"gpu_inventory": one}, SMALL | {"name": "s2", "gpu_inventory": one}])
 
 
-def test_declared_card_gets_its_iommu_group_from_sysfs(tmp_path: Path) -> None:
+def test_declared_card_gets_its_iommu_group_and_cell_from_sysfs(tmp_path: Path) -> None:
     device = tmp_path / "bus/pci/devices/0000:3b:00.0"
     device.mkdir(parents=True)
     (device / "iommu_group").symlink_to("../iommu_groups/7")
+    (device / "numa_node").write_text("1\n")
     file = tmp_path / "gpus.yml"
-    file.write_text('gpus: [{uuid: a, pci_bus_id: "3b:00.0"}, {uuid: b, iommu_group: 9}]')
+    file.write_text('gpus: [{uuid: a, pci_bus_id: "3b:00.0"}, {uuid: b, iommu_group: 9, cell: 0}]')
 
     reading = MachineGpus(lambda: None, file, tmp_path).read()
 
     assert reading is not None
     assert [card.details["iommu_group"] for card in reading.gpus] == ["7", "9"]
+    assert [card.cell for card in reading.gpus] == [1, 0]

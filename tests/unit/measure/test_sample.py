@@ -441,11 +441,12 @@ def test_smallest_share_of_machine_has_thread() -> None:
 
 
 def test_disk_busy_is_difference_of_two_samples() -> None:
-    first = sampled(RecordedMachine(busy={"sda": 1000, "sdb": 0}, now=100.0))
-    second = sampled(RecordedMachine(busy={"sda": 13000, "sdb": 3000}, now=110.0), previous=first)
+    first = sampled(RecordedMachine(busy={"sda": 1000, "nvme0n1": 0}, now=100.0))
+    second = sampled(RecordedMachine(busy={"sda": 13000, "nvme0n1": 3000}, now=110.0), previous=first)
 
     assert "disk_busy_ms_per_second" not in first.metrics
     assert second.metrics["disk_busy_ms_per_second"] == 1500.0
+    assert second.metrics["disk_spindles_busy_ms_per_second"] == 1200.0
 
 
 @pytest.mark.parametrize(

@@ -102,6 +102,14 @@ def test_busy_time_counts_only_physical_disks(tmp_path: Path, monkeypatch: pytes
     assert ThisMachine(tmp_path).disk_busy_ms() == {"sda": 1200}
 
 
+def test_disk_rotates_unless_the_kernel_denies_it(tmp_path: Path) -> None:
+    for disk, flag in (("sda", 1), ("sdb", 0)):
+        (tmp_path / "block" / disk / "queue").mkdir(parents=True)
+        (tmp_path / "block" / disk / "queue/rotational").write_text(f"{flag}\n")
+
+    assert list(filter(ThisMachine(tmp_path).is_spindle, ("sda", "sdb", "sdc"))) == ["sda", "sdc"]
+
+
 def test_machine_without_visible_disk_is_unknown_and_not_idle(tmp_path: Path) -> None:
     with pytest.raises(LookupError):
         ThisMachine(tmp_path).disk_busy_ms()
@@ -168,7 +176,7 @@ def test_machine_facts_match_psutil() -> None:
     ],
 )
 @pytest.mark.parametrize("page_bytes", [4096, 65536])
-def test_ksm_saves_the_freed_pages(
+def test_ksm_saves_the_freed_pages_less_its_records(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, int], pages: int, page_bytes: int
 ) -> None:
     monkeypatch.setattr(os, "sysconf", {"SC_PAGE_SIZE": page_bytes}.__getitem__)
@@ -177,7 +185,9 @@ def test_ksm_saves_the_freed_pages(
     for name, count in files.items():
         (ksm / name).write_text(f"{count}\n")
 
-    assert ThisMachine(tmp_path).ksm_saved_bytes() == pages * page_bytes
+    assert ThisMachine(tmp_path).ksm_saved_bytes() == pages * page_bytes - 310 * 64
+    (ksm / "pages_unshared").write_text("1000000\n")
+    assert ThisMachine(tmp_path).ksm_saved_bytes() == 0
 
 
 def test_hidden_kernel_files_are_unknown_but_a_kernel_without_swap_and_ksm_has_none(tmp_path: Path) -> None:

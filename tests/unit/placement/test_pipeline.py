@@ -407,3 +407,10 @@ def test_preferred_rules_yield_when_their_only_node_is_shed(load, explain):
 
     assert (preferred.ranked, preferred.overridden) == (("idle",), ("placement_rules",))
     assert decision_on(*nodes, placement_rules=rules, explain=explain).refused
+
+
+@pytest.mark.parametrize("reason", ["migrate", "evacuate"])
+def test_move_ranks_saturated_disks_last(reason):
+    nodes = a_node(name="n1"), a_node(name="busy", disk_busy_ms_per_second=1400), a_node(name="loaded", cpu_load_1=8)
+
+    assert decision_on(*nodes, reason=reason, instance="i1", instances=ON_N1).ranked == ("loaded", "busy")

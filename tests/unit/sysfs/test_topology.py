@@ -20,3 +20,10 @@ def test_kernel_without_numa_has_one_cell(tmp_path):
     assert read_cells(tmp_path) == (Cell(0, 64, ((0,), (1,))),)
     assert read_pages(tmp_path)[0] == CellPages(cell=0, size_kb=2048, total=10, used=12)
     assert read_bus(tmp_path)[DISK].cell is None
+
+
+def test_each_cpu_is_in_one_cell_whatever_the_firmware_lists(tmp_path):
+    tree = SysfsTree(tmp_path, {1: [(0,), (1,)], 2: [(2,)]}, cell_memory_mb=64)
+    tree.write("sys/devices/system/node/node1/cpulist", "1\n\0")
+    tree.write("sys/devices/system/node/node2/cpulist", "1-2")
+    assert read_cells(tmp_path) == (Cell(0, 0, ((0,),)), Cell(1, 64, ((1,),)), Cell(2, 64, ((2,),)))

@@ -145,7 +145,9 @@ class NodeGpus:
             state = (held.bound_to, held.missing)
             if unit.unit is Unit.CARD:
                 group = unit.details.get(IOMMU_GROUP, "")
-                cards.append(GpuDevice(unit.uuid, unit.model, unit.mig_capable, unit.mig_mode, *state, group))
+                cards.append(
+                    GpuDevice(unit.uuid, unit.model, unit.mig_capable, unit.mig_mode, *state, group, unit.cell)
+                )
             else:
                 slices.append(MigInstance(unit.uuid, unit.profile, unit.kind, unit.parent_gpu_uuid, *state))
         whole = self.pools.get("", GpuPool())

@@ -41,7 +41,7 @@ class LockedStocks:
     """The stocks of some locked nodes. They are read once, however many instances take from them."""
 
     def __init__(
-        self, conn: Connection, needs: Iterable[tuple[int, Need]], held: Iterable[Holding] = (), *, defers: bool = False
+        self, conn: Connection, needs: Sequence[tuple[int, Need]], held: Iterable[Holding] = (), *, defers: bool = False
     ) -> None:
         """`needs` has the node id of each. `held` is what the instances have so far.
 
@@ -51,7 +51,8 @@ class LockedStocks:
         self._defers = defers
         self._unsent = Batch(conn)
         wanted = {(node_id, name) for node_id, need in needs for name in (need.name, *need.only_with)}
-        cards = gpus.of_nodes(conn, {node_id for node_id, name in wanted if is_gpu(name)})
+        choosing_cell = {node_id for node_id, need in needs if need.local}  # that choice looks at the cards too
+        cards = gpus.of_nodes(conn, choosing_cell | {node_id for node_id, name in wanted if is_gpu(name)})
         others = supplies.of_nodes(conn, {node_id for node_id, name in wanted if not is_gpu(name)})
         self._stocks = {
             node_id: Stock(others.get(node_id, ()), cards[node_id].inventory() if node_id in cards else NO_GPUS)

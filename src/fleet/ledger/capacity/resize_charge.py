@@ -16,8 +16,8 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import ResizeCharge, Rollback
 from fleet.model import capacity
 from fleet.model.admission import AlreadyPlaced, Charge, Refused, Stage
-from fleet.model.resources import Amounts
-from fleet.model.supply import Holding, totals_of
+from fleet.model.resources import CELL_VCPUS, Amounts
+from fleet.model.supply import Holding, Need, totals_of
 
 REWRITE = Sql(f"""
     UPDATE charges SET {each("# = :#, grown_# = :grown_#")}, holdings = :holdings,
@@ -57,8 +57,12 @@ def early_result(growth: ResizeCharge, held: Sequence[Charge]) -> AlreadyPlaced 
 def changes_holdings(growth: ResizeCharge, charge: Charge) -> bool:
     if not growth.sets_resources:
         return False
+    needs = list(growth.resources)
     names = {holding.name for holding in charge.holdings}
-    needs = [need for need in growth.resources if not need.only_with or need.name in names]
+    shared_vcpus = sum(need.shared_vcpus for need in needs)
+    if shared_vcpus and CELL_VCPUS in names:
+        needs.append(Need(CELL_VCPUS, shared_vcpus))
+    needs = [need for need in needs if not need.only_with or need.name in names]
     is_same = {need.name for need in needs} == names and totals_of(needs) == totals_of(charge.holdings)
     is_bound = all(
         set(need.parts) == {holding.part for holding in charge.holdings if holding.name == need.name}

@@ -44,7 +44,8 @@ def take(
     stock = stocks.of_node(node_id)
     usable = held if in_place else stock.reachable(held)
     chooses_anew = isinstance(growth, ResizeCharge) and growth.chooses_anew
-    chosen = stock.fit_anew(needs, usable) if chooses_anew else stock.fit(needs, usable)
+    fit = stock.fit_anew if chooses_anew else stock.fit
+    chosen = fit(needs, usable, growth.instance_uuid)
     if chosen is None and is_guarded:
         return _shortage(growth, stock, usable)
     if chosen is None:

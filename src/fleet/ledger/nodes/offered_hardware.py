@@ -9,7 +9,7 @@ from fleet.ledger.nodes import supplies
 from fleet.model import capacity
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.figures import measured_of
-from fleet.model.hardware import DeviceGroup, is_device
+from fleet.model.hardware import DeviceGroup, HardwareOffer, is_device
 from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.sample import SampleIn
 from fleet.model.supply import Declarer, Supply
@@ -29,10 +29,12 @@ def declare(conn: Connection, node: Record, sample: SampleIn, config: ClusterCon
     if not (sample.hardware or passes_gpus or node["had_hardware"]):
         return 0, []
     known = supplies.of_nodes(conn, [node["id"]]).get(node["id"], ())
-    offered = sample.hardware.supplies() if sample.hardware else []
+    measured = measured_of(sample.metrics, config)
+    offer = sample.hardware or HardwareOffer()
+    offered = offer.less_reserves(measured.memory_reserved_mb or 0, config.instance_overhead_mb).supplies()
     conflicts = _conflicts(offered, known)
     offered = [supply for supply in offered if supply not in conflicts]
-    locked = _locked_memory(known, measured_of(sample.metrics, config))
+    locked = _locked_memory(known, measured)
     if passes_gpus or locked.used or any(supply.whole for supply in offered):
         offered.append(locked)
     supplies.declare(conn, node["id"], offered, Declarer.HARDWARE, present=known)

@@ -7,7 +7,7 @@ from typing import Final
 from fleet.measure.hardware.facts import Problem, Setup
 from fleet.model.cpu_list import cpu_list_text, parse_cpu_list
 from fleet.model.domain import Domain
-from fleet.model.hardware import Core, core_part
+from fleet.model.hardware import CELLS_MAX, Core, core_part
 from fleet.sysfs.topology import Cell, cpus_of
 
 KEY: Final = "NODE_DEDICATED_CPUS"
@@ -16,6 +16,12 @@ KEY: Final = "NODE_DEDICATED_CPUS"
 def judge_cores(setup: Setup, cells: Sequence[Cell], domains: Sequence[Domain]) -> tuple[list[Core], list[Problem]]:
     cores, reasons = valid_cores(setup.cpus, cells)
     problems = [Problem(f"{KEY}: {reason}") for reason in reasons]
+    for cell in cells:
+        stranded = [core for core in cell.cores if core in cores]
+        if stranded and (reason := why_unusable(cell)):
+            cores = [core for core in cores if core not in stranded]
+            text = f"{KEY}: no guest can get CPUs {_listed(stranded)}, because {reason}; remove them"
+            problems.append(Problem(text, is_invalid=False))
     if not cores:
         return [], problems
     if intruders := intruders_of(setup, domains):
@@ -30,6 +36,13 @@ def judge_cores(setup: Setup, cells: Sequence[Cell], domains: Sequence[Domain]) 
             text = f"{KEY}: the cores of CPUs {_listed(overlapping)} have changed under {domain.name}; stop it once"
             problems.append(Problem(text, is_invalid=False))
     return cores, problems
+
+
+def why_unusable(cell: Cell) -> str | None:
+    """Return why no guest can be placed in a cell."""
+    if cell.number >= CELLS_MAX:
+        return f"fleet uses only cells 0 to {CELLS_MAX - 1}, not cell {cell.number}"
+    return None if cell.memory_mb else f"cell {cell.number} has no memory"
 
 
 def intruders_of(setup: Setup, domains: Sequence[Domain]) -> list[Domain]:

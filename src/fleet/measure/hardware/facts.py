@@ -1,14 +1,14 @@
 """What the operator wants to offer, what the host has, and why the two differ."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
 from fleet.model.device_file import DeviceEntry
 from fleet.sysfs.host_use import read_host_uses
 from fleet.sysfs.pci import PciFunction, read_bus
-from fleet.sysfs.topology import Cell, read_cells
+from fleet.sysfs.topology import Cell, read_cells, read_slow_cpus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +25,7 @@ class HostFacts:
     cells: Sequence[Cell]
     bus: Mapping[str, PciFunction] = field(default_factory=dict)
     uses: Mapping[str, str] = field(default_factory=dict)  # why the host needs a device, by address
+    slow_cpus: frozenset[int] = frozenset()
 
 
 class Problem(NamedTuple):
@@ -35,6 +36,5 @@ class Problem(NamedTuple):
 
 
 def read_host(root: Path, *, with_devices: bool) -> HostFacts:
-    if not with_devices:
-        return HostFacts(read_cells(root))
-    return HostFacts(read_cells(root), read_bus(root), read_host_uses(root))
+    host = HostFacts(read_cells(root), slow_cpus=read_slow_cpus(root))
+    return replace(host, bus=read_bus(root), uses=read_host_uses(root)) if with_devices else host

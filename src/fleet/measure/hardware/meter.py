@@ -7,18 +7,18 @@ from pathlib import Path
 from typing import Protocol
 
 from fleet.config.device_file import read_device_file
-from fleet.measure.hardware.cores import intruders_of, withdrawn_cpus
+from fleet.measure.hardware.cores import intruders_of, why_unusable, withdrawn_cpus
 from fleet.measure.hardware.facts import HostFacts, Setup, read_host
 from fleet.measure.hardware.judge import Judgement, judge
 from fleet.measure.hardware.load import CpuLoad
-from fleet.measure.hardware.pages import PoolKey, foreign_pages
+from fleet.measure.hardware.pages import PoolKey, foreign_pages, stranded_pages
 from fleet.model.capacity import floored_product
 from fleet.model.config_value import ConfigError
 from fleet.model.device_file import DeviceEntry
 from fleet.model.domain import Domain
 from fleet.model.hardware import PAGE_SIZES_MB, CellOffer, HardwareOffer, PagePool
 from fleet.sysfs import ROOT
-from fleet.sysfs.topology import Cell, CellPages, read_pages, read_promised_pages, reserved_mb
+from fleet.sysfs.topology import Cell, CellPages, cpus_of, read_pages, read_promised_pages, reserved_mb
 
 
 class HardwareSource(Protocol):
@@ -89,12 +89,13 @@ class HardwareMeter:
         self.withdrawn = withdrawn_cpus(self.cpus, host.cells, self._held)
         self.has_intruders = bool(intruders_of(setup, domains or ()))
         judgement = judge(setup, host, domains)
-        numbers = {cell.number for cell in host.cells}
+        cells = [cell for cell in host.cells if why_unusable(cell) is None]
+        numbers = {cell.number for cell in cells}
         offer = HardwareOffer(
-            cells=tuple(self._cell_offer(cell, pages, judgement, share) for cell in host.cells),
+            cells=tuple(self._cell_offer(cell, pages, judgement, share) for cell in cells),
             groups=tuple(group for group, number in judgement.groups.items() if number not in numbers),
         )
-        problems += [problem.text for problem in judgement.problems]
+        problems += [problem.text for problem in (*judgement.problems, *stranded_pages(host.cells, pages))]
         return offer if offer.supplies() else None, problems
 
     def withdrawn_load(self) -> tuple[float, ...]:
@@ -115,6 +116,7 @@ class HardwareMeter:
             cores=tuple(core for core in cell.cores if core in judgement.cores),
             pools=tuple(pools),
             groups=tuple(group for group, number in judgement.groups.items() if number == cell.number),
+            shared_threads=len(cpus_of([cell]) - self.withdrawn),
         )
 
 

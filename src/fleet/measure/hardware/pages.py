@@ -8,8 +8,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from fleet.measure.hardware.cores import why_unusable
+from fleet.measure.hardware.facts import Problem
 from fleet.model.domain import Domain, DomainState
-from fleet.sysfs.topology import CellPages
+from fleet.sysfs.topology import Cell, CellPages
 
 
 class PoolKey(NamedTuple):
@@ -47,6 +49,15 @@ def foreign_pages(
         foreign[key] += kept
         promised_to_others[key.size_kb] -= kept
     return foreign
+
+
+def stranded_pages(cells: Sequence[Cell], pages: Sequence[CellPages]) -> list[Problem]:
+    reserving = {pool.cell for pool in pages if pool.total}
+    reasons = filter(None, (why_unusable(cell) for cell in cells if cell.number in reserving))
+    return [
+        Problem(f"no guest can get some huge pages, because {reason}; reserve none there", is_invalid=False)
+        for reason in reasons
+    ]
 
 
 def _pages_of(domains: Sequence[Domain]) -> Counter[PoolKey]:

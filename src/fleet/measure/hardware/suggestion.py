@@ -10,7 +10,7 @@ from typing import Final
 
 import yaml
 
-from fleet.measure.hardware.cores import commonest_size
+from fleet.measure.hardware.cores import commonest_size, why_unusable
 from fleet.measure.hardware.facts import HostFacts, Setup
 from fleet.measure.hardware.judge import judge
 from fleet.model.cpu_list import cpu_list_text
@@ -29,7 +29,7 @@ def inventory_lines(
     setup: Setup, host: HostFacts, pages: Sequence[CellPages], domains: Sequence[Domain], reserved_threads: int
 ) -> list[str]:
     lines = []
-    if cpus := _dedicated_cpus(host.cells, reserved_threads):
+    if cpus := _dedicated_cpus(host, reserved_threads):
         lines.append(f'sf_node_dedicated_cpus: "{cpu_list_text(cpus)}"')
     lines += _page_lines(host.cells, pages)
     if entries := _device_entries(setup, host, domains):
@@ -37,21 +37,23 @@ def inventory_lines(
     return lines
 
 
-def _dedicated_cpus(cells: Sequence[Cell], reserved_threads: int) -> list[int]:
-    """The first quarter of each cell stays shared, and in all more threads than the host's reservation."""
+def _dedicated_cpus(host: HostFacts, reserved_threads: int) -> list[int]:
+    """Slow cores and a quarter of each cell's others stay shared, and in all more threads than the host reserves."""
     cores: list[Core] = []
-    for cell in cells:
-        if cell.memory_mb:
-            cores += cell.cores[ceil(len(cell.cores) / 4) :]
+    for cell in host.cells:
+        if why_unusable(cell) is None:
+            fast = [core for core in cell.cores if host.slow_cpus.isdisjoint(core)]
+            cores += fast[ceil(len(fast) / 4) :]
     size = commonest_size(cores)
     cores = [core for core in cores if len(core) == size]
-    threads = sum(len(core) for cell in cells for core in cell.cores)
+    threads = sum(len(core) for cell in host.cells for core in cell.cores)
     while len(cores) > 1 and threads - size * len(cores) <= reserved_threads:
         del cores[0]
     return [cpu for core in cores for cpu in core]
 
 
 def _page_lines(cells: Sequence[Cell], pages: Sequence[CellPages]) -> list[str]:
+    usable = [cell for cell in cells if cell.cores and why_unusable(cell) is None]
     reserved = []
     for name, size_mb in PAGE_SIZES.items():
         if by_cell := {pool.cell: pool.total for pool in pages if pool.size_kb == size_mb * 1024 and pool.total}:
@@ -59,7 +61,7 @@ def _page_lines(cells: Sequence[Cell], pages: Sequence[CellPages]) -> list[str]:
     if reserved:
         return [f"sf_node_huge_pages: {{{', '.join(reserved)}}}  # by cell, as reserved now"]
     supporting = {pool.cell for pool in pages if pool.size_kb == 2048}
-    quarters = {cell.number: cell.memory_mb // 4 // 2 for cell in cells if cell.number in supporting and cell.memory_mb}
+    quarters = {cell.number: cell.memory_mb // 4 // 2 for cell in usable if cell.number in supporting}
     return [f"sf_node_huge_pages: {{2M: {quarters}}}  # a quarter of each cell"] if quarters else []
 
 

@@ -45,7 +45,6 @@ from fleet.placement.stages import failure_reserve, resources
 from fleet.placement.stages.affinity_constraints import carried
 from fleet.placement.stages.queue_state import WAITING_MAX
 from fleet.placement.stages.sufficient_free_disk import room_beside_image
-from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
 
 LABEL_PAIRS_MAX: Final = 4
 
@@ -423,7 +422,7 @@ class Relaxations:
         frame = self.frame
         load = {
             "queue_state": f"at most {WAITING_MAX} waiting jobs",
-            "sufficient_idle_disk": f"disks that are busy for at most {BUSY_MS_PER_SECOND_MAX} ms of a second",
+            "sufficient_idle_disk": f"disks that are busy for at most {frame.config.disk_busy_ms_max} ms of a second",
         }
         stages = {*STAGE_DIMENSIONS, *map(stage_of, self.request.resource_needs), *load}
         hopeless = self._unknown(stages) | explanation.never_fits(query, frame)

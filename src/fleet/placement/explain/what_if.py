@@ -22,7 +22,6 @@ from fleet.placement.explain.explanation import shortfall
 from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stages.queue_state import WAITING_MAX
-from fleet.placement.stages.sufficient_idle_disk import BUSY_MS_PER_SECOND_MAX
 
 UNIQUE_LABEL: Final = "a-new-node"  # placeholder for a label value that no other node has
 
@@ -104,7 +103,7 @@ def emptied_for(frame: FleetColumns, at: int, query: PlacementQuery) -> FleetCol
         "cpu_total_instance_vcpus": frame.limits[0, at] - query.added("cpus", at),
         "memory_total_instance_actual": frame.limits[1, at] - query.added("memory_mb", at) - lost_mb,
         "queue_waiting": WAITING_MAX,
-        "disk_busy_ms_per_second": BUSY_MS_PER_SECOND_MAX * 1000,  # the column is in thousandths
+        "disk_busy_ms_per_second": frame.config.disk_busy_ms_max * 1000,  # the column is in thousandths
     }
     sample = frame.sample.column
     # UNKNOWN is below every ceiling, so an unknown figure stays unknown.

@@ -25,6 +25,7 @@ from fleet.model.neighbour_rules import NeighbourRules
 from fleet.model.node import NodeRecord, NodeState, Offer, Scheduling
 from fleet.model.request import Affinity, GpuKind, GpuProfile, Rules
 from fleet.model.resources import AMOUNT_MAX, Amounts
+from fleet.model.sample import SPINDLES_BUSY
 from fleet.model.supply import Declarer, Holding, Supply
 from fleet.placement import columns
 from fleet.placement.columns import LEDGER, LIMIT_NAMES, SAMPLE, UNKNOWN, UNLIMITED, USED_NAMES, figure, figure_max
@@ -68,7 +69,7 @@ def _time(value: Any) -> datetime:
 
 
 def _column_field(name: str) -> Any:
-    kind, convert = (Decimal, _decimal) if name in {*METRICS, "expected_demand"} else (int, _integer)
+    kind, convert = (Decimal, _decimal) if name in {*METRICS, SPINDLES_BUSY, "expected_demand"} else (int, _integer)
     return Annotated[kind, Field(ge=0, le=figure_max(name)), BeforeValidator(convert)] | None, None
 
 
@@ -99,7 +100,8 @@ class _FlagsJson(_Json, extra="ignore"):
     under_memory_pressure: bool | None = None
 
 
-_MetricsJson: Any = create_model("metrics", __base__=_FlagsJson, **{name: _column_field(name) for name in METRICS})
+_METRIC_FIELDS: Final = {name: _column_field(name) for name in (*METRICS, SPINDLES_BUSY)}
+_MetricsJson: Any = create_model("metrics", __base__=_FlagsJson, **_METRIC_FIELDS)
 _CapacityJson: Any = create_model("capacity", __base__=_Json, **{name: _column_field(name) for name in COUNTERS})
 
 
@@ -116,6 +118,7 @@ class _GpuJson(_Json, extra="ignore"):
     bound_to: str = ""
     missing: bool = False
     iommu_group: str | int = ""
+    cell: int | None = None
 
     def card(self) -> GpuDevice:
         return GpuDevice(
@@ -126,6 +129,7 @@ class _GpuJson(_Json, extra="ignore"):
             bound_to=self.bound_to or None,
             missing=self.missing,
             iommu_group=str(self.iommu_group),
+            cell=self.cell,
         )
 
     def mig_instance(self) -> MigInstance:
@@ -430,12 +434,17 @@ def inventory_form(inventory: GpuInventory) -> dict[str, Any]:
         "gpu_count_used": inventory.used,
         "mig_profiles": dict(inventory.profiles),
         "mig_profiles_used": dict(inventory.profiles_used),
-        "gpus": [{"uuid": "", **nonempty(one, one.__slots__)} for one in inventory.devices],
+        "gpus": [_card_form(card) for card in inventory.devices],
         "mig_instances": [{"uuid": "", **nonempty(one, one.__slots__)} for one in inventory.instances],
         "gpu_kind": inventory.kind,
         "gpus_passed_through": inventory.passed_through,
     }
     return {name: value for name, value in form.items() if value}
+
+
+def _card_form(card: GpuDevice) -> dict[str, Any]:
+    form = {"uuid": "", **nonempty(card, card.__slots__)}
+    return form if card.cell is None else {**form, "cell": card.cell}  # cell 0 is not empty
 
 
 def instance_form(instance: InstanceRecord) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from fleet.placement.pipeline import walk_stages
 from fleet.placement.query import PlacementQuery
 from fleet.placement.rules import Constraints, pin_constraint, tag_searches
 from fleet.placement.stage import all_stages
-from fleet.placement.stages import affinity, affinity_constraints, placement_rules
+from fleet.placement.stages import affinity, affinity_constraints, placement_rules, sufficient_idle_disk
 
 WITHOUT_RULES: Final = {"placement_rules": (), "affinity": None, "metadata": None}
 _NOT_SHAPE: Final = {*WITHOUT_RULES, "name", "namespace", "tags", "instance"}
@@ -119,6 +119,10 @@ class Layout:
         query.memo.clear()
         reachable: Mask = self.group == self.group[self.origin[instance]]
         return walk_stages(all_stages(), query, frame, explain=False).left & reachable
+
+    def optional_destinations(self, instance: int, frame: FleetColumns) -> Mask:
+        """Like `fitting`, for a guest that could also stay. Such a guest does not go onto saturated disks."""
+        return self.fitting(instance, frame) & ~sufficient_idle_disk.saturated(frame)
 
     def _query(self, instance: int, frame: FleetColumns) -> PlacementQuery:
         shape = self.shape(instance)

@@ -198,7 +198,7 @@ class _Search:
             if self.steps <= 0:
                 return
             if shape not in fitting:
-                nodes = np.flatnonzero(layout.fitting(instance, frame))
+                nodes = np.flatnonzero(layout.optional_destinations(instance, frame))
                 keys = (layout.copied_gb(instance, nodes), frame.headroom_memory[nodes], frame.headroom_cpus[nodes])
                 nodes = nodes[np.lexsort(keys)]
                 pressed = frame.nodes.pressed

@@ -282,7 +282,7 @@ class _Planner:
         if len(self._rankings) >= RANKINGS_MAX:
             self._rankings.clear()
         size = self._sizes[instance]
-        nodes = np.flatnonzero(self._layout.fitting(instance, self._frame) & self._loads.counted)
+        nodes = np.flatnonzero(self._layout.optional_destinations(instance, self._frame) & self._loads.counted)
         costs = self._loads.cost(nodes, size)
         order = np.lexsort((self._layout.copied_gb(instance, nodes), costs))
         ranking = _Ranking(nodes[order], costs[order], self._loads.after(nodes[order], size))

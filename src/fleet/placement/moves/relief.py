@@ -159,7 +159,7 @@ class ReliefPlanner:
     def _move_to_one_of(self, instance: int, nodes: Indexes) -> Obstacle | None:
         layout = self._layout
         cpu_demand = self._cpu_demand
-        nodes = nodes[(layout.fitting(instance, layout.frame) & self._schedulable)[nodes]]
+        nodes = nodes[(layout.optional_destinations(instance, layout.frame) & self._schedulable)[nodes]]
         if not len(nodes):
             return Obstacle.NO_ROOM
         memory_mb = layout.residents[instance].record.amounts.memory_mb  # all of it: swapped pages arrive as memory

@@ -25,7 +25,7 @@ from fleet.model.json_schemas import without_defaults
 from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
-from fleet.model.sample import HUGE_PAGES_MB, SampleIn
+from fleet.model.sample import HUGE_PAGES_MB, SPINDLES_BUSY, SampleIn
 from fleet.model.spelling import suggestion
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey, once
@@ -39,7 +39,7 @@ TEXT_MAX = 1000
 _FLAGS = {"is_hypervisor", "blobs_share_instances_disk"}
 _REAL = {
     *("cpu_load_1", "cpu_load_5", "cpu_load_15", "disk_reservation_gb", "disk_busy_ms_per_second"),
-    *("blobs_total_gb", "blobs_free_gb", "blobs_reservation_gb"),
+    *("blobs_total_gb", "blobs_free_gb", "blobs_reservation_gb", SPINDLES_BUSY),
 }
 _WHOLE = {
     *("cpu_threads", "cpu_cores", "cpu_max", "cpu_schedulable", "cpu_max_per_instance", "cpu_foreign_vcpus"),

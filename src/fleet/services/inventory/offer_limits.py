@@ -42,6 +42,8 @@ def _cells_problem(cells: Sequence[CellOffer]) -> str | None:
         sizes = [pool.size_mb for pool in cell.pools]
         if _repeats(sizes) or not set(sizes).issubset(PAGE_SIZES_MB):
             return f"cell {cell.number} has an unknown or repeated size of huge pages"
+        if not 0 <= cell.shared_threads <= CPU_NUMBER_MAX + 1:
+            return f"cell {cell.number} must have 0 to {CPU_NUMBER_MAX + 1} shared threads"
         amounts_mb = [cell.memory_mb, *(pool.size_mb * pool.pages for pool in cell.pools)]
         if not all(0 <= amount_mb <= AMOUNT_MAX for amount_mb in amounts_mb):
             return f"the memory and the pages of cell {cell.number} must be from 0 to {AMOUNT_MAX} MiB"

@@ -16,7 +16,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.model.admission import Admitted, Charge, Refused
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import FencedOff
-from fleet.model.hardware import Assignment, is_device, is_replaceable, unit_size_of
+from fleet.model.hardware import Assignment, is_device, is_lost, is_replaceable, unit_size_of
 from fleet.model.lifecycle import OperationKind, Origin
 from fleet.model.request import PlacementRequest
 from fleet.model.resources import CORES, noun_of
@@ -84,7 +84,7 @@ def choose_anew(operation: HeldOperation, error: Text, failed_seconds_ago: float
         raise FencedOff
     replaceable = [holding for holding in charge.holdings if is_replaceable(holding)]
     has_new_sample = node.sample_age_seconds is not None and node.sample_age_seconds < failed_seconds_ago
-    if not any(supply.used > supply.total and held_of(supply, replaceable) for supply in node.supplies):
+    if not any(is_lost(supply) and held_of(supply, replaceable) for supply in node.supplies):
         return equipment_of(operation, instance) if has_new_sample else None
 
     (outcome,) = apply(operation.db, [_replacing(operation, instance, charge, error)])

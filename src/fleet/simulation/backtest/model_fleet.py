@@ -16,6 +16,7 @@ from fleet.model.figures import measured_of
 from fleet.model.gpu_inventory import with_all_free
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS, CapacityRow, NodeRecord, NodeState, Scheduling
 from fleet.model.resources import Amounts
+from fleet.model.sample import SPINDLES_BUSY
 from fleet.model.supply import Need
 from fleet.placement import stocks
 from fleet.placement.columns import LEDGER_AT, SAMPLE_AT, UNKNOWN, Ints, LocalCharge
@@ -183,7 +184,7 @@ def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
         scheduling=Scheduling.ENABLED,
         counted=True,
         capacity=CapacityRow(limits, Amounts()),
-        metrics={**node.metrics, "queue_waiting": 0, "disk_busy_ms_per_second": 0},
+        metrics={**node.metrics, "queue_waiting": 0, SPINDLES_BUSY: 0},
         gpu=with_all_free(node.gpu),
         supplies=tuple(own._replace(used=0, total=pools_gb.get(own.name) or own.total) for own in node.supplies),
     )

@@ -16,6 +16,7 @@ from fleet.measure.hardware.facts import Setup, read_host
 from fleet.measure.hardware.judge import judge, refusals
 from fleet.measure.hardware.load import CpuLoad
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
+from fleet.measure.hardware.suggestion import inventory_lines
 from fleet.measure.sample import measure
 from fleet.model.cpu_list import parse_cpu_list
 from fleet.model.device_file import parse_device_file
@@ -23,6 +24,7 @@ from fleet.model.domain import Domain, DomainState
 from fleet.model.findings import Verdict
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, PagePool, PciDevice
 from fleet.model.sample import HUGE_PAGES_MB
+from fleet.sysfs.topology import read_pages
 from tests.support.recorded_machine import RESERVED, RecordedMachine
 from tests.support.sysfs_tree import SysfsTree
 
@@ -180,14 +182,14 @@ def test_sample_has_the_offer_and_leaves_it_out_of_the_ordinary_figures(server, 
 
     groups = tuple(DeviceGroup("vf", (PciDevice(address, "8086:154c"),)) for address in FUNCTIONS)
     assert sample.hardware.cells[1] == CellOffer(
-        number=1, memory_mb=12288, cores=((7, 15),), pools=(PagePool(1024, 4),), groups=groups
+        number=1, memory_mb=12288, cores=((7, 15),), pools=(PagePool(1024, 4),), groups=groups, shared_threads=6
     )
     assert sample.hardware.groups == (PAIR_GROUP,)
     figures = {"cpu_schedulable": 10, "cpu_load_1": 1, "cpu_load_15": 0, HUGE_PAGES_MB: 4096}
     assert figures.items() <= sample.metrics.items()
 
     without_domains = sample_of(meter, Mock(side_effect=OSError))
-    assert [supply.name for supply in without_domains.hardware.supplies()] == ["huge-pages-mb:1024"]
+    assert [supply.name for supply in without_domains.hardware.supplies()] == ["huge-pages-mb:1024", "cell/vcpus"]
     assert figures.items() <= without_domains.metrics.items()
 
     file.unlink()
@@ -286,3 +288,30 @@ def test_simulated_node_follows_the_same_rules():
 def test_impossible_simulated_hardware_is_refused(fields, text):
     with pytest.raises(ConfigError, match=text):
         nodes_from([SIMULATED | fields])
+
+
+@pytest.mark.parametrize("source", ["cpu_core", "cpu_capacity", "cpufreq/cpuinfo_max_freq"])
+def test_suggestion_has_neither_slow_cores_nor_pages_without_cpus(tmp_path, source):
+    tree = SysfsTree(tmp_path, {0: [(cpu,) for cpu in range(8)], 1: []})
+    if source == "cpu_core":
+        tree.write("sys/devices/cpu_core/cpus", "2-3,6-7")
+    else:
+        for cpu, speed in enumerate((718, 718, 997, 997, 731, 731, 1017, 1024)):
+            tree.write(f"sys/devices/system/cpu/cpu{cpu}/{source}", speed)
+
+    cpus, pages = inventory_lines(Setup(), read_host(tmp_path, with_devices=True), read_pages(tmp_path), (), 2)
+
+    assert cpus == 'sf_node_dedicated_cpus: "3,6-7"'
+    assert "{2M: {0: 2048}}" in pages
+
+
+def test_cells_that_no_guest_can_get_are_named_and_spoil_no_other(tmp_path):
+    tree = SysfsTree(tmp_path, {0: [(0,), (1,)], 1: [(2,)], 72: [(3,)], 255: []})
+    tree.write("sys/devices/system/node/node1/meminfo", "Node 1 MemTotal: 0 kB")
+    tree.pages(255, 2, 8)
+
+    sample = sample_of(meter_of(tmp_path, "1-3"))
+
+    assert [(cell.number, cell.cores) for cell in sample.hardware.cells] == [(0, ((1,),))]
+    causes = ("cell 1 has no memory", "not cell 72", "not cell 255")
+    assert all(cause in problem for cause, problem in zip(causes, sample.hardware_problems, strict=True))

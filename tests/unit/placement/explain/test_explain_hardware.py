@@ -83,7 +83,7 @@ def test_guest_larger_than_every_cell_cannot_wait(body, sentence, first):
 
 
 def test_cores_in_one_cell_and_the_device_in_another():
-    view = host(cell(0, 2, groups=[1]), cell(1, 3), guests=[dedicated(2)])
+    view = host(cell(0, 2, groups=[1, 1]), cell(1, 3), guests=[dedicated(2, **NVME)])
 
     decision, advice = refusal(view, **dedicated(4, **NVME))
 
