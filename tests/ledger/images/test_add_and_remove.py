@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images as ledger
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
-from fleet.model.image import Firmware, ImageFormat
+from fleet.model.image import Firmware, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import copies, image_store, registry
@@ -62,6 +63,21 @@ def test_uploaded_disk_becomes_public_image(ctx: Context, upload: Put) -> None:
 
     assert (made.format, made.arch, made.min_disk_gb) == (ImageFormat.QCOW2, "arm64", 3)
     assert registry.get(ctx, "debian-12-arm64") == made
+
+
+def test_add_that_loses_its_name_at_the_commit_leaves_no_file(ctx: Context, upload: Put, monkeypatch) -> None:
+    commit = ledger.add
+
+    def commit_after_a_rival(db, image, keyed, by):
+        commit(db, replace(image, id=ctx.new_uuid(), file=ImageFile("0" * 64, 1)))
+        return commit(db, image, keyed, by=by)
+
+    monkeypatch.setattr(ledger, "add", commit_after_a_rival)
+
+    with pytest.raises(Conflict, match="is there already"):
+        registry.add(ctx, ADMIN, NewImage(name="debian", file=upload(raw())), None)
+
+    assert stored(ctx) == set()
 
 
 def test_firmware_is_uefi_on_arm64_and_without_boot_code(ctx: Context, upload: Put) -> None:

@@ -9,7 +9,7 @@ import secrets
 import shutil
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -73,6 +73,19 @@ class ImageStore:
     def newcomer_marker(self, sha256: str) -> Path:
         """While this file exists, no image has had the stored file, in any ledger."""
         return self.folder / f"{_NEWCOMER}{sha256}"
+
+    @contextmanager
+    def registering(self, digests: Iterable[str]) -> Iterator[None]:
+        """The newcomers' markers go before the commit, whose reply can be lost. Only a refusal brings them back."""
+        markers = [marker for marker in map(self.newcomer_marker, digests) if marker.exists()]
+        for marker in markers:
+            marker.unlink(missing_ok=True)
+        try:
+            yield
+        except Conflict:
+            for marker in markers:
+                marker.touch()
+            raise
 
     def delete_temporary(self) -> None:
         # Use the file system's clock, which may be that of another host.

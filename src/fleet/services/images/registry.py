@@ -95,9 +95,8 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
             # A concurrent addition of the same file may have failed and deleted it.
             kept = zip(sources, image.files, strict=False)
             _require_files(store, {field: kept_file.sha256 for field, kept_file in kept if not kept_file.url})
-            for image_file in image.files:
-                store.newcomer_marker(image_file.sha256).unlink(missing_ok=True)
-            return images.add(ctx.database, image, keyed, by=by)
+            with store.registering(image_file.sha256 for image_file in image.files):
+                return images.add(ctx.database, image, keyed, by=by)
     except (InvalidRequest, Conflict) as refusal:
         # Keep the stored files if the client only has to upload the others.
         if "not_uploaded" not in refusal.extra:
