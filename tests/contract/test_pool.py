@@ -12,6 +12,7 @@ from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB, MIB
 from fleet.storage.markers import Markers, marker_key
 from fleet.storage.pool import STAGING_PREFIX
+from fleet.storage.stale_copy import StaleCopy
 from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
 from fleet.storage.volume import Volume
 from tests.contract.pool_kinds import KINDS, PoolKind
@@ -228,6 +229,21 @@ def test_disk_that_was_set_aside_returns(rig: PoolRig, *, is_replacement_deleted
         rig.seen_elsewhere.aside(SUFFIX).give_back(ROOT)
 
     assert (rig.read(ROOT), aside.location()) == ("original", None)
+
+
+def test_stale_copy_is_out_of_reach_and_spares_that_of_an_earlier_move(rig: PoolRig) -> None:
+    stale = StaleCopy(rig.volumes, "data")
+    for content in ("earlier", "later"):
+        rig.disk_with("data", content)
+        stale.set_aside()
+        stale.set_aside()
+        assert (rig.seen_elsewhere.find("data"), stale.exists()) == ([], True)
+
+    stale.delete()
+
+    [kept] = [entry for entry in rig.pool.entries().entries if entry.suffix]
+    rig.volumes.aside(kept.suffix).give_back("data")
+    assert rig.read("data") == "earlier"
 
 
 def test_purge_removes_only_an_entry_that_is_as_listed(rig: PoolRig) -> None:

@@ -5,6 +5,7 @@ from dataclasses import replace
 from fleet.hypervisor.contract import Hypervisor
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, spare_in_use
 from fleet.model import disks as listed
+from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled, refused
@@ -125,6 +126,7 @@ class HostDisks(Hypervisor):
             raise refused("the disk is missing, or the pool has it already")
         if self.file(uuid, disk).size_gb > spec.disk.size_gb:
             raise refused("the disk was resized without fleet")
+        self.pools[disk.pool].keep_stale_copy(uuid, disk.name)
         key = self._entry("partial")
         guest.mirror_key = key
         self.put_file(uuid, spec.disk, Disk(self.file(uuid, disk).size_gb, (key,)))
@@ -142,6 +144,7 @@ class HostDisks(Hypervisor):
         if disk.name == ROOT:
             self.pools[spec.disk.pool].folder(uuid).own_disk = guest.spec.own_disk
         guest.define(replace(disk, pool=spec.disk.pool))
+        self.pools[disk.pool].set_aside_disk(uuid, disk.name, stale_suffix(disk.name))
         self.poll("pivoted")
 
     def settle_disk_move(self, uuid, name):
@@ -159,11 +162,13 @@ class HostDisks(Hypervisor):
         spares = self.pools[pool]
         if suffix is None:
             spares.files(uuid).pop(name, None)
+            spares.folders.pop(f"{uuid}.{stale_suffix(name)}", None)
         elif name in spares.files(uuid):
             spares.set_aside_disk(uuid, name, suffix)
         if pool != DEFAULT_POOL and not spares.files(uuid):
             spares.folders.pop(uuid, None)
-        return f"{uuid}.{suffix}" if spares.files(f"{uuid}.{suffix}") else None
+        stale = spares.keep_stale_copy(uuid, name)
+        return f"{uuid}.{suffix}" if spares.files(f"{uuid}.{suffix}") else stale
 
     def attach_disks(self, uuid):
         guest = self.guests.get(uuid)

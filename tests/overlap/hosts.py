@@ -10,6 +10,7 @@ from pathlib import Path
 
 from fleet.hypervisor import hardware_rules
 from fleet.hypervisor.contract import DEFAULT_GRACE, Abilities, ConsolePart, DomainSpec, GuestInfo
+from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
@@ -322,8 +323,11 @@ class Host(HostCopies, HostMigrations):
         if not keep_disks:
             for pool in pools:
                 self._require_unlocked(uuid, pool)
+            names = {name for pool in pools for name in self.pools[pool].files(uuid)}
             for pool in pools:
                 self.pools[pool].folders.pop(uuid, None)
+                for name in names:
+                    self.pools[pool].folders.pop(f"{uuid}.{stale_suffix(name)}", None)
 
     def _existing(self, uuid: str) -> Guest:
         if uuid not in self.guests:

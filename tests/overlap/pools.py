@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import count
 
+from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import refused
 from fleet.model.leftovers import Footprint, PoolEntry
@@ -57,6 +58,14 @@ class Pool:
         if name in aside.files:
             self._mark(uuid, None)
             _move(name, aside, self.folders[uuid])
+
+    def keep_stale_copy(self, uuid: str, name: str) -> str | None:
+        stale = self.folders.pop(f"{uuid}.{stale_suffix(name)}", Folder())
+        if not stale.files:
+            return None
+        kept = next(f"{uuid}.moved-{number}" for number in count() if f"{uuid}.moved-{number}" not in self.folders)
+        self.folders[kept] = stale
+        return kept
 
     def clear_disks(self, uuid: str) -> None:
         suffix = next(f"outdated-{number}" for number in count() if f"{uuid}.outdated-{number}" not in self.folders)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from fleet.model.disk_move import DiskMove
 from fleet.model.errors import Conflict
+from fleet.services.operations.disk_move_requests import assume_current
 from tests.overlap import leftovers
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -81,12 +81,24 @@ def test_evacuation_takes_the_current_copy_or_waits_for_the_node(world, call, ex
     assert outcome(world) == expected
 
 
-def test_evacuation_that_ignores_the_doubt_is_caught(world, monkeypatch):
-    monkeypatch.setattr(DiskMove, "is_in_doubt", False)
+def test_evacuation_under_a_ledger_from_before_the_move_does_not_boot_the_source(world):
+    do(world, "back_up")
     pause(world, "hypervisor.pivoted")
+    do(world, f"kill_worker n1; restore_ledger; {FENCE}; wait 100; run n2 a.evacuate")
+
+    assert latest(world, "a.evacuate")["state"] == "failed"
+    assert not world.nodes["n2"].host.guests
+
+
+def test_only_the_admin_brings_the_stale_source_back(world):
+    pause(world, "hypervisor.pivoted")
+    do(world, FENCE)
+    [stale] = [leftover for leftover in leftovers.listed(world) if leftover.pool == "default"]
+    assert stale.in_use
+    assume_current(world.ctx, instance(world).uuid, "root", "default")
 
     with pytest.raises(Violation, match="lacks the announced content"):
-        do(world, f"{FENCE}; wait 100; run n2 a.evacuate")
+        do(world, "evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
 
 
 def test_admin_ends_the_doubt(world):

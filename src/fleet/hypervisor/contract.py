@@ -371,7 +371,7 @@ class Hypervisor(Protocol):
         """Plug in the domain's `detached_disks`. Return the names of those for which it has no port."""
 
     def move_disk(self, spec: DiskMoveSpec) -> None:
-        """Copy a disk into a pool that lacks it, and switch the guest to the copy. The old volume stays.
+        """Copy a disk into a pool that lacks it, and switch the guest to the copy. The old volume is set aside.
 
         However this ends, the guest boots its newest data. `settle_disk_move` must follow.
         """

@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Any, Self
 
 from fleet.model.disks import Disk
+from fleet.model.leftovers import AsideReason
 
 
 class MovePhase(StrEnum):
@@ -66,3 +67,8 @@ class DiskMove:
 
     def as_payload(self) -> dict[str, str]:
         return {"disk": self.disk, "pool": self.to_pool, "previous_pool": self.from_pool}
+
+
+def stale_suffix(disk: str) -> str:
+    """The switch sets the source aside under this suffix."""
+    return f"{AsideReason.MOVED}-stale-{disk}"

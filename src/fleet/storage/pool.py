@@ -47,7 +47,7 @@ class PoolSpace(NamedTuple):
 
 
 class Aside(ABC):
-    """Only a purge deletes these disks. The UEFI variables go with the root disk."""
+    """No guest can open these disks, and they are listed as leftovers. The UEFI variables go with the root disk."""
 
     @abstractmethod
     def take_all(self) -> None:
@@ -60,6 +60,14 @@ class Aside(ABC):
     @abstractmethod
     def give_back(self, name: str) -> None:
         """Undo `take`. A disk that returns deletes its replacement."""
+
+    @abstractmethod
+    def rename(self, suffix: str) -> None:
+        """Keep the disks under this unused suffix from now on."""
+
+    @abstractmethod
+    def delete(self) -> None:
+        """Only for a `StaleCopy`. All other disks stay until a purge."""
 
     @abstractmethod
     def location(self, name: str | None = None) -> str | None:

@@ -20,7 +20,7 @@ from tests.support.ssh_guest import SshGuest, new_key
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
-PAUSED = ("worker_before_pivot", "worker_after_pivot")
+PAUSED = ("worker_before_pivot", "worker_after_pivot", "worker_after_source_set_aside")
 POINTS = (
     "worker_before_hypervisor_move_disk",
     "worker_after_mirror_begun",
@@ -98,6 +98,7 @@ class WritingGuest:
     def _assert_only_in(self, pool):
         [disk] = [path for folder in self.pools.values() for path in folder.glob(f"{self.guest.uuid}/disk.*")]
         assert disk.parent == self.pools[pool] / self.guest.uuid
+        assert not [path for folder in self.pools.values() for path in folder.glob("*.moved-stale-*")]
         assert disk.stat().st_blocks * 512 < 128 * 2**20
         instance = self.guest.shown()
         assert (instance["pool"], instance["disk_move"]) == (pool, None)

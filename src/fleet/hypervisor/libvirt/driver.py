@@ -71,6 +71,7 @@ from fleet.model.units import MIB
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
 from fleet.storage.pools import Pools
+from fleet.storage.stale_copy import delete_stale_copies
 
 
 @dataclass(eq=False)
@@ -350,6 +351,7 @@ class LibvirtHypervisor(Hypervisor):
             self._copies.discard_copy(uuid)
             self._copies.abandon_fork(uuid, by_pool.keys())
             self._storage.require_unlocked(uuid, by_pool)
+            delete_stale_copies(by_pool.values())
             for volumes in by_pool.values():
                 volumes.delete_all()
         moved_variables.remove_old(self._storage, former)
@@ -465,8 +467,8 @@ class LibvirtHypervisor(Hypervisor):
         self._copies.discard_copy(uuid)
 
     def thaw_guests(self) -> None:
+        self._moves.settle_all()  # first, because a guest must not resume in the middle of its switch
         self._copies.thaw_guests()
-        self._moves.settle_all()
 
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False

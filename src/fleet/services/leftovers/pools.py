@@ -16,6 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict
@@ -166,9 +167,11 @@ class PoolPlace:
                     return f"domain {domain.name} on node {node.name} names it; see `fleet ctl audit-domains`"
         if instance and entry.kept_path and instance.state is not InstanceState.DELETED:
             return f"instance {instance.name} still exists, and may need it"
-        if instance and not entry.suffix and instance.state in _HAS_DISKS and instance.disk_move:
-            return f"the move of disk {instance.disk_move.disk} of instance {instance.name} is unfinished"
-        if instance and not entry.suffix and instance.state not in {*_HAS_DISKS, InstanceState.DELETED}:
+        move = instance.disk_move if instance else None
+        may_be_needed = not entry.suffix or (move is not None and entry.suffix == stale_suffix(move.disk))
+        if instance and may_be_needed and instance.state in _HAS_DISKS and move:
+            return f"the move of disk {move.disk} of instance {instance.name} is unfinished"
+        if instance and may_be_needed and instance.state not in {*_HAS_DISKS, InstanceState.DELETED}:
             return f"instance {instance.name} is in state {instance.state}, and may need it; recover or delete it first"
         return None
 

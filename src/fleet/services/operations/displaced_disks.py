@@ -21,6 +21,7 @@ from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import NewOperation
 from fleet.model import disk_actions
 from fleet.model.disk_actions import DiskAction, DiskActions
+from fleet.model.disk_move import DiskMove, MovePhase, stale_suffix
 from fleet.model.disks import Disk, disks_from_json
 from fleet.model.leftovers import AsideReason
 from fleet.model.lifecycle import OperationKind
@@ -45,6 +46,13 @@ def of_evacuation(operation_uuid: str, actions: DiskActions) -> Displacement | N
     shared_pools = disk_actions.shared_pools(actions)
     added = tuple(disk for disk in disk_actions.having(actions, DiskAction.ADDED) if disk.pool in shared_pools)
     return Displacement(AsideReason.EVACUATED.suffix(operation_uuid), set_aside, added) if set_aside or added else None
+
+
+def of_reverted_move(move: DiskMove | None, actions: DiskActions) -> Displacement | None:
+    """The admin can choose the source although the switch has set it aside: the target may have died with its node."""
+    if move is None or move.phase is not MovePhase.REVERTED or move.from_pool not in disk_actions.shared_pools(actions):
+        return None
+    return Displacement(stale_suffix(move.disk), tuple(disk for disk in actions if disk.name == move.disk), ())
 
 
 def new_clean_up(move: Reservation, displacement: Displacement) -> NewOperation:

@@ -60,7 +60,7 @@ class EvacuationJob(MoveJob):
     definition: Definition
     interruption: str | None
     displacement: Displacement | None = None
-    abandoned: tuple[Displacement, ...] = ()  # of earlier evacuations
+    abandoned: tuple[Displacement, ...] = ()  # of earlier evacuations, or of a disk move
 
 
 def planned_actions(evacuation: StoredOperation, instance: InstanceView) -> DiskActions:
@@ -110,14 +110,19 @@ def begin(operation: HeldOperation) -> EvacuationJob | WorkResult:
         clean_up = displaced_disks.new_clean_up(reservation, displacement)
         if not submit(operation.ctx, Plan(changes=(is_still_lost,), operation=clean_up)):
             raise FencedOff
-    abandoned = [earlier for earlier in recorded if earlier != displacement]
+    abandoned = [
+        displaced_disks.to_undo(operation.db, instance.uuid, earlier) for earlier in recorded if earlier != displacement
+    ]
+    stale_source = displaced_disks.of_reverted_move(instance.disk_move, actions)
+    if stale_source:
+        abandoned.append(stale_source)
     return EvacuationJob(
         definition=_definition(operation, instance, actions),
         shared=DEFAULT_POOL in reservation.shared_pools,
         shared_pools=reservation.shared_pools,
         interruption=interruption.reason if interruption else None,
         displacement=displacement,
-        abandoned=tuple(displaced_disks.to_undo(operation.db, instance.uuid, earlier) for earlier in abandoned),
+        abandoned=tuple(abandoned),
     )
 
 

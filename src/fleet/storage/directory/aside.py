@@ -1,5 +1,6 @@
-"""The folder POOL/UUID.SUFFIX, which keeps disks that no guest uses any more. Only a purge deletes them."""
+"""The folder POOL/UUID.SUFFIX, which keeps disks that no guest uses any more."""
 
+import shutil
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -7,7 +8,7 @@ from pathlib import Path
 from fleet.model.disks import ROOT
 from fleet.model.leftovers import ENTRY_NAME
 from fleet.storage.directory.disk_files import OVERLAY, files_of
-from fleet.storage.files import files_in, is_present, make_folder, rename_durably
+from fleet.storage.files import files_in, is_present, make_folder, rename_durably, sync_folder
 from fleet.storage.formats.image_links import HEADER_BYTES_MAX, UnknownLinks, read_links
 from fleet.storage.home import VARIABLES
 from fleet.storage.pool import Aside
@@ -30,8 +31,10 @@ class AsideFolder(Aside):
         if self._receipt(name) in files_in(self.path):
             return
         self.path.mkdir(mode=0o700, exist_ok=True)
+        sync_folder(self.path.parent)
         for file in _parts(self.guest_folder, name) if with_variables else files_of(self.guest_folder, name):
             rename_durably(file, self.path / file.name)
+            sync_folder(self.guest_folder)
         temporary = self._receipt(name).with_suffix(".new")
         temporary.touch()
         rename_durably(temporary, self._receipt(name))
@@ -48,6 +51,14 @@ class AsideFolder(Aside):
             rename_durably(file, self.guest_folder / file.name)
         with suppress(OSError):  # it is gone, or has other disks
             self.path.rmdir()
+
+    def rename(self, suffix: str) -> None:
+        with suppress(FileNotFoundError):
+            rename_durably(self.path, AsideFolder(self.guest_folder, suffix).path)
+
+    def delete(self) -> None:
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.path)
 
     def location(self, name: str | None = None) -> str | None:
         if name is None:

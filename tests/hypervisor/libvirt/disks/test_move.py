@@ -1,5 +1,6 @@
 """Moves of a root disk that has an image, on real QEMU. `agent/test_move_disk.py` kills the worker."""
 
+import resource
 from dataclasses import replace
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 
 from fleet.hypervisor.contract import DiskMoveSpec, MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
@@ -81,6 +83,62 @@ def test_failed_and_stalled_attempts_leave_the_guest_on_its_disk(driver, tmp_pat
     with pytest.raises(HypervisorError, match="no room for disk root in pool bulk"):
         driver.move_disk(TO_BULK)
     assert files(tmp_path, "disk.*") == ["guests"]
+
+
+def test_definition_from_before_the_switch_does_not_boot_the_source(driver, libvirt_host, tmp_path):
+    driver.create(replace(EMPTY, boot=put_disk_image(driver)))
+    earlier = tmp_path / "earlier.xml"
+    earlier.write_text(libvirt_host.run(["virsh", "dumpxml", "--inactive", UUID]).stdout)
+    driver.move_disk(TO_BULK)
+    write_as_guest(driver, UUID, "write -P 7 4M 1M")
+    driver.stop(UUID, force=True)
+    libvirt_host.run(["virsh", "define", earlier])
+
+    with pytest.raises(HypervisorError):
+        driver.start(UUID)
+    assert driver.settle_disk_move(UUID, ROOT) == "bulk"
+    driver.discard_spare(UUID, ROOT, DEFAULT_POOL)
+    driver.start(UUID)
+
+    [disk] = tmp_path.glob(f"*/{UUID}*/disk.*")
+    (tmp_path / "expected").write_bytes(IMAGE_CONTENT + b"\7" * MIB)
+    libvirt_host.run(["qemu-img", "compare", "-U", "-F", "raw", disk, tmp_path / "expected"])
+
+
+def test_delete_after_the_switch_takes_both_copies(driver, tmp_path):
+    driver.create(EMPTY)
+    driver.move_disk(TO_BULK)
+
+    driver.delete(UUID, pools=(DEFAULT_POOL, "bulk"))
+
+    assert not list(tmp_path.glob(f"*/{UUID}*"))
+
+
+def test_target_that_takes_no_more_data_leaves_the_guest_on_its_disk(driver, libvirt_host, tmp_path):
+    driver.create(EMPTY)
+    write_as_guest(driver, UUID, "write -P 7 0 16M")
+    [qemu] = [pid for name, pid in libvirt_host.pids().items() if name.startswith("qemu")]
+    resource.prlimit(qemu, resource.RLIMIT_FSIZE, (8 * MIB, 8 * MIB))
+
+    with pytest.raises(HypervisorError, match="pool bulk is full or has failed"):
+        driver.move_disk(TO_BULK)
+
+    assert files(tmp_path, "disk.*") == ["guests"]
+    assert libvirt_host.run(["virsh", "domstate", UUID]).stdout.strip() == "running"
+
+
+def test_other_node_does_not_take_the_source_after_the_switch(libvirt_host, driver, tmp_path):
+    driver = open_driver(libvirt_host.uri, tmp_path, shared=tmp_path, bulk=marked_pool(tmp_path / "bulk"))
+    driver.create(EMPTY)
+    driver.move_disk(TO_BULK)
+    driver.delete(UUID, keep_disks=True)
+    other = open_driver(libvirt_host.uri, tmp_path / "other", shared=tmp_path)
+
+    with pytest.raises(HypervisorError):
+        other.receive(EMPTY, shared_pools=frozenset([DEFAULT_POOL]))
+
+    other.put_back_disks(UUID, EMPTY.disks, stale_suffix(ROOT))
+    other.receive(EMPTY, shared_pools=frozenset([DEFAULT_POOL]))
 
 
 def uefi_guest(driver, packages, folder):

@@ -1,6 +1,6 @@
 """The part of the libvirt driver that moves a disk to another pool (ADR 48).
 
-The volume in the stored definition is always current, so a start needs to know nothing of a move.
+The guest writes to the target only after the source is out of reach, so a start needs to know nothing of a move.
 
 | step                                   | the definition names | if QEMU dies afterwards                             |
 |----------------------------------------|----------------------|-----------------------------------------------------|
@@ -8,11 +8,13 @@ The volume in the stored definition is always current, so a start needs to know 
 | 2. pause the guest                     | the source           | likewise                                            |
 | 3. pivot: QEMU flushes the target      | the source           | both are complete, because the guest cannot write   |
 | 4. libvirt stores the new volume       | the target           | likewise                                            |
-| 5. resume the guest                    | the target           | the source is stale                                 |
-| 6. `settle` writes the pool's name     | the target           | likewise                                            |
+| 5. set the source aside                | the target           | no definition or evacuation finds the source        |
+| 6. resume the guest                    | the target           | the source is stale                                 |
+| 7. `settle` writes the pool's name     | the target           | likewise                                            |
 
-libvirt does steps 3 and 4 also if the worker has died. A disk that no guest has open is mirrored by a reader, and then
-the worker does step 4.
+libvirt does steps 3 and 4 also if the worker has died. The guest then stays paused until the next worker has done
+step 5. A disk that no guest has open is mirrored by a reader, and then the worker does step 4. If a power cut undoes
+step 4, `settle` repeats it.
 
 The mirroring domain has the key of the attempt in its live metadata. `settle` removes the key, so an attempt that has
 stalled cannot pivot afterwards.
@@ -61,6 +63,7 @@ from fleet.model.driver_errors import (
 from fleet.model.progress import ProgressReport
 from fleet.model.units import GIB
 from fleet.storage.guests import GuestStorage
+from fleet.storage.stale_copy import StaleCopy
 from fleet.storage.volume import Volume
 from fleet.telemetry import get_logger, logged_errors
 
@@ -77,6 +80,7 @@ _log = get_logger(__name__)
 class _Job:
     key: str
     holder: str  # the uuid of the domain that mirrors: the guest or its reader
+    source_pool: str
     copy: DefinedDisk
 
 
@@ -105,6 +109,7 @@ class DiskMoves:
             self.link.changed(spec.uuid)
 
     def settle(self, uuid: str, name: str) -> str | None:
+        self._call(uuid, partial(self._redo_lost_switch, name=name))
         disks = self._settle_guest(uuid)
         disk = next((disk for disk in disks if disk.name == name), None)
         if disk is not None and self._pool_of(uuid, disk.volume) is None:
@@ -116,7 +121,7 @@ class DiskMoves:
 
         def is_unsettled(guest: Any) -> bool:
             live = live_tree(guest)
-            return _note_in(live) is not None or self._has_outdated_list(guest.UUIDString(), live)
+            return _note_in(live) is not None or bool(self._moved_disks(guest.UUIDString(), live))
 
         for definition in self.link.call(self.link.definitions):
             uuid = definition.domain.uuid
@@ -164,7 +169,7 @@ class DiskMoves:
         except Exception:
             self._end_mirror(guest)  # a reader would keep the disk locked
             raise
-        return _Job(key=key, holder=holder.UUIDString(), copy=copy)
+        return _Job(key=key, holder=holder.UUIDString(), source_pool=original.pool, copy=copy)
 
     def _element_for(self, guest: Any, copy: DefinedDisk) -> ET.Element:
         """The pivot takes the base and the labels of this element into the definition."""
@@ -186,6 +191,7 @@ class DiskMoves:
             raise refused(f"pool {disk.pool} has a disk {disk.name} of the guest already")
         content = f"disk {disk.name} in pool {disk.pool}"
         target.require_room(source.occupied_bytes(original.volume), reserved_bytes, content)
+        StaleCopy(source, disk.name).keep()
         is_restored = source.is_restored(original.volume)
         volume = target.create(disk.name, size_gb, image=original.volume.base, restored=is_restored)
         if self.storage.pools.is_shared(disk.pool):
@@ -221,14 +227,18 @@ class DiskMoves:
         if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
             raise ended_early("its target was removed")
         target.make_durable()
-        with paused(lib, holder):
+        with paused(lib, holder, expires=False):
             spec.fault("worker_before_pivot")
             holder.blockJobAbort(job.copy.target, lib.VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT)
             spec.fault("worker_after_pivot")
             element = element_of(live_tree(holder), job.copy.name)
             if element is None or location_in(element) != job.copy.volume.location:
                 raise ended_early("QEMU has not switched to the copy")
-            self._store_volume(guest, job.copy)
+            try:
+                self._store_volume(guest, job.copy)
+            finally:
+                self._set_source_aside(spec.uuid, job.copy.name, job.source_pool)
+            spec.fault("worker_after_source_set_aside")
         _write_note(lib, holder, None)
         if job.holder != spec.uuid:
             destroy(lib, holder)
@@ -240,6 +250,39 @@ class DiskMoves:
         if element is not None:
             set_volume(element, disk.volume)
             guest.connect().defineXML(self._with_owners(guest, stored, disk.pool))
+
+    def _set_source_aside(self, uuid: str, name: str, pool: str, *, may_have_left: bool = False) -> None:
+        """A pool that fails must not hold up the guest that has left it.
+
+        `may_have_left`: an evacuation may have taken the source meanwhile, on the admin's word.
+        """
+        try:
+            self.storage.pools.require_online(pool)
+            if may_have_left and self.storage.markers(uuid, pool).foreign_keys():
+                return
+            self.storage.require_unlocked(uuid, [pool], name)
+            StaleCopy(self.storage.volumes(uuid, pool), name).set_aside()
+        except (OSError, HypervisorError, StorageOffline) as error:
+            _log.warning("disk_move.source_stays", instance_id=uuid, reason=str(error))
+
+    def _redo_lost_switch(self, guest: Any, name: str) -> None:
+        """libvirt does not sync the folder of its definitions. The source's absence proves the switch."""
+        uuid = guest.UUIDString()
+        pools = self.storage.pools
+        disk = disk_named(stored_tree(self.link.libvirt, guest), name)
+        if disk is None or guest.isActive() or not pools.is_online(disk.pool):
+            return
+        source = self.storage.volumes(uuid, disk.pool)
+        if not source.holds(disk.volume) or source.exists(disk.volume):
+            return
+        if not StaleCopy(source, name).exists():
+            return
+        by_pool = self.storage.online(uuid, pools.names)
+        targets = [(pool, volume) for pool, volumes in by_pool.items() for volume in volumes.find(name)]
+        if len(targets) != 1:
+            raise refused(f"disk {name} has left pool {disk.pool}, but {len(targets)} other pools have such a disk")
+        [(pool, volume)] = targets
+        self._store_volume(guest, replace(disk, pool=pool, volume=replace(volume, base=disk.volume.base)))
 
     def _take_back(self, guest: Any, job: _Job) -> None:
         """The operation may be gone, as after a restore of the ledger. This is refused after a pivot."""
@@ -258,6 +301,8 @@ class DiskMoves:
             lib = self.link.libvirt
             stored = stored_tree(lib, guest)
             pools = {disk.name: self._pool_of(uuid, disk.volume) for disk in disks_in(stored)}
+            for disk in self._moved_disks(uuid, stored):
+                self._set_source_aside(uuid, disk.name, disk.pool, may_have_left=True)
             metadata = metadata_of(stored)
             disks = [replace(disk, pool=pools.get(disk.name) or disk.pool) for disk in listed_disks(metadata)]
             list_disks(metadata, disks)
@@ -267,7 +312,7 @@ class DiskMoves:
         read_stored = partial(stored_tree, self.link.libvirt)
         live = self._call(uuid, end_mirror)
         stored = self._call(uuid, read_stored, Lane.QUICK)
-        if self._has_outdated_list(uuid, live) or self._has_outdated_list(uuid, stored):
+        if self._moved_disks(uuid, live) or self._moved_disks(uuid, stored):
             self._call(uuid, list_pools, Lane.JOB)  # the lane of all writers of the metadata
             self.link.changed(uuid)
             stored = self._call(uuid, read_stored, Lane.QUICK)
@@ -285,10 +330,12 @@ class DiskMoves:
         target = note.attrib["target"]
         if any(mirror.target == target for mirror in mirrors_of(guest).values()):
             guest.blockJobAbort(target)  # libvirt refuses this during a pivot
-        for disk in disks_in(live_tree(guest)):
-            if disk.target == target:
+        try:
+            for disk in self._moved_disks(uuid, live_tree(guest)):
+                self._set_source_aside(uuid, disk.name, disk.pool)
                 self._store_volume(guest, replace(disk, pool=self._pool_of(uuid, disk.volume) or disk.pool))
-        end_pause(lib, guest)
+        finally:
+            end_pause(lib, guest)
         _write_note(lib, guest, None)
 
     def _discard(self, guest: Any, name: str, pool: str, suffix: str | None) -> str | None:
@@ -298,25 +345,31 @@ class DiskMoves:
         is_named = any(disk and (disk.pool == pool or volumes.holds(disk.volume)) for disk in (stored, live))
         if stored is None or is_named:
             raise spare_in_use(name, pool)
-        if volumes.find(name):
+        stale = StaleCopy(volumes, name)
+        if volumes.find(name) or stale.exists():
             current = self.storage.online(guest.UUIDString(), [stored.pool])[stored.pool]
             if not current.exists(stored.volume):
                 raise spare_in_use(name, pool)
         volumes.require_unused(name)
+        kept = None
         if suffix is None:
             volumes.delete(name)
-        elif volumes.find(name):
-            volumes.aside(suffix).take(name, with_variables=False)
+            stale.delete()
+        else:
+            if volumes.find(name):
+                volumes.aside(suffix).take(name, with_variables=False)
+            kept = stale.keep() or volumes.aside(suffix).location(name)
         if name == ROOT and Path(self.link.definition(guest).nvram).parent != volumes.folder:
             moved_variables.remove_from(volumes)
         volumes.release()
-        return None if suffix is None else volumes.aside(suffix).location(name)
+        return kept
 
     def _pool_of(self, uuid: str, volume: Volume) -> str | None:
         return next((pool for pool in self.storage.pools.names if self.storage.volumes(uuid, pool).holds(volume)), None)
 
-    def _has_outdated_list(self, uuid: str, definition: ET.Element) -> bool:
-        return any(self._pool_of(uuid, disk.volume) not in {None, disk.pool} for disk in disks_in(definition))
+    def _moved_disks(self, uuid: str, definition: ET.Element) -> list[DefinedDisk]:
+        """Return the disks that are still listed in the pool which their volume has left."""
+        return [disk for disk in disks_in(definition) if self._pool_of(uuid, disk.volume) not in {None, disk.pool}]
 
     def _with_owners(self, guest: Any, definition: ET.Element, pool: str) -> str:
         xml = ET.tostring(definition, encoding="unicode")

@@ -5,6 +5,7 @@ fleet's own, and it needs no storage. If the worker dies meanwhile, the first of
 next start, the fork's next attempt or its delete, or any process that lists the domains once the mark has expired.
 """
 
+import math
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -24,12 +25,13 @@ _log = get_logger(__name__)
 
 
 @contextmanager
-def paused(lib: Any, domain: Any) -> Iterator[None]:
+def paused(lib: Any, domain: Any, *, expires: bool = True) -> Iterator[None]:
     """Use it inside a call to libvirt. A guest that was paused before stays so."""
     try:
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
             # All processes of a host share this clock, and the mark does not outlast a boot.
-            _write_mark(lib, domain, f'<pause until="{time.monotonic() + PAUSE_SECONDS_MAX}"/>')
+            until = time.monotonic() + PAUSE_SECONDS_MAX if expires else math.inf
+            _write_mark(lib, domain, f'<pause until="{until}"/>')
             domain.suspend()
         yield
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
