@@ -16,7 +16,7 @@ from fleet.model.capacity import cpu_schedulable, floored_product, foreign_disk_
 from fleet.model.domain import GUESTS_LISTED_MAX, WITHOUT_PAGE_REPORTING, Domain, DomainState, DomainSums, sum_domains
 from fleet.model.hardware import HardwareOffer
 from fleet.model.load import GuestLoad
-from fleet.model.sample import HUGE_PAGES_MB, SPINDLES_BUSY
+from fleet.model.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
 from fleet.storage.footprints import guests_occupied_mb
@@ -88,8 +88,11 @@ def measure(
         total = part_of(memory.total_bytes, share)
         available = part_of(memory.available_bytes, share, sums.rss_kb * 1024)
         memory = memory._replace(total_bytes=total, available_bytes=available, huge_pages=tuple(pools))
-        if hardware and (pages_mb := part_of(reserved_mb(hardware.source.pages()), share)):
+        pages = hardware.source.pages() if hardware else ()
+        if pages_mb := part_of(reserved_mb(pages), share):
             metrics[HUGE_PAGES_MB] = pages_mb
+            if not usable:
+                metrics[IDLE_PAGES_MB] = part_of(sum(pool.size_kb * pool.free for pool in pages) // 1024, share)
         metrics |= memory_fields(memory, reservations)
     with sample.collector("swap"):
         metrics["memory_swap_mb"] = part_of(machine.swap_bytes(), share) // MIB

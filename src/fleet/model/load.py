@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Self
 
 from fleet.model.figures import real_or_none, whole_or_none
+from fleet.model.sample import IDLE_PAGES_MB
 
 CPU_DIGITS: Final = 3
 # So many of the first figures of a `GuestLoad` and of a `NodeUse` are fractions. The others are whole numbers.
@@ -80,7 +81,8 @@ class NodeUse(NamedTuple):
         del figures["oom_kills"]  # a count, of which a mean says nothing
         total_mb = whole_or_none(metrics.get("memory_max")) or None
         available_mb = whole_or_none(metrics.get("memory_available"))
-        used_mb = None if total_mb is None or available_mb is None else max(0, total_mb - available_mb)
+        idle_pages_mb = whole_or_none(metrics.get(IDLE_PAGES_MB)) or 0
+        used_mb = None if total_mb is None or available_mb is None else max(0, total_mb - available_mb - idle_pages_mb)
         return cls(**figures, memory_mb=total_mb, memory_used_mb=used_mb)
 
 

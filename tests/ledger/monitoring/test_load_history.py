@@ -21,7 +21,7 @@ def test_buckets_average_skip_stale_samples_and_are_overwritten_after_a_day(db):
     fleet_setup.register(db, "a")
     fleet_setup.register(db, "b")
 
-    assert points_after(db, 0, cpu_load_1=1, memory_available=900) == [(0, 0.25, 0.1)]
+    assert points_after(db, 0, cpu_load_1=1, memory_available=600, memory_idle_pages_mb=300) == [(0, 0.25, 0.1)]
     assert points_after(db, 60, cpu_load_1=3, memory_available=None) == [(0, 0.5, 0.1)]
     assert points_after(db, BUCKET_SECONDS) == [(0, 0.5, 0.1)]
     assert points_after(db, 1200, cpu_load_1=None) == [(0, 0.5, 0.1), (1200, None, 0)]

@@ -8,19 +8,21 @@ from typing import NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Sql, each
+from fleet.model.sample import IDLE_PAGES_MB
 
 KEPT_SECONDS = 86_400
 BUCKET_SECONDS = 600
 READING_SECONDS = 60
 
 _MEAN = "COALESCE((l.# * l.readings + m.#) / (l.readings + 1), m.#, l.#)"
+_IDLE_PAGES = f"COALESCE(NULLIF(JSON_EXTRACT(metrics, '$.{IDLE_PAGES_MB}'), 'null'), 0)"
 # Under READ COMMITTED the SELECT takes no locks, so it neither waits for a sample nor delays one.
 RECORD = Sql(f"""
     REPLACE INTO node_load (slot, node_id, began_at, readings, cpu, memory)
     SELECT :slot, m.node_id, :began_at, COALESCE(l.readings, 0) + 1, {each(_MEAN, ("cpu", "memory"))}
     FROM (
         SELECT node_id, 1.0 * cpu_load_1 / NULLIF(cpu_schedulable, 0) AS cpu,
-            {{greatest}}(0.0, 1 - 1.0 * memory_available / NULLIF(memory_max, 0)) AS memory
+            {{greatest}}(0.0, 1 - 1.0 * (memory_available + {_IDLE_PAGES}) / NULLIF(memory_max, 0)) AS memory
         FROM node_metrics WHERE sample_at > {{now}} - :age_us
     ) m LEFT JOIN node_load l ON l.slot = :slot AND l.node_id = m.node_id AND l.began_at = :began_at
 """)

@@ -25,7 +25,7 @@ from fleet.model.json_schemas import without_defaults
 from fleet.model.labels import LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.node import BACKENDS, INSTANCES_MAX, Scheduling
 from fleet.model.request import Arch, Name, Region, Text
-from fleet.model.sample import HUGE_PAGES_MB, SPINDLES_BUSY, SampleIn
+from fleet.model.sample import HUGE_PAGES_MB, IDLE_PAGES_MB, SPINDLES_BUSY, SampleIn
 from fleet.model.spelling import suggestion
 from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey, once
@@ -45,7 +45,7 @@ _WHOLE = {
     *("cpu_threads", "cpu_cores", "cpu_max", "cpu_schedulable", "cpu_max_per_instance", "cpu_foreign_vcpus"),
     *("cpu_total_instance_vcpus", "memory_max", "memory_available", "memory_reserved_mb", "memory_foreign_mb"),
     *("memory_total_instance_actual", "disk_total_gb", "disk_free_gb", "disk_foreign_gb", "queue_waiting"),
-    *("memory_swap_mb", "memory_ksm_saved_mb", "instances_total", "instances_active", HUGE_PAGES_MB),
+    *("memory_swap_mb", "memory_ksm_saved_mb", "instances_total", "instances_active", HUGE_PAGES_MB, IDLE_PAGES_MB),
 }
 
 

@@ -23,6 +23,7 @@ from fleet.model.device_file import parse_device_file
 from fleet.model.domain import Domain, DomainState
 from fleet.model.findings import Verdict
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, PagePool, PciDevice
+from fleet.model.load import NodeUse
 from fleet.model.sample import HUGE_PAGES_MB
 from fleet.sysfs.topology import read_pages
 from tests.support.recorded_machine import RESERVED, RecordedMachine
@@ -262,6 +263,14 @@ def test_lines_of_the_check_pass_the_check(server, tmp_path):
 
 
 SIMULATED = {"name": "n", "cpu_threads": 8, "cpu_cores": 4, "cells": 2, "memory_mb": 8192, "disk_gb": 100}
+
+
+def test_idle_pages_are_not_charted_as_used():
+    nodes = nodes_from([SIMULATED | {"huge_pages": {"2M": 512}}])
+
+    sample = SimulatedFleet(nodes, lambda _: Mock(domains=lambda: [GUEST])).sample("n")
+
+    assert NodeUse.of(sample.metrics).memory_used_mb == 64
 
 
 def test_simulated_node_follows_the_same_rules():
