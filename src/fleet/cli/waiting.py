@@ -57,7 +57,7 @@ def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: Wait
     uuid = accepted["operation_id"]
 
     def show(operation: "Operation") -> None:
-        subject = f"{operation.kind} of instance {name}"
+        subject = f"{operation.requested_kind or operation.kind} of instance {name}"
         subject += f" on {operation.node}" if operation.node else ""
         if operation.state == "running" and operation.shutdown_seconds and not operation.progress:
             status.show(f"{subject}: the guest has {operation.shutdown_seconds} s to shut down")

@@ -206,6 +206,7 @@ class Operation(Record):
     cancel_requested_at: datetime | None
     shutdown_seconds: int = 0
     power_cut: bool = False
+    requested_kind: str | None = None  # compat(0.3.0): its API sends none
     warnings: list[str] = field(default_factory=list, hash=False)
 
 

@@ -68,7 +68,8 @@ def for_operation(
 
     for document in documents():
         operation = Operation.of(document)
-        subject = f"{operation.kind} of instance {name or operation.instance_name or operation.instance_uuid}"
+        kind = operation.requested_kind or operation.kind
+        subject = f"{kind} of instance {name or operation.instance_name or operation.instance_uuid}"
         if operation.state == "done":
             return operation
         if operation.state in {"failed", "cancelled"} or operation.finished_at:

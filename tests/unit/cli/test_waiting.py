@@ -82,3 +82,9 @@ def test_fence_waits_for_the_result(fleet: Fleet) -> None:
     fencing = {"id": "f", "state": "requested"}
 
     assert "n1 is off" in fleet("node fence n1", fencing, fencing | {"state": "running"}, fencing | DONE)
+
+
+def test_failed_resize_that_moves_its_guest_is_called_a_resize(fleet: Fleet) -> None:
+    failed = {"kind": "migrate", "requested_kind": "resize", "state": "failed", "error": "no route"}
+
+    assert "resize of instance web failed: no route" in fleet(CREATE, GUEST, failed)

@@ -25,6 +25,7 @@ router = make_router("operations", "/operations")
 class OperationAnswer(ResponseModel):
     uuid: str
     kind: OperationKind
+    requested_kind: OperationKind = Field(description="Like `kind`, but `resize` for a resize that moves its guest")
     state: OperationState
     instance_uuid: str
     instance_name: str | None = Field(None, description="Its current name; null once its record is removed")

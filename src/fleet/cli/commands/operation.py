@@ -29,6 +29,8 @@ def list_operations(
     if instance is not None:
         instance = resolve_instance(cli, instance)
     operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
+    if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
+        operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
     cli.output.listing(operations, COLUMNS, title="operations")
     if not operations:
         note_unknown_node(cli, node)

@@ -44,7 +44,7 @@ function control({ uuid, kind, state, finished_at: finished, deadline_at: deadli
 
 export const operationTable = (operations, { withInstance = false } = {}) =>
   table(operations, (operation) => operation.uuid, {
-    Operation: ({ kind }) => el("b", kind.replaceAll("_", " ")),
+    Operation: ({ requested_kind: kind }) => el("b", kind.replaceAll("_", " ")),
     Instance:
       withInstance &&
       ((operation) => [
@@ -57,7 +57,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
     Action: operations.some(control) && control,
   });
 
-function progress(operation, { inDialog = true, kind = operation.kind }) {
+function progress(operation, { inDialog = true, kind = operation.requested_kind }) {
   const { state, node, error } = operation;
   if (state === "done" && operation.step === "next_start")
     return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
