@@ -8,7 +8,9 @@ from fleet.ledger.checks.rollback import blockers
 from fleet.ledger.claims import claim_grants, claim_views
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import capacity, explain
+from fleet.services.operations.create import create_instance
 from fleet.services.operations.create_batch import WaitingCreate, create_batch
+from fleet.services.operations.new_instance import replayed
 from fleet.services.operations.resize import resize_instance
 from tests.support import claim_setup, fleet_setup, gpu_setup, placement_setup, supply_setup
 from tests.support.fleet_setup import NAMESPACE
@@ -80,6 +82,18 @@ def test_advisory_quota_warns_about_those_of_a_batch_that_exceed_it(db):
     (event,) = (row for row in fleet_setup.events_of(db, OVER) if row["object_type"] == "instance")
     assert event["object_id"] == made[2].uuid
     assert json.loads(event["payload"])["claim_dimensions"][0]["shortfall"] == 1
+    assert [len(answer.warnings) for answer in made] == [0, 0, 1]
+
+
+def test_advisory_limits_warn_alike_in_a_dry_run_the_answer_and_a_retry(db):
+    ctx, _ = limited(db, "advisory", licence=0)
+    request = InstanceRequest(cpus=1, memory_mb=64, disk_gb=2, **ONE)
+
+    (warning,) = explain(ctx, NAMESPACE, request).warnings
+    answer = create_instance(ctx, NAMESPACE, request)
+
+    assert "above its claim: 2 of 0 GiB of disk, 1 of 0 licence" in warning
+    assert answer.warnings == replayed(ctx, answer.kept()).warnings == (warning,)
 
 
 def test_move_counts_once_and_a_resize_only_its_increase(db):

@@ -36,7 +36,7 @@ from fleet.services.operations import addresses, hardware_moves
 from fleet.services.operations.migration_destinations import require_movable
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
-from fleet.services.scheduling import misspellings, nothing_to_boot, reschedule, survival_proof
+from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule, survival_proof
 from fleet.services.scheduling.decided import avoiding
 from fleet.services.scheduling.reschedule import move_request, resize_request
 from fleet.services.scheduling.survival_proof import Growing, Proven, Unproven
@@ -176,6 +176,8 @@ def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, a
     warnings = _broken_constraints(ctx, request, view.frame, first)
     warnings += nothing_to_boot.warnings(request, view.frame.nodes.attributes[first])
     warnings += misspellings.image_warnings(ctx, request, view.frame.nodes)
+    if charged_to["claim"] and request.reason not in MOVES:
+        warnings += over_claim.foreseen_warnings(ctx, request.namespace or "", added, query.added_resources)
     if survives and survives.unprotected:
         warnings += (survival_proof.WARNING,)
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)

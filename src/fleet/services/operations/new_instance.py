@@ -32,7 +32,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.disk_snapshots import catalogue, history
 from fleet.services.operations import addresses
-from fleet.services.scheduling import misspellings, nothing_to_boot, placed_event, survival_proof
+from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
 from fleet.services.scheduling.admit import Planner
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.decided import Applicant, Candidate
@@ -60,7 +60,11 @@ class Created:
 def replayed(ctx: Context, first: Mapping[str, Any]) -> Created:
     uuid = first["uuid"]
     breaks = locked_neighbours.recorded(ctx.database, uuid)
-    recorded = (*survival_proof.recorded_warnings(ctx, uuid), *nothing_to_boot.recorded_warnings(ctx.database, uuid))
+    recorded = (
+        *survival_proof.recorded_warnings(ctx, uuid),
+        *over_claim.recorded_warnings(ctx.database, uuid),
+        *nothing_to_boot.recorded_warnings(ctx.database, uuid),
+    )
     return Created(**first, warnings=(*warnings_of(breaks), *recorded))
 
 

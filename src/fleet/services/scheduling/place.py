@@ -29,7 +29,7 @@ from fleet.placement.stage import shuffle_window
 from fleet.placement.walk import DEADLINE_SECONDS, Refresh, Walk
 from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
-from fleet.services.scheduling import walk_events
+from fleet.services.scheduling import over_claim, walk_events
 from fleet.services.scheduling.admit import Planner, admit
 from fleet.services.scheduling.attempt import Attempt, Veto
 from fleet.services.scheduling.decided import Applicant, Decided, Notes, decide
@@ -51,12 +51,15 @@ class Placed:
         outcome = attempt.outcome
         assert isinstance(outcome, Admitted | AlreadyPlaced)
         nodes = decided.frame.nodes
+        warnings: tuple[str, ...] = ()
+        if isinstance(outcome, Admitted):
+            warnings = (*warnings_of(outcome.breaks), *attempt.warnings, *over_claim.warnings(outcome.over_claim))
         return cls(
             node_id=outcome.node_id,
             node=nodes.name_of(outcome.node_id) or "",
             decision_id=decided.applicant.decision_id,
             is_new=isinstance(outcome, Admitted),
-            warnings=(*warnings_of(outcome.breaks), *attempt.warnings) if isinstance(outcome, Admitted) else (),
+            warnings=warnings,
             nodes=nodes,
         )
 
@@ -74,6 +77,8 @@ class Refusal:
     extra: Mapping[str, Any] = field(default_factory=dict)
     remedies: Callable[[], Remedies] | None = field(default=None, compare=False, repr=False)
     frame: FleetColumns | None = field(default=None, compare=False, repr=False)  # the fleet that `place` found full
+    decision: Decision | None = field(default=None, compare=False, repr=False)  # None: a guard or a veto has refused
+    afterword: str | None = None  # a part of `detail` that the decision does not have; it names no node
 
     @classmethod
     def of(cls, decision: Decision) -> Self:
@@ -84,6 +89,7 @@ class Refusal:
             transient=decision.transient,
             counts=decision.counts,
             short_resources=decision.short_resources,
+            decision=decision,
         )
 
 
