@@ -97,3 +97,4 @@ class NodeRecord:
     supplies: tuple[Supply, ...] = ()
     offer: Offer | None = None  # None: no worker has reported, so images and networks are not checked
     storage: str = ""  # if set, used and pending disk in `capacity` are those of this shared storage
+    held_for: tuple[str, ...] = ()  # while a task makes room here: the uuids of the instances that may come

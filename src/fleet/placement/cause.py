@@ -17,7 +17,7 @@ from fleet.placement.explain.explanation import abbreviate, all_drops, filters_w
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, NamedStage
-from fleet.placement.stages import backend, failure_reserve, neighbour_rules, resources
+from fleet.placement.stages import backend, failure_reserve, held_room, neighbour_rules, resources
 from fleet.placement.stages.image import UNREGISTERED
 from fleet.placement.stages.labels import figures as labels_figures
 from fleet.placement.trace import DecisionTrace
@@ -95,7 +95,7 @@ def of_emptying(emptied: NamedStage, trace: DecisionTrace) -> Cause:
     frame = trace.frame
     stage = emptied.stage
     assert isinstance(stage, Filter), "a scorer always keeps a node"
-    if query.is_fork:
+    if query.is_fork and stage is neighbour_rules.STAGE:
         sentence = f"a fork goes to the node of its source, where {neighbour_rules.BREAKS_RULE.meaning}"
         return Cause(stage.refusal, emptied.name, sentence=sentence, detail=_stage_detail(emptied.name, trace))
     # If nodes that need no registered image are only full or busy, waiting may still help.
@@ -193,6 +193,8 @@ def _of_capacity(stage: str, trace: DecisionTrace) -> Cause:
     elif stage == "resources":
         transient = bool((among & ~stocks.too_small(query, frame)).any())
         details = shortage.describe(query, frame, among, transient=transient)
+    elif stage == held_room.NAME:
+        details = ["the hold ends when --make-room has placed that instance"]
     elif stage == "sufficient_idle_memory":
         details = shortage.of_lost_overcommit(query, frame, among)
     return Cause("out_of_capacity", stage, transient, detail="; ".join(details))

@@ -99,6 +99,14 @@ class ClusterView:
         self._replace_gpus({at: record.gpu for at, record in nodes.items()})
         self._replace_supplies({at: record.supplies for at, record in nodes.items()})
 
+    def update_holds(self, by_node_id: Mapping[int, tuple[str, ...]]) -> None:
+        nodes = self.frame.nodes
+        fresh = {}
+        for node_id in by_node_id.keys() & nodes.by_id.keys():
+            at = nodes.by_id[node_id]
+            fresh[at] = (node_id, replace(nodes.attributes[at], held_for=by_node_id[node_id]))
+        self._change_layout(nodes=nodes.redeclared(fresh))
+
     def update_gpus(self, by_node_id: Mapping[int, GpuInventory]) -> None:
         index = self.frame.nodes.by_id
         self._replace_gpus({index[node_id]: one for node_id, one in by_node_id.items() if node_id in index})

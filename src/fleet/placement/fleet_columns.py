@@ -63,6 +63,7 @@ class NodeAttributes:
     storage_problem: str | None = None  # why its storage is offline, by its last sample
     offline_pools: tuple[tuple[str, str], ...] = ()  # likewise: further pools, each with the cause
     pressed_for: tuple[str, ...] = ()  # the causes of its pressure
+    held_for: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, node: NodeRecord) -> NodeAttributes:
@@ -78,6 +79,7 @@ class NodeAttributes:
             storage_problem=storage_problem(node.metrics),
             offline_pools=tuple(sorted((name, pool.offline) for name, pool in pools.items() if pool.offline)),
             pressed_for=pressure.causes_of(node.metrics),
+            held_for=node.held_for,
         )
 
     def awaits_worker(self) -> bool:

@@ -19,7 +19,7 @@ from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.seeded_random import SEED_MAX
 from fleet.placement.stage import Drops, NamedStage, Ordering, Scorer, all_stages, cluster_strategy, strategy_named
-from fleet.placement.stages import neighbour_rules, sufficient_idle_disk
+from fleet.placement.stages import held_room, neighbour_rules, sufficient_idle_disk
 from fleet.placement.trace import DecisionTrace, StageStep
 
 
@@ -52,7 +52,7 @@ def decide_on(
     if refusal := cause.before_any_stage(query, frame):
         return _refused(refusal, DecisionTrace(query, frame, []), name, seed)
     if query.is_fork:  # forks skip all other stages; only the capacity guard applies
-        stages = [named for named in all_stages() if named.name == neighbour_rules.NAME]
+        stages = [named for named in all_stages() if named.name in {neighbour_rules.NAME, held_room.NAME}]
         result = walk_stages(stages, query, frame, explain=False, among=frame.mask(query.fork_home))
     else:
         result = walk_stages(all_stages(), query, frame, explain=explain)

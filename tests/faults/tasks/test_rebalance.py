@@ -353,6 +353,23 @@ def test_make_room_shows_the_moves_and_carries_them_out(fragmented: Cluster) -> 
     assert len(instances.listing(fragmented.db, None, 9, name="large")) == 1
 
 
+def test_the_room_is_held_until_the_task_ends(fragmented: Cluster) -> None:
+    small = {"cpus": 1, "memory_mb": 64, "placement": {"node": "n1"}}
+    older = fragmented.post("/instances", 202, **LARGE, wait_for_capacity_seconds=600)
+    created = fragmented.post("/instances", 202, **LARGE, make_room=True)
+    fragmented.context.views.refresh()
+
+    refusal = fragmented.post("/instances", 507, **small)
+    assert (refusal["stage"], refusal["transient"]) == ("held_room", True)
+    assert "figures" in fragmented.api.get(f"/decisions/{refusal['decision_id']}").json()["record"]  # it replays
+    resident = next(one for one in instances.listing(fragmented.db, None, 99) if one.node == "n1")
+    assert fragmented.post(f"/instances/{resident.uuid}/fork", 507)["stage"] == "held_room"
+    assert fragmented.finish(created["task_id"])["state"] == "done"
+
+    assert [fragmented.instance(answer["uuid"]).node for answer in (older, created)] == [None, "n1"]
+    assert not any(node.held_for for node in fragmented.context.views.peek().frame.nodes.attributes)
+
+
 def test_make_room_says_when_its_search_ends_early(fragmented: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     room = fragmented.post("/placements/explain", 200, **LARGE)["make_room"]
     assert room["minimal"]

@@ -39,6 +39,8 @@ CHANGED = Sql(f"""
     SELECT JSON_ARRAY('node', {COUNTERS})
     FROM scheduler_node_capacity c LEFT JOIN storages s ON s.name = c.storage WHERE c.updated_at > :since
     UNION ALL SELECT JSON_ARRAY('storage', name, used_disk_gb, pending_disk_gb) FROM storages WHERE updated_at > :since
+    UNION ALL SELECT JSON_ARRAY('hold', JSON_EXTRACT(params, '$.held_node_ids'), JSON_EXTRACT(params, '$.held_for'))
+    FROM tasks WHERE kind = 'make_room' AND node = '' AND active = 1 AND deadline_at > {{now}}
     UNION ALL SELECT JSON_ARRAY('now', {{now}})
 """)
 GPUS_CHANGED = Sql("""
@@ -70,6 +72,7 @@ SOME = Sql(f"{_RECORDS} AND n.id IN :nodes")
 class CounterChanges:
     rows: Sequence[Sequence[Any]]
     storages: Mapping[str, StorageUse]  # by name; `rows` lacks the nodes on which nothing else has changed
+    holds: Mapping[int, tuple[str, ...]]  # all that exist: `NodeRecord.held_for` by node id
     now_us: int
 
 
@@ -96,6 +99,8 @@ def changed(db: Database, since: int) -> CounterChanges:
     return CounterChanges(
         rows=[row[1:] for row in rows if row[0] == "node"],
         storages={row[1]: StorageUse(*row[2:]) for row in rows if row[0] == "storage"},
+        # compat(0.3.0): its tasks hold no nodes.
+        holds={node_id: tuple(row[2]) for row in rows if row[0] == "hold" for node_id in row[1] or ()},
         now_us=next(int(row[1]) for row in rows if row[0] == "now"),
     )
 

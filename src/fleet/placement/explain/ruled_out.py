@@ -1,7 +1,7 @@
 """Why nodes were ruled out, in words that follow a count and need no knowledge of the stages."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 # A reason's own words come before those of its stage. A stage that is not listed appears by name.
@@ -23,6 +23,7 @@ _BY_STAGE: Final = {
     "failure_reserve": "by the failure reserve",
     "features": "too old or without its firmware",
     "gpu": "short of GPUs",
+    "held_room": "held for another instance",
     "image": "unable to boot it",
     "instance_slots": "at max_instances",
     "is_hypervisor": "without a hypervisor",
@@ -42,6 +43,13 @@ _BY_STAGE: Final = {
     "sufficient_idle_disk": "with busy disks",
     "sufficient_idle_memory": "short of memory",
 }
+# What the first of those words becomes in a clause, for one node and for several. Other words follow "is" or "are".
+_VERBS: Final = {
+    "as": ("is", "are"),
+    "by": ("is ruled out by", "are ruled out by"),
+    "with": ("has", "have"),
+    "without": ("lacks", "lack"),
+}
 
 
 def ruled_out(counts: Mapping[str, Mapping[str, int]], *, simulated: int = 0) -> str:
@@ -52,7 +60,7 @@ def ruled_out(counts: Mapping[str, Mapping[str, int]], *, simulated: int = 0) ->
     totals: Counter[str] = Counter()
     for stage, reasons in counts.items():
         for reason, count in reasons.items():
-            totals[_words(stage, reason)] += count
+            totals[reason_words(stage, reason)] += count
     if simulated:
         totals["simulated"] = simulated
     if not totals:
@@ -61,7 +69,7 @@ def ruled_out(counts: Mapping[str, Mapping[str, int]], *, simulated: int = 0) ->
     return f" (ruled out: {listed})"
 
 
-def _words(stage: str, reason: str) -> str:
+def reason_words(stage: str, reason: str) -> str:
     if reason.startswith("unknown_"):
         return "not fully measured"
     return _BY_REASON.get(reason) or stage_words(stage)
@@ -69,3 +77,14 @@ def _words(stage: str, reason: str) -> str:
 
 def stage_words(stage: str) -> str:
     return _BY_STAGE.get(stage) or f"by the stage {stage}"
+
+
+def predicate(words: str, count: int) -> str:
+    """Return `are short of memory` or `lacks its networks`, for a subject of `count` nodes."""
+    first, _, rest = words.partition(" ")
+    singular, plural = _VERBS.get(first, (f"is {first}", f"are {first}"))
+    return f"{singular if count == 1 else plural} {rest}".rstrip()
+
+
+def listed(items: Sequence[str]) -> str:
+    return items[0] if len(items) == 1 else f"{', '.join(items[:-1])} and {items[-1]}"

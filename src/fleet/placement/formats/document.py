@@ -197,6 +197,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
     storage: str = ""
     resources: list[_SupplyJson] = Field(default_factory=list)
     offline_pools: dict[str, Annotated[str, Field(min_length=1)]] = Field(default_factory=dict)  # the causes
+    held_for: list[str] = Field(default_factory=list)
     worker: bool = False  # the following fields count only if this is true
     networks: list[str] = Field(default_factory=list)
     machines: list[str] = Field(default_factory=list)
@@ -223,6 +224,7 @@ class _NodeJson(_InventoryJson, extra="forbid"):
             gpu=self.inventory(),
             supplies=tuple(Supply(**vars(supply)) for supply in self.resources),
             offer=offer if self.worker else None,
+            held_for=tuple(self.held_for),
         )
 
 
@@ -417,6 +419,8 @@ def _node_form(frame: FleetColumns, at: int) -> dict[str, Any]:
         form["resources"] = [supply._asdict() for supply in supplies]
     if attributes.offline_pools:
         form["offline_pools"] = dict(attributes.offline_pools)
+    if attributes.held_for:
+        form["held_for"] = list(attributes.held_for)
     if attributes.offer is not None:
         form |= {"worker": True, **{name: list(values) for name, values in asdict(attributes.offer).items()}}
     if frame.nodes.node_ids[at]:

@@ -159,6 +159,8 @@ def encode_base(view: ClusterView) -> bytes:
         header["offline_pools"] = offline
     if pressed := [[at, node.pressed_for] for at, node in enumerate(node_index.attributes) if node.pressed_for]:
         header["pressed"] = pressed
+    if held := [[at, node.held_for] for at, node in enumerate(node_index.attributes) if node.held_for]:
+        header["held"] = held
     return writer.finish(BASE, header) + _encode_supplies(frame.supplies)
 
 
@@ -316,6 +318,8 @@ def decode_base(base: bytes) -> DecodedBase:
         attributes[at] = replace(attributes[at], offline_pools=tuple(map(tuple, causes)))
     for at, causes in header.get("pressed", []):
         attributes[at] = replace(attributes[at], pressed_for=tuple(causes))
+    for at, uuids in header.get("held", []):
+        attributes[at] = replace(attributes[at], held_for=tuple(uuids))
     node_index = NodeIndex(header["names"], node_ids, attributes)
     instances = InstanceIndex(map(read_instance, header["instances"]))
     frame = FleetColumns(node_index, ledger, sample, header["now_us"], instances, GpuTable.of(gpus))

@@ -6,7 +6,7 @@ runs out of steps.
 """
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -81,6 +81,22 @@ def plan_room(layout: Layout, request: PlacementRequest) -> RoomPlan:
     is_exhaustive = search.steps > 0
     meets_bounds = all(max(1, bound) >= search.shortest for bound, _ in targets)
     return RoomPlan(search.best, is_proven=is_exhaustive or meets_bounds)
+
+
+def nodes_to_hold(request: PlacementRequest, frame: FleetColumns, moves: Sequence[PlannedMove]) -> Indexes:
+    """Return where an arrival could take what the moves free: their sources, and sharers of a full disk."""
+    sources = [frame.nodes.index[move.source] for move in moves]
+    held = frame.mask(sources)
+    lacks_disk = PlacementQuery.of(request, frame).short_of("disk_gb", frame.headroom("disk_gb"))
+    needed = {need.name: need.amount for need in request.resource_needs}
+    for at in sources:
+        storage = frame.nodes.attributes[at].storage
+        if storage and lacks_disk[at]:
+            held |= frame.nodes.coded("storage").equal(storage)
+        for supply in frame.supplies.of_node(at):
+            if supply.shared and supply.name in needed and supply.free < needed[supply.name]:
+                held |= frame.supplies.reaching(supply.holding(0))
+    return np.flatnonzero(held)
 
 
 def _fewest(frees: Ints, short: Ints) -> int:

@@ -3,7 +3,7 @@
 import itertools
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import reduce
 from typing import Generic, NamedTuple, TypeVar
 
@@ -160,6 +160,8 @@ class ViewCache:
         self._record_reads: dict[int, int] = {}  # by node id: the latest read of its whole record, or of its absence
         self._counter_reads = _LatestReads[CounterRow]()
         self._storage_reads: dict[str, tuple[int, StorageUse]] = {}  # by name: the latest read, and what it found
+        self._holds: Mapping[int, tuple[str, ...]] = {}
+        self._holds_read = 0
         self._gpus = _OnDemand[GpuInventory](self._cluster.update_gpus)
         self._supplies = _OnDemand[tuple[Supply, ...]](self._cluster.update_supplies)
         self._supply_reader = SupplyReader()
@@ -302,6 +304,11 @@ class ViewCache:
             for node_id in unknown:
                 del counters[node_id]
             self._counter_reads.note(read, counters)
+            if read > self._holds_read:
+                if changed.holds != self._holds:
+                    self._cluster.update_holds({**dict.fromkeys(self._holds, ()), **changed.holds})
+                self._holds = changed.holds
+                self._holds_read = read
             self._cursor.advance(changed.now_us, thorough=False)
             self._cluster.now_us = max(self._cluster.now_us, changed.now_us)
             self._quick_at = max(self._quick_at, now)
@@ -339,6 +346,8 @@ class ViewCache:
             latest = {record.node_id: record for record in records if not self._has_later_record(read, record.node_id)}
             if not latest:
                 return
+            for node_id in latest.keys() & self._holds.keys():
+                latest[node_id] = replace(latest[node_id], held_for=self._holds[node_id])
             self._cluster.update_records(list(latest.values()))
             self._record_reads.update(dict.fromkeys(latest, read))
             # A record includes counters, GPUs and supplies, which later reads may have found changed.

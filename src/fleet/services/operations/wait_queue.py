@@ -28,6 +28,7 @@ from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.new_instance import Created, Creation, placement_request
+from fleet.services.scheduling import over_claim
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
@@ -49,8 +50,15 @@ def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None
     can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy"}
     if not (task or (can_help and new.instance.request.wait_for_capacity_seconds)):
         return refusal
+    request = new.applicant.request
+    amounts = request.amounts(ctx.configuration().instance_overhead_mb)
     response = Created(
-        uuid=new.uuid, node="", decision_id=refusal.decision_id or "", operation_id="", state=InstanceState.PENDING
+        uuid=new.uuid,
+        node="",
+        decision_id=refusal.decision_id or "",
+        operation_id="",
+        state=InstanceState.PENDING,
+        warnings=over_claim.foreseen_warnings(ctx, new.instance.namespace, amounts, totals_of(request.needs)),
     )
     waiting.enqueue(
         ctx.database,
@@ -70,7 +78,7 @@ class _Pending(NamedTuple):
     revision: int
 
 
-def _read_pending(ctx: Context, uuid: str) -> _Pending | None:
+def _read_pending(ctx: Context, uuid: str, *, holds_room: bool = False) -> _Pending | None:
     """None: its wait has ended."""
     instance = instances.get(ctx.database, uuid)
     if instance is None or instance.state is not InstanceState.PENDING:
@@ -84,7 +92,7 @@ def _read_pending(ctx: Context, uuid: str) -> _Pending | None:
         image = images.by_id(ctx.database, instance.image_id or "")
     request = parse_stored_request(instance.request)
     operation_id = "" if request.external else ctx.new_uuid()
-    placement = placement_request(instance.namespace, request, image)
+    placement = placement_request(instance.namespace, request, image, instance=uuid if holds_room else None)
     creation = Creation(
         instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request),
         applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),
@@ -199,7 +207,7 @@ class WaitQueue:
         """Place the instance, or return why it still waits."""
         key = (uuid, revision)
         if key not in self._requests:
-            if (pending := _read_pending(self._ctx, uuid)) is None:
+            if (pending := _read_pending(self._ctx, uuid, holds_room=uuid == self._making_room)) is None:
                 return None
             request = pending.creation.applicant.request
             request = request.model_copy(update={"metadata": None, "affinity": request.affinity_spec})
@@ -216,7 +224,7 @@ class WaitQueue:
         refusal = self._check(uuid, request)
         if refusal:
             return refusal
-        pending = _read_pending(ctx, uuid)
+        pending = _read_pending(ctx, uuid, holds_room=uuid == self._making_room)
         if pending is None:
             return None
         needed = self._needed_nodes(ctx)

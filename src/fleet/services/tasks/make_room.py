@@ -1,14 +1,17 @@
-"""Making room: a refused instance waits while a task moves others away. The task has the instance's uuid."""
+"""Making room: a refused instance waits while a task moves others away. The task has the instance's uuid.
+
+While it runs, the stage `held_room` keeps other instances off the nodes that its parameters name.
+"""
 
 from dataclasses import replace
 
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.records import instances, rebalancing
+from fleet.ledger.records import instances, rebalancing, tasks
 from fleet.ledger.records.idempotency import Keyed
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
-from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, plan_room, possible_targets
+from fleet.placement.moves.make_room import MOVES_MAX, STEPS_MAX, nodes_to_hold, plan_room, possible_targets
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.idempotency import RetryKey, once
@@ -31,6 +34,8 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
     if is_too_large or not len(possible_targets(placement, frame)):
         return task
+    if running := tasks.running(ctx.database, TaskKind.MAKE_ROOM):
+        return replace(task, reason=f"the task {running.id} is making room for another instance")
     # The survey reads all instances. Skip it if the request only met a lock, or if its claim or the cluster refuses.
     dry_run = explain(ctx, namespace, request)
     if not dry_run.decision.refused or dry_run.charged_to["refuses"]:
@@ -42,7 +47,11 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
         limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"
         return replace(task, reason=f"the search found no moves that make room {limit}")
     seconds = survey.expected_seconds(moves)
-    return replace(task, moves=moves, reason="", expected_seconds=seconds, details={"minimal": is_proven})
+    held = [frame.nodes.node_ids[at] for at in nodes_to_hold(placement, frame, planned or ())]
+    params = {**task.params, "held_node_ids": held}
+    return replace(
+        task, moves=moves, reason="", params=params, expected_seconds=seconds, details={"minimal": is_proven}
+    )
 
 
 def create(
@@ -57,10 +66,15 @@ def create(
             return result
         task = preview(ctx, namespace, request)
         if task.moves:
-            params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds}
+            held_for = [new.uuid, *(move.instance_uuid for move in task.moves)]
+            params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds, "held_for": held_for}
             details = {**task.details, "instance": new.uuid}
             return wait_queue.join(ctx, new, result, replace(task, id=new.uuid, by=by, details=details, params=params))
-        return wait_queue.join(ctx, new, replace(result, detail=f"{result.detail}; {task.reason}"))
+        if result.transient and result.decision is not None:  # moves might help, once the other task has ended
+            tasks.require_none_running(ctx.database, TaskKind.MAKE_ROOM)
+        return wait_queue.join(
+            ctx, new, replace(result, detail=f"{result.detail}; {task.reason}", afterword=task.reason)
+        )
 
     return once(ctx.database, retry_key, make, lambda first: replayed(ctx, first))
 

@@ -8,7 +8,7 @@ from fleet.placement.cluster_view import ClusterView
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.formats.record import decode, encode_base
 from fleet.placement.moves.loss import foresee
-from fleet.placement.moves.make_room import plan_room, possible_targets
+from fleet.placement.moves.make_room import nodes_to_hold, plan_room, possible_targets
 from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.pipeline import decide
 from tests.support.move_planning import World, disks, pools, random_disks, random_pools, request_for
@@ -126,6 +126,7 @@ def test_room_in_a_shared_pool_is_made_from_any_of_its_nodes():
 
     assert [(move.source, move.destination) for move in plan.moves] == [("n0", "n2")] * 2
     assert plan.is_proven
+    assert nodes_to_hold(pinned, world.frame(), plan.moves).tolist() == [0, 1]
     assert not len(possible_targets(guest(bulk=26), world.frame()))
 
 
