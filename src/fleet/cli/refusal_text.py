@@ -30,6 +30,8 @@ FLAGS: Final = {
     "size_gb": "--size (GiB)",
     "pool": "--pool",
     "dedicated": "--dedicated",
+    "max_cpus": "--max-cpus",
+    "max_memory_mb": "--max-memory (MiB)",
     "huge_pages_mb": "--huge-pages",
     "memory_mb": "memory (MiB)",
     "disk_gb": "disk (GiB)",
@@ -39,6 +41,7 @@ FLAGS: Final = {
     "snapshot_keep": "--snapshot-keep",
     **{field: f"--{option.replace('_', '-')}" for option, field in API_NAMES.items() if field.endswith("_seconds")},
 }
+_OTHER_FIELD: Final = re.compile(r"(?<= )(?:max_cpus|max_memory_mb|huge_pages_mb)\b")  # in a conflict of two fields
 LISTABLE: Final = {"namespace", "node", "instance", "image", "snapshot", "decision", "operation"}
 REFUSALS: Final = (ApiError, UnexpectedResponse, WaitError)
 """The client's errors that `reworded` takes."""
@@ -72,7 +75,7 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
         for error in document.get("errors") or []:
             field = error["field"]
             original = error["message"].removeprefix(f"{field}: ")  # a placement stage names the field itself
-            problem = original
+            problem = _OTHER_FIELD.sub(lambda name: FLAGS[name[0]].removesuffix(" (MiB)"), original)
             if field in flags and field.endswith("_seconds"):
                 problem = re.sub(r"(?<!\S)-?\d+(?![^\s,])", lambda number: format_duration(int(number[0])), problem)
             flag = flags.get(field) or flags.get(field.partition("[")[0], field)  # an item has the flag of its list

@@ -197,7 +197,7 @@ def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
             problem = "the instance's disk is being replaced with a snapshot"
         else:
             continue
-        remedy = f"stop that with `fleet operation cancel {operation.uuid}`, then protect it"
+        remedy = f"have the admin stop that with `fleet operation cancel {operation.uuid}`, then protect it"
         raise Conflict(f"{problem}; {remedy}", state=str(instance.state), operation=operation.uuid)
 
 

@@ -145,3 +145,9 @@ def test_remedies_that_a_busy_api_leaves_out_are_read_from_the_decision(
 def test_missing_disk_keeps_the_suggestion_of_the_api() -> None:
     detail = "instance db has no disk 'dta'; did you mean data?"
     assert message_of(absent("disk") | {"detail": detail}, f"/instances/{UUID}/disks/dta/move", {}) == detail
+
+
+def test_a_conflict_of_two_fields_names_both_options() -> None:
+    problem = invalid("dedicated", "cannot be combined with max_cpus")
+
+    assert message_of(problem, "/instances", {}) == "--dedicated: cannot be combined with --max-cpus"

@@ -1,18 +1,20 @@
 """The sentences of a refusal for lack of cores, huge pages, lockable memory, devices, custom resources or pools."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import numpy as np
 
 from fleet.model.custom_resources import is_custom
 from fleet.model.hardware import page_size_of
 from fleet.model.resources import CELL_MEMORY, CORES, LOCKED_MEMORY, amount_text
+from fleet.model.stock import Stock
 from fleet.model.storage_pools import pool_of
 from fleet.model.supply import Need
 from fleet.placement import stocks
 from fleet.placement.columns import Ints, Mask
 from fleet.placement.explain import cells
 from fleet.placement.explain.explanation import abbreviate, cheapest, counted, largest, names_of, such_as
+from fleet.placement.explain.ruled_out import listed
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 
@@ -121,13 +123,27 @@ def _of_cells(query: PlacementQuery, frame: FleetColumns, among: Mask, *, emptie
     at = cheapest(frame, among, cells.distances(everywhere).min(axis=0))
     node = frame.nodes.names[at]
     amounts = {need: by_cell[:, at] for need, by_cell in everywhere.items()}
+    stock = stocks.of_node(frame, at)
+    # A count, such as that of a licence, belongs to no cell.
+    of_node = [need for need in amounts if all(supply.cell is None for supply in stock.supplies_for(need))]
+    parts = [
+        f"{node} has {_quantity(int(amounts[need][0]), need, is_free=not emptied)}; the guest needs {need.amount}"
+        for need in of_node
+        if amounts[need][0] < need.amount
+    ]
+    amounts = {need: by_cell for need, by_cell in amounts.items() if need not in of_node}
     own_cell = cells.cell_of_devices(query, frame) if at == query.resize_home else None
     if own_cell is not None:
-        return f"on {node}, the guest stays in the cell of its devices, and {_lack_text(amounts, own_cell)}"
+        if cells.distances(amounts)[own_cell] > 0:
+            parts.append(f"on {node}, the guest stays in the cell of its devices, and {_lack_text(amounts, own_cell)}")
+    elif amounts and cells.distances(amounts).min() > 0:
+        parts.append(_of_each_cell(node, stock, amounts, emptied=emptied))
+    return "; ".join(parts) or f"{node} does not have all requested resources together"
 
-    stock = stocks.of_node(frame, at)
+
+def _of_each_cell(node: str, stock: Stock, amounts: Mapping[Need, Ints], *, emptied: bool) -> str:
     supplies = (supply for need in amounts for supply in stock.supplies_for(need))
-    numbers = sorted({supply.cell for supply in supplies if supply.cell is not None}) or [0]
+    numbers = sorted({supply.cell for supply in supplies if supply.cell is not None})
     in_no_cell = [need for need in amounts if amounts[need].max() < need.amount]
     if not in_no_cell:
         lacks = ", ".join(_lack_text(amounts, number) for number in numbers)
@@ -135,11 +151,8 @@ def _of_cells(query: PlacementQuery, frame: FleetColumns, among: Mask, *, emptie
     parts = []
     for need in in_no_cell:
         first = _quantity(int(amounts[need][numbers[0]]), need, is_free=not emptied)
-        if all(supply.cell is None for supply in stock.supplies_for(need)):
-            parts.append(f"the node has {first}; the guest needs {need.amount}")
-            continue
         further = (f"cell {number} has {amounts[need][number]}" for number in numbers[1:])
-        parts.append(f"{_listed([f'cell {numbers[0]} has {first}', *further])}; the guest needs {need.amount} in one")
+        parts.append(f"{listed([f'cell {numbers[0]} has {first}', *further])}; the guest needs {need.amount} in one")
     return f"{'the guest is larger than every cell: ' if emptied else ''}on {node}, {'; '.join(parts)}"
 
 
@@ -158,7 +171,3 @@ def _quantity(amount: int, need: Need, *, is_free: bool = False) -> str:
     if size_mb := page_size_of(need):
         return f"{amount} MiB in {free}{page_size_text(size_mb)} pages"
     return f"{amount} {free}{need.name}"
-
-
-def _listed(items: Sequence[str]) -> str:
-    return items[0] if len(items) == 1 else f"{', '.join(items[:-1])} and {items[-1]}"

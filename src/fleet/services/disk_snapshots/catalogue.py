@@ -44,13 +44,13 @@ def require_ready(snapshot: DiskSnapshot) -> None:
     if snapshot.state is DiskSnapshotState.READY:
         return
     activity = "taken"
-    cancel = f"fleet operation cancel {snapshot.operation_uuid}"
+    cancel = f"have the admin stop it with `fleet operation cancel {snapshot.operation_uuid}`"
     if snapshot.is_imported:
         activity = "imported"
         full_name = qualified(snapshot.namespace, snapshot.name)
-        cancel = f"fleet snapshot delete {full_name}"
+        cancel = f"stop it with `fleet snapshot delete {full_name}`"
     problem = f"snapshot {snapshot.name} is still being {activity}"
-    raise Conflict(f"{problem}; wait for that, or stop it with `{cancel}`", state=str(snapshot.state))
+    raise Conflict(f"{problem}; wait for that, or {cancel}", state=str(snapshot.state))
 
 
 def content_of(snapshot: DiskSnapshot, disk_name: str) -> Content:

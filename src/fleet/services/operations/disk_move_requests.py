@@ -142,7 +142,7 @@ def _require_online(db: Database, instance: InstanceView, target: str) -> None:
     samples = storage_pools.pools_in(node.metrics if node else {})
     for pool in sorted({target, *(disk.pool for disk in instance.disks)} - {DEFAULT_POOL}):
         if pool not in samples:
-            raise Conflict(f"the instance's node lacks the pool {pool}; migrate the instance to a node that has it")
+            raise Conflict(f"the instance's node lacks the pool {pool}, and a disk moves only within its node")
         if samples[pool].offline:
             raise Conflict(f"pool {pool} is offline on the instance's node; try again when it is back")
 

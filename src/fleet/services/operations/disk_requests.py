@@ -194,7 +194,7 @@ def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -
 def require_changeable(instance: InstanceView) -> None:
     require_machine(instance)
     if instance.origin is Origin.ADOPTED:
-        raise Conflict("fleet does not manage the definition of an adopted guest; change its disks with virsh")
+        raise Conflict("fleet does not manage the definition of an adopted guest; the admin changes disks with virsh")
     if instance.state not in POWERED:
         problem = f"the instance is {instance.state}; only a running or stopped one can change its disks"
         raise Conflict(problem, state=str(instance.state))
@@ -231,6 +231,8 @@ def _removed(instance: InstanceView, name: str) -> DiskChange:
     if instance.protected:
         full_name = qualified(instance.namespace, instance.name)
         remedy = f"`fleet instance update {full_name} --unprotect` allows the removal of a disk"
+        if instance.pause_reason:
+            remedy += ", once it is started or stopped"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
     if instance.pause_reason:
         raise Conflict("the instance is paused, so its guest cannot release a disk; start or stop it first")

@@ -44,6 +44,8 @@ def require_replaceable(db: Database, instance: InstanceView, *, replaces_device
     what = f"devices ({', '.join(names)})" if names else "GPUs"
     if names and not replaces_devices:
         remedy = "only the admin's `fleet instance migrate` moves it, while it is stopped"
+        if instance.protected:
+            remedy += " and not protected"
         raise Conflict(f"the instance has {what}, whose data would stay behind; {remedy}")
     require_unprotected_devices(instance, names)
     if not instance.is_off:
@@ -58,7 +60,8 @@ def require_unprotected_devices(instance: InstanceView, names: Sequence[str]) ->
     if names and instance.protected:
         problem = f"instance {instance.name} is protected, and would give up devices ({', '.join(names)})"
         command = f"fleet instance update {qualified(instance.namespace, instance.name)} --unprotect"
-        raise InstanceProtected(f"{problem}; `{command}` allows that")
+        condition = "" if instance.is_off else ", once it is stopped"
+        raise InstanceProtected(f"{problem}; `{command}` allows that{condition}")
 
 
 def nodes_adding_devices(db: Database, instance: InstanceView, resources: Collection[str]) -> Collection[int]:

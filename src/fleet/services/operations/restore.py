@@ -123,7 +123,7 @@ def restore_instance(
         )
         if isinstance(chosen, Refusal):
             need = f"snapshot {snapshot.name} needs room for {in_words(changed)}"
-            return replace(chosen, detail=f"{need}: {chosen.detail}")
+            return replace(chosen, detail=f"{need}: {chosen.detail}", afterword=f"the {need}")
         if not isinstance(chosen, Outdated):
             ctx.fault(_AFTER_COMMIT)
             ctx.wake(WakeUp(plan.operation.uuid, plan.operation.node_id))
@@ -174,13 +174,16 @@ def _require_replaceable(instance: InstanceView) -> None:
     full_name = qualified(instance.namespace, instance.name)
     if instance.protected:
         remedy = f"`fleet instance update {full_name} --unprotect` allows the restore"
+        if instance.state is not InstanceState.STOPPED:
+            remedy += ", once it is stopped"
         raise InstanceProtected(f"instance {instance.name} is protected; {remedy}")
     if instance.state is not InstanceState.STOPPED:
         problem = f"the instance is in state {instance.shown_state}; only a stopped one can be restored"
         if instance.state is InstanceState.RUNNING:
             problem += f": `fleet instance stop {full_name} --wait`"
-        elif instance.state is InstanceState.LOST:
-            problem += f"; the admin can give it a snapshot with `fleet node evacuate --snapshot {full_name}=NAME`"
+        elif instance.state is InstanceState.LOST and instance.node:
+            command = f"fleet node evacuate {instance.node} --fenced --snapshot {full_name}=NAME"
+            problem += f"; the admin can give it a snapshot with `{command}`"
         raise Conflict(problem, state=str(instance.shown_state))
 
 

@@ -70,7 +70,7 @@ def update_instance(
     if result.breaks_constraints and not wanted.force:
         more = len(warnings) - BREAKS_NAMED_MAX
         named = [*warnings[:BREAKS_NAMED_MAX], *([f"and {more} more"] if more > 0 else [])]
-        remedy = "an update moves no guest, so migrate first, or go ahead with --force"
+        remedy = "an update moves no guest; go ahead with --force, and a later migration follows the new constraints"
         raise ConstraintsBroken(f"{'; '.join(named)}; {remedy}", broken=_as_documents(result))
     if not RESTART_FIELDS.isdisjoint(result.changed):
         warnings += survival_proof.warnings_of_update(ctx, result.before, result.after)

@@ -151,7 +151,8 @@ def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = ""
     detail = f"{subject} has no room: {text or 'another request took it; try again'}"
     for figure in over:
         if stage is Stage.CLAIM and figure.limit == 0 and pool_of(figure.dimension):
-            detail += f"; it needs a limit on that pool: `fleet claim update` with --resource {figure.dimension}=GIB"
+            command = f"`fleet claim update` with --resource {figure.dimension}=GIB"
+            detail += f"; it needs a limit on that pool, which the admin sets: {command}"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
     return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
 

@@ -185,3 +185,13 @@ def test_stored_changes_hold_only_the_supplies_that_differ():
 
     assert len(record.RecordReader(record.CHANGES, changes).header["changed_supplies"]) == len(holdings)
     assert record.decode(base, changes).to_json() == view.to_json()
+
+
+@pytest.mark.parametrize(("wanted", "has"), [(2, "1 free licence"), (4, "3 licence")])
+def test_a_licence_belongs_to_no_cell(wanted, has):
+    hardware = [supply._asdict() for supply in supplies_of(cell(0, 4), cell(1, 4), lockable_mb=60_000)]
+    view = view_of(a_node(resources=[*hardware, {"name": "licence", "total": 3, "used": 2}]))
+
+    decision, _ = refusal(view, **dedicated(2, custom_resources={"licence": wanted}))
+
+    assert decision.summary.endswith(f"(not enough licence); n1 has {has}; the guest needs {wanted}")
