@@ -33,7 +33,8 @@ def show_survival(cli: CliContext, kind: str, node: str | None, *, everything: b
         # compat(0.2.0): its API names no disks.
         names_disks = any(name != ROOT for row in rows for name in row.get("lost_disks", ()))
         disks = "lost_disks" if names_disks else "local_disk"
-        columns = ("loss", "name", "namespace", disks, "to", *(() if report["survives"] else ("why",)))
+        devices = ("lost_devices",) if any(row.get("lost_devices") for row in rows) else ()
+        columns = ("loss", "name", "namespace", disks, *devices, "to", *(() if report["survives"] else ("why",)))
         output.listing(shown, columns, title="instances")
         if len(rows) > len(shown):
             output.text(f"… and {len(rows) - len(shown)} more instances; --all shows them")
@@ -57,6 +58,9 @@ def _print_summary(output: Output, report: Mapping[str, Any], subject: str) -> N
         output.text(f"Yes: every instance has a destination after the loss of {subject}.", style="bold")
     if local := sum(loss["local_disks"] for loss in losses):
         output.text(f"Instances with a local disk: {local}. They lose their data and can only be rebuilt.")
+    # compat(0.3.0): its API names no devices.
+    if with_devices := [guest for loss in losses for guest in loss["instances"] if guest.get("lost_devices")]:
+        output.text(f"Instances with devices: {len(with_devices)}. The data on a device stays with the lost node.")
     if report["survive"] == "rack" and (alone := sum(loss["nodes"] == [loss["loss"]] for loss in losses)):
         output.text(f"Nodes without the label rack: {alone}. Each counts as a rack of its own.")
     if report["survive"] == "node" and (headroom := report["headroom"]):

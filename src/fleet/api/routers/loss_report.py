@@ -35,6 +35,7 @@ class RestartAnswer(ResponseModel):
     to: str | None
     local_disk: bool = Field(description="a disk is lost with the node; `to` is where it could be rebuilt")
     lost_disks: list[str] = Field(description="the names of those disks; `root` is the root disk")
+    lost_devices: list[str] = Field(description="the names of its PCI devices, whose data stays with the node")
     why: str | None = Field(description="why it has no destination")
 
 

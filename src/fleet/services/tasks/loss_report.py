@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.model.errors import Conflict, NotFound
+from fleet.model.hardware import Assignment
 from fleet.model.spelling import nearest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
@@ -94,5 +95,6 @@ def _public(restart: Restart) -> dict[str, Any]:
         "to": restart.destination,
         "local_disk": restart.local_disk,
         "lost_disks": list(restart.lost_disks),
+        "lost_devices": list(Assignment.of(restart.guest.holdings).device_names),
         "why": restart.why,
     }
