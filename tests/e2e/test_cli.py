@@ -86,6 +86,9 @@ def test_dry_run_and_explain_show_node_and_change_nothing(fleet: Callable[..., E
     assert "; strategy load-aware: " in explained.out
     assert "nodes fit" in refused.out
     assert "Not on:" in refused.out
+    assert fleet("instance", "create", name, *asked, "--dry-run", "--exit-code").code == 0
+    assert fleet("instance", "create", name, *asked, "--region", "none", "--dry-run", "--exit-code").code == 1
+    assert fleet("instance", "create", name, *asked, "--exit-code").code == 2
     assert fleet("instance", "list", "--name", name, "--json").json["items"] == []
 
 

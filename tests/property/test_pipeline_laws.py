@@ -13,6 +13,7 @@ from fleet.model.node import CapacityRow, NodeRecord
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts, Limits
 from fleet.placement.cluster_view import ClusterView
+from fleet.placement.explain.brief import brief_of
 from fleet.placement.formats.document import inventory_of
 from fleet.placement.formats.record import decode, decode_decision, encode_base, encode_changes, encode_decision
 from fleet.placement.pipeline import decide
@@ -62,6 +63,7 @@ def test_ranked_and_dropped_partition_candidates(
     assert decision.refused == (not decision.ranked)
     assert sum(sum(reasons.values()) for reasons in decision.counts.values()) == len(dropped_once(decision))
     assert all(weight > 0 for weight in decision.weights.values())
+    assert (brief_of(decision) is not None) == (decision.refused and bool(decision.counts))
 
 
 @LAWS

@@ -22,6 +22,18 @@ Exit codes: 0 done, 1 refused, 2 invalid usage or configuration, 3 service unrea
 A 429 or 503 response is retried after its `Retry-After`: at most 8 times, and for at most 5 minutes in total.
 A refused login is not retried.
 
+On a terminal, a refusal for lack of capacity or of a suitable node has at most ten lines. `--verbose` shows it in full,
+as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
+
+| dry run | exits with 1 if |
+|---|---|
+| `instance create`, `explain` | no node fits now, or a claim, the cluster or the failure reserve refuses |
+| `instance create --make-room` | the same, unless moves would make room |
+| `node evacuate` | an instance would stay lost, or has no destination |
+| `maintenance start` | a node is in no wave |
+| `rebalance` | a constraint stays broken, or a node is not relieved |
+| `instance migrate`, `instance update`, `node drain`, `ctl rebuild-ledger` | refused, also without the flag |
+
 ## Output formats
 
 | option | output |

@@ -102,6 +102,13 @@ class RemedyAnswer(BaseModel):
     by: str = Field(description="What can make the change: caller, operator or time")
 
 
+class BriefAnswer(BaseModel):
+    """Why the stages have left no node, in sentences for people."""
+
+    cause: str = Field(description="What is short, and on how many nodes")
+    closest: str | None = Field(description="How near the best node came; null if none did, or nodes are hidden")
+
+
 class Problem(BaseModel, extra="allow", defer_build=True):
     """An RFC 9457 problem document. Some codes add further fields."""
 
@@ -116,6 +123,7 @@ class Problem(BaseModel, extra="allow", defer_build=True):
     budget: str | None = Field(None, description="With `rate_limited` after failed authentications: which limit")
     read_only: bool | None = Field(None, description="With `forbidden`: true if a read-only key is the reason")
     remedies: list[RemedyAnswer] | None = None
+    brief: BriefAnswer | None = None
 
 
 class BodyProblem(HTTPException):

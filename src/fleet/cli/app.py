@@ -17,10 +17,12 @@ from typer.models import CommandInfo
 
 import fleet
 from fleet.cli import alias
+from fleet.cli.brief_refusal import brief_lines, is_refused_placement
 from fleet.cli.encodings import make_lenient
 from fleet.cli.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
-from fleet.cli.output import Output, OutputFormat, console, print_error
+from fleet.cli.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
+from fleet.cli.plain_words import in_plain_words
 from fleet.cli.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
@@ -64,7 +66,7 @@ COMMANDS: Final = {
 SUBCOMMANDS: Final = {"claim": ["loadtest.exercise.command:exercise"]}
 """The subcommands that live in a higher layer than their group."""
 ALIASES: Final = {"environment": "instance", "host": "node"}
-GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv"})
+GLOBAL_FLAGS: Final = frozenset({"--json", "--simple", "--csv", "--verbose"})
 GLOBAL_OPTIONS: Final = frozenset({"--url", "--key-file", "--admin-key-file", "--ca-file", "--as"})
 STANDALONE: Final = frozenset({"replay", "decide"})
 """These commands have their own options with the names of the global ones."""
@@ -135,7 +137,7 @@ def _print_version(requested: bool) -> None:
 
 
 @app.callback(
-    epilog="--json, --simple, --csv, --url, --key-file, --ca-file and --as work anywhere on the command line."
+    epilog="--json, --simple, --csv, --verbose, --url, --key-file, --ca-file and --as work anywhere in a command."
 )
 def global_options(
     ctx: typer.Context,
@@ -153,6 +155,7 @@ def global_options(
     as_json: Annotated[bool, Option("--json", help="Print JSON")] = False,
     simple: Annotated[bool, Option("--simple", help="Print comma-separated lines for shell scripts")] = False,
     as_csv: Annotated[bool, Option("--csv", help="Print CSV for spreadsheets")] = False,
+    verbose: Annotated[bool, Option("--verbose", help="Show a refusal in full, as a pipe gets it")] = False,
     version: Annotated[bool, Option("--version", help="Print version", callback=_print_version, is_eager=True)] = False,
 ) -> None:
     """Place instances on nodes, explain the placements and operate the cluster."""
@@ -167,7 +170,7 @@ def global_options(
         if as_csv
         else OutputFormat.HUMAN
     )
-    ctx.obj = CliContext(Output(form), url.rstrip("/"), namespace, key_file, os.environ, ca_file)
+    ctx.obj = CliContext(Output(form, verbose=verbose), url.rstrip("/"), namespace, key_file, os.environ, ca_file)
     ctx.call_on_close(ctx.obj.close)
 
 
@@ -201,11 +204,11 @@ def run(arguments: Sequence[str]) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except Exception as error:  # noqa: BLE001  # users get a message, never a traceback
-        return report_error(error, as_json="--json" in arguments)
+        return report_error(error, as_json="--json" in arguments, verbose="--verbose" in arguments)
     return code if isinstance(code, int) else DONE
 
 
-def report_error(error: Exception, *, as_json: bool) -> int:
+def report_error(error: Exception, *, as_json: bool, verbose: bool = False) -> int:
     """Print the error and return its exit code."""
     if isinstance(error, OSError) and error.errno in {errno.EPIPE, *WRITE_ERRORS}:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -223,12 +226,7 @@ def report_error(error: Exception, *, as_json: bool) -> int:
     code = getattr(error, "code", "unexpected")
     if isinstance(error, CliRefusal):
         document = error.document
-        footer = document.get("code") or ""
-        if footer == "unauthenticated":
-            footer += "; check --as (FLEET_NAMESPACE) and the key"
-        if document.get("decision_id"):
-            footer += f"; fleet decision show {document['decision_id']}"
-        hint = "\n".join([*remedy_lines(document), *error.hints, footer])
+        message, hint = _refusal_text(error, None if verbose else terminal_width(sys.stderr))
     elif isinstance(error, Misused):
         status = USAGE
         code = "usage"
@@ -265,6 +263,21 @@ def report_error(error: Exception, *, as_json: bool) -> int:
     else:
         print_error(message, hint)
     return status
+
+
+def _refusal_text(refusal: CliRefusal, brief_width: int | None) -> tuple[str, str]:
+    """Return the message and the hint. Without a width, they have every detail."""
+    document = refusal.document
+    message = str(refusal)
+    if brief_width and is_refused_placement(document):
+        return "\n".join(brief_lines(document, message, brief_width - len(ERROR_PREFIX), hints=refusal.hints)), ""
+    footer = document.get("code") or ""
+    if footer == "unauthenticated":
+        footer += "; check --as (FLEET_NAMESPACE) and the key"
+    if document.get("decision_id"):
+        footer += f"; fleet decision show {document['decision_id']}"
+    hint = "\n".join([*remedy_lines(document), *refusal.hints, footer])
+    return in_plain_words(message) if brief_width else message, hint
 
 
 def _in_terms_of_the_command(error: Exception) -> Exception:

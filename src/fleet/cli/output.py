@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from rich.cells import cell_len
 
 from fleet.cli.encodings import is_unicode
+from fleet.cli.plain_words import in_plain_words
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -28,6 +29,8 @@ FIELD_WIDTH_MIN: Final = 24
 CELL_LINES_MAX: Final = 4
 UNWRAPPED_COLUMNS: Final = frozenset({"uuid", "id", "name", "node", "at", "by"})
 ESCAPE_LENGTH_MAX: Final = 256
+ERROR_PREFIX: Final = "fleet: "
+MESSAGE_FIELDS: Final = frozenset({"why", "reason", "refusal", "summary", "error", "waiting.reason"})
 
 # Control characters, line separators and bidirectional overrides.
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -46,15 +49,21 @@ class OutputFormat(StrEnum):
 
 
 class Output:
-    def __init__(self, form: OutputFormat) -> None:
+    def __init__(self, form: OutputFormat, *, verbose: bool = False) -> None:
         self.form = form
         self.is_human = form is OutputFormat.HUMAN
         self.is_json = form is OutputFormat.JSON
         self._console = console()
         self.width = terminal_width(sys.stdout)
+        self.is_brief = self.is_human and self.width is not None and not verbose
+
+    def reworded(self, text: str) -> str:
+        return in_plain_words(text) if self.is_brief else text
 
     def listing(self, items: Sequence[Mapping[str, Any]], columns: Sequence[str], *, title: str = "items") -> None:
         """Print the given columns of the items. JSON contains all fields."""
+        if self.is_brief:
+            items = [_with_plain_messages(item) for item in items]
         if self.is_json:
             self.json({"items": list(items)})
         elif not self.is_human:
@@ -81,6 +90,8 @@ class Output:
         from rich.text import Text
 
         fields = list(_flatten(item))
+        if self.is_brief:
+            fields = list(_with_plain_messages(dict(fields)).items())
         if self.is_json:
             self.json(item)
         elif self.form is OutputFormat.CSV:
@@ -106,7 +117,7 @@ class Output:
     def text(self, text: str = "", *, style: str = "") -> None:
         """Print text in the human format only."""
         if self.is_human:
-            self._console.print("\n".join(wrap(text, self.width)), style=style or None)
+            self._console.print("\n".join(wrap(self.reworded(text), self.width)), style=style or None)
 
     def lines(self, lines: Iterable[str]) -> None:
         for line in lines:
@@ -152,11 +163,10 @@ def warn(text: str) -> None:
 def print_error(message: str, hint: str = "") -> None:
     from rich.text import Text
 
-    prefix = "fleet: "
     width = terminal_width(sys.stderr)
-    newline = "\n" + " " * len(prefix)
-    width = width and width - len(prefix)
-    text = Text.assemble((prefix, "bold red"), newline.join(wrap(message, width, hang=0)))
+    newline = "\n" + " " * len(ERROR_PREFIX)
+    width = width and width - len(ERROR_PREFIX)
+    text = Text.assemble((ERROR_PREFIX, "bold red"), newline.join(wrap(message, width, hang=0)))
     if hint:
         text.append(newline + newline.join(wrap(hint, width)), "dim")
     console(error=True).print(text)
@@ -246,6 +256,10 @@ def _table(
             return None
         rows.append("\n".join(GAP.join(map(_pad, line, widths, numeric)).rstrip() for line in lines))
     return rows
+
+
+def _with_plain_messages(item: Mapping[str, Any]) -> Mapping[str, Any]:
+    return {**item, **{name: in_plain_words(item[name]) for name in MESSAGE_FIELDS if isinstance(item.get(name), str)}}
 
 
 def _widest(texts: Iterable[str]) -> int:

@@ -16,7 +16,7 @@ class StatusLine:
 
         self.console = console(error=True)
         self._spinner = Status("", console=self.console)
-        self._is_human = output.is_human
+        self._output = output
         self._text = ""
         self._since = 0.0
         self._noted = ""
@@ -32,11 +32,12 @@ class StatusLine:
         """Set the text. If it stalls, print it once with its hint, or because only a terminal shows the spinner."""
         from rich.text import Text
 
+        text = self._output.reworded(text)
         if text != self._text:
             self._text = text
             self._since = time.monotonic()
             self._spinner.update(Text(printable(text, keep="")))  # It would parse a plain string as markup.
         elif text != self._noted and time.monotonic() - self._since >= STALL_SECONDS:
             self._noted = text
-            if self._is_human and (hint or not self.console.is_interactive):
+            if self._output.is_human and (hint or not self.console.is_interactive):
                 echo(self.console, f"note: {text}; {hint}" if hint else f"note: {text}", "dim")

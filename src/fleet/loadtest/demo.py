@@ -3,21 +3,22 @@
 import contextlib
 import random
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from http.client import HTTPException
 from typing import Any, Final
 from urllib.request import urlopen
 
 from rich.console import Console
 
+from fleet.cli.brief_refusal import brief_lines
 from fleet.cli.outcome import Unexpected
 from fleet.cli.output import echo
-from fleet.cli.refusal_text import remedy_lines
 from fleet.cli.steps import steps
 from fleet.loadtest import report
 from fleet.loadtest.client import AdminClient
 from fleet.loadtest.live import LiveRun, events_of
-from fleet.model.resources import Amounts
+from fleet.model.resources import Amounts, amount_text
+from fleet.placement.explain.ruled_out import listed, predicate, reason_words
 from fleet.simulation.scenario import Arrival, InstanceShape
 from fleet.trial.control_plane import IMAGE
 from fleet.trial.embedded_hosts.nodes import NAMES
@@ -28,11 +29,8 @@ CREATES: Final = 240
 GUEST_SECONDS_MAX: Final = 300.0
 CONSOLE_BYTES_SHOWN: Final = 2000
 SETTLE_SECONDS_MAX: Final = 40.0
-NODES_PER_REASON: Final = 2
+TEXT_WIDTH: Final = 100
 SIZES: Final = ((1, 2048, 10), (2, 4096, 20), (4, 8192, 40), (8, 16384, 80), (2, 49152, 20), (2, 4096, 200))
-# Prefixes of the figures behind `over_limit_*` reasons, and behind `below_*_reservation` reasons.
-LEDGER_FIGURES: Final = ("committed_", "requested_", "limit_")
-MEASURED_FIGURES: Final = ("requested_", "available_mb", "disk_free_gb", "pending_", "minimum_free", "memory_reserved")
 
 
 def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
@@ -62,16 +60,16 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
         echo(console, f"  {decision['summary']}")
         for stage, reasons in decision["record"]["dropped"].items():
             for reason, names in reasons.items():
-                echo(console, f"    {stage}: {reason}: {', '.join(names)}")
+                echo(console, f"    {listed(names)} {predicate(reason_words(stage, reason), len(names))}")
     task, refusal = live.last_refusal
     if task:
         decision = client.request("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
-        echo(console, f"\nOne refusal: HTTP {refusal['status']} {refusal['code']}", "bold")
-        echo(console, f"  {refusal['detail']}", "yellow")
-        if decision["summary"] != refusal["detail"]:
-            echo(console, f"  After the burst: {decision['summary']}")
-        echo(console, "\n    ".join(["  Dropped nodes:", *dropped_lines(decision)]))
-        echo(console, "\n    ".join(["  What would help:", *remedy_lines(decision)]))
+        size = listed([amount_text(amount, name) for name, amount in task.shape.sizes.items() if amount])
+        echo(console, f"\nOne refusal: {size}", "bold")
+        # During the burst, the API may have been too busy to look for remedies.
+        document = decision if decision["outcome"] == "refused" else refusal
+        for line in brief_lines(document, refusal["detail"], min(console.width, TEXT_WIDTH) - 2, has_verbose=False):
+            echo(console, f"  {line}")
 
     rows = []
     width = 10 if console.width >= 100 else 5
@@ -145,23 +143,6 @@ def _page(address: str) -> str | None:
         with contextlib.suppress(OSError, HTTPException), urlopen(f"http://{address}/", timeout=1) as response:
             return f"http://{address}/ answers {response.status} {response.reason}: {response.read().decode().strip()}"
     return None
-
-
-def dropped_lines(decision: Mapping[str, Any]) -> Iterator[str]:
-    """List the dropped nodes by stage and reason, the first of them with the deciding figures."""
-    for stage in decision["stages"]:
-        for reason in dict.fromkeys(figures["reason"] for figures in stage["dropped"].values()):
-            names = [name for name, figures in stage["dropped"].items() if figures["reason"] == reason]
-            prefixes = MEASURED_FIGURES if reason.startswith("below_") else LEDGER_FIGURES
-            for name in names[:NODES_PER_REASON]:
-                values = (
-                    f"{key} {'unknown' if value is None else value}"
-                    for key, value in stage["dropped"][name].items()
-                    if key.startswith(prefixes) and not isinstance(value, bool)
-                )
-                yield f"{stage['name']}: {reason}: {name} {', '.join(values)}".rstrip()
-            if others := names[NODES_PER_REASON:]:
-                yield f"{stage['name']}: {reason}: {', '.join(others)}"
 
 
 def _bar(node: Mapping[str, Any], prefix: str, width: int) -> str:

@@ -10,6 +10,7 @@ from fleet.ledger.records import decisions
 from fleet.model.hardware import HardwareOffer
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sample import HUGE_PAGES_MB, SampleIn
+from fleet.placement.explain.brief import brief_of
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.query import PlacementQuery
 from fleet.services.base.guest_cache import GuestReader
@@ -20,6 +21,7 @@ from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.resize import resize_instance
 from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.place import Refusal
+from fleet.services.tasks import loss_report
 from tests.support import fleet_setup, placement_setup
 from tests.support.cell_offers import DEVICE, cell, device_groups
 from tests.support.fleet_setup import NAMESPACE
@@ -48,6 +50,8 @@ def fill(ctx, body):
         assert (dry_run.remedies is None) == isinstance(outcome, Created) == (made < summary["fits"]), (body, summary)
     if not dry_run.decision.refused:
         assert dry_run.charged_to["refuses"] == {"code": outcome.code, "detail": outcome.detail}
+    else:
+        assert not dry_run.decision.counts or "_" not in brief_of(dry_run.decision).cause
     return summary, dry_run
 
 
@@ -204,3 +208,13 @@ def test_dry_run_agrees_with_a_resize_that_changes_the_options(db, seed, monkeyp
     outcome = resize_instance(ctx, uuid, size, **after)
 
     assert (dry_run.remedies is not None) == isinstance(outcome, Refusal), (before, size, after, dry_run.charged_to)
+
+
+def test_loss_report_names_the_devices_whose_data_stays_behind(db):
+    ctx = placement_setup.context(db)
+    node(ctx, "n1", groups=[1])
+    placement_setup.created(ctx, custom_resources={DEVICE: 1})
+
+    (loss,) = loss_report.report(ctx, "node", 1)["items"]
+
+    assert [guest["lost_devices"] for guest in loss["instances"]] == [[DEVICE]]

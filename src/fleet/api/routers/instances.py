@@ -42,6 +42,7 @@ from fleet.model.guest_warnings import guest_warnings, is_quick_to_check
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name
 from fleet.model.update import InstanceUpdate
+from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -95,6 +96,9 @@ def refusal_response(
     def advice() -> dict[str, Any]:
         return {"remedies": [one.as_dict() for one in refusal.remedies()], **room()} if refusal.remedies else {}
 
+    brief = brief_of(refusal.decision) if refusal.decision else None
+    if brief and refusal.afterword:
+        brief = brief._replace(cause=f"{brief.cause} {as_sentence(refusal.afterword)}")
     extra = {
         "errors": [{"field": refusal.stage, "message": refusal.detail}] if refusal.code == "invalid_request" else None,
         "stage": refusal.stage or None,
@@ -103,6 +107,7 @@ def refusal_response(
         "short_resources": list(refusal.short_resources) or None,
         "decision_id": refusal.decision_id,
         "nearest": nearest or None,
+        "brief": brief._asdict() if brief else None,
         **refusal.extra,
         **(ctx.cpu_budget.spend(ctx.elapsed, advice) or {}),
     }

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Paging
-from fleet.api.problems import RemedyAnswer, errors
+from fleet.api.problems import BriefAnswer, RemedyAnswer, errors
 from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import require_right_to_addresses, sees_nodes, visible_instance
@@ -24,6 +24,7 @@ from fleet.model.labels import LABELS_MAX, parse_pair
 from fleet.model.request import CPUS_MAX, InstanceRequest, Name, PageSize, Reason
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.spelling import did_you_mean
+from fleet.placement.explain.brief import brief_of
 from fleet.placement.explain.ruled_out import stage_words
 from fleet.placement.stage import all_stages
 from fleet.services.access import namespaces
@@ -88,6 +89,7 @@ class DecisionAnswer(BaseModel, extra="allow"):
     summary: str
     charged_to: PayerAnswer | None = None
     remedies: list[RemedyAnswer] | None = None
+    brief: BriefAnswer | None = None
     warnings: list[str] = Field([], description="Present if the real request would warn on the first ranked node")
 
 
@@ -186,6 +188,10 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             image = body.image
         nearest = misspellings.of_refusal(ctx, result.decision.code, nodes, image, is_admin=caller.is_admin)
         answer["summary"] += did_you_mean(nearest)
+        if brief := brief_of(result.decision):
+            answer["brief"] = brief._asdict()
+        if nearest:
+            answer["nearest"] = list(nearest)
         return json_response(answer)
 
     quota: ExplainQuota = request.app.state.explain_quota

@@ -19,6 +19,7 @@ from typer import Argument, Context, Exit, Option
 
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.completion import instance_option, node_option
+from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.event_text import EventOptions
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED, Misused
@@ -401,6 +402,7 @@ def after_restore(
 def rebuild_ledger(
     cli: CliContext,
     dry_run: Annotated[bool, Option("--dry-run", help="Only list what would be restored")] = False,
+    exit_code: ExitCode = False,
     config: Config = None,
 ) -> None:
     """Restore instances and charges from the nodes' domains, and snapshots from their manifests.
@@ -411,6 +413,7 @@ def rebuild_ledger(
     from fleet.services.disk_snapshots.store import DiskSnapshotStore
     from fleet.services.recovery import domain_audit
 
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     store = DiskSnapshotStore(settings_of(config))
     with _control_context(config) as context:
         # First, because they need no node, and they bring back the records of their images.

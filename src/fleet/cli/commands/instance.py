@@ -9,8 +9,9 @@ from typer import Argument, Exit, Option
 
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.disk import app as disk_commands
-from fleet.cli.commands.placement import DEDICATED, InstanceOptions, print_explanation
+from fleet.cli.commands.placement import DEDICATED, InstanceOptions, is_refused, print_explanation
 from fleet.cli.console_log import print_log
+from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.escape_key import DEFAULT_ESCAPE, parse_escape_key
 from fleet.cli.event_text import EventOptions, show_events
@@ -88,11 +89,14 @@ def create(
     cli: CliContext,
     options: InstanceOptions,
     waiting: CreateWaitOptions,
+    *,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show where it would be placed, and why")] = False,
+    exit_code: ExitCode = False,
     make_room: Annotated[bool, Option("--make-room", help="Move other instances if it needs room (admin)")] = False,
     unique_name: Annotated[bool, Option("--unique-name", help="Refuse a name that the namespace has already")] = False,
 ) -> None:
     """Create an instance on the best node with enough capacity."""
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.sized_body(cli) | ({"make_room": True} if make_room else {})
     if waiting.wait_for_address:
         if body.get("external"):
@@ -111,6 +115,9 @@ def create(
         explanation = cli.api.request("POST", "/placements/explain", body)
         _add_namesakes(cli, explanation, body)
         print_explanation(cli.output, explanation)
+        gets_room = body.get("make_room") and explanation.get("make_room")
+        if exit_code and is_refused(explanation) and not gets_room:
+            raise Exit(REFUSED)
         return
     try:
         created = cli.api.request("POST", "/instances", body)
@@ -184,10 +191,13 @@ def update(
     cli: CliContext,
     instance: Instance,
     options: UpdateOptions,
+    *,
     force: Annotated[bool, Option("--force", help="Go ahead even if it breaks a constraint")] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only check it, and show the result")] = False,
+    exit_code: ExitCode = False,
 ) -> None:
     """Change an instance's name, tags, constraints, protection or restart policy. The guest is not touched."""
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     body = options.body()
     path = instance_path(cli, instance, question="Let its older snapshots go?" if body.get("snapshot_keep") else None)
     if options.tags_without_value:
@@ -360,10 +370,13 @@ def migrate(
     cli: CliContext,
     instance: Instance,
     waiting: WaitOptions,
+    *,
     to: Annotated[str | None, Option(help="The new node; default: the best", autocompletion=completion.nodes)] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the destination and the expected duration")] = False,
+    exit_code: ExitCode = False,
 ) -> None:
     """Move an instance and its disks to another node. A running guest keeps running."""
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     if dry_run:
         preview = cli.api.request("POST", f"{instance_path(cli, instance)}/migrate", {"node": to, "dry_run": True})
         _warn(cli, preview)

@@ -3,11 +3,13 @@
 from collections import Counter
 from typing import Annotated
 
-from typer import Argument, Option
+from typer import Argument, Exit, Option
 
 from fleet.cli import completion
+from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup, pairs
+from fleet.cli.outcome import REFUSED
 from fleet.cli.output import Output, warn
 from fleet.cli.session import CliContext
 from fleet.client import NotFound
@@ -44,8 +46,10 @@ def start(
         bool, Option("--pause-after-wave", help="Wait for `resume` after each wave, as for a health check")
     ] = False,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan")] = False,
+    exit_code: ExitCode = False,
 ) -> None:
     """Empty the hypervisors in waves. Work on each node that is ready, and report it with `done`."""
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
     started = cli.api.maintenance.start(
         labels=pairs(label or [], "--label"),
         exclude=exclude or [],
@@ -62,6 +66,8 @@ def start(
     _print(cli.output, started)
     if not dry_run:
         cli.output.text("follow it: fleet maintenance show")
+    if exit_code and any(node.wave is None for node in started.nodes):
+        raise Exit(REFUSED)
 
 
 @app.command()

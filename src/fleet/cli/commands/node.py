@@ -13,6 +13,7 @@ from typer import Argument, Exit, Option
 from fleet.cli import completion, node_scope
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.task import Wait, report
+from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import EventOptions, show_events
 from fleet.cli.flags import CommandGroup, pairs
@@ -88,6 +89,10 @@ class DrainOptions:
     ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances too, with their pins")] = False
     deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the moves; exit 1 unless all can start")] = False
+    exit_code: ExitCode = False
+
+    def __post_init__(self) -> None:
+        require_dry_run(exit_code=self.exit_code, dry_run=self.dry_run)
 
     def body(self) -> dict[str, Any]:
         names = [name.strip() for name in ",".join(self.to).split(",")] if self.to else None
@@ -110,6 +115,10 @@ class EvacuateOptions:
     )
     deadline: Annotated[int | None, duration_option("Stop waiting for capacity after this time; default: 2h")] = None
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would happen and which data is lost")] = False
+    exit_code: ExitCode = False
+
+    def __post_init__(self) -> None:
+        require_dry_run(exit_code=self.exit_code, dry_run=self.dry_run)
 
 
 @app.command("list")
@@ -395,6 +404,9 @@ def evacuate(cli: CliContext, name: Name, options: EvacuateOptions, wait: Wait =
     task = report(cli, cli.api.request("POST", f"{_path(name)}/evacuate", body), wait=wait)
     if task["state"] == "done":
         cli.output.text(f"{name} is cordoned; when it is back: fleet node uncordon {name}")
+    stays_lost = any(move.get("action") == "lost" or move["state"] in {"waiting", "failed"} for move in task["moves"])
+    if options.exit_code and stays_lost:
+        raise Exit(REFUSED)
 
 
 def _instance_on(cli: CliContext, node: str, reference: str, question: str | None) -> str:

@@ -5,11 +5,13 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any, Final
 
-from typer import Argument, Option
+from typer import Argument, Exit, Option
 
+from fleet.cli.brief_refusal import brief_lines
 from fleet.cli.commands.decision import print_remedies
 from fleet.cli.completion import instance_option, node_option, nodes, pools, snapshots, strategies
 from fleet.cli.data_disk_option import DATA_DISK, option_disks
+from fleet.cli.dry_run import ExitCode
 from fleet.cli.durations import duration_option
 from fleet.cli.event_text import describe_rule
 from fleet.cli.field_names import API_NAMES
@@ -17,7 +19,7 @@ from fleet.cli.flags import pairs
 from fleet.cli.loss_report import show_survival
 from fleet.cli.names import find_snapshot, resolve_instance, split
 from fleet.cli.network_option import LISTS, network_fields
-from fleet.cli.outcome import Misused
+from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.output import Output, warn
 from fleet.cli.recovery_forecast import print_obstacles, read_forecast, show_forecast
 from fleet.cli.resize_text import target_size
@@ -43,6 +45,7 @@ from fleet.model.lifecycle import RestartPolicy
 from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, HUGE_PAGES, LOCKED_MEMORY, POOL_PREFIX, noun_of
 from fleet.model.spelling import suggestion
 from fleet.names import SYSTEM
+from fleet.placement.explain.ruled_out import predicate, stage_words
 
 EXPLAIN_ROWS_MAX: Final = 10
 CAPACITY_ROWS_MAX: Final = 20
@@ -184,9 +187,11 @@ def _min_disk_gb(cli: CliContext, image: object) -> int:
 def explain(
     cli: CliContext,
     options: ExplainOptions,
+    *,
     instance: Annotated[str | None, instance_option("An existing instance")] = None,
     reason: Annotated[str | None, Option(help="With --instance: resize, migrate or evacuate")] = None,
     destination: Annotated[list[str] | None, Option(help="An allowed target; repeatable", autocompletion=nodes)] = None,
+    exit_code: ExitCode = False,
 ) -> None:
     """Show where an instance would be placed, and why not elsewhere. Changes nothing.
 
@@ -211,7 +216,15 @@ def explain(
         body = {API_NAMES.get(name, name): value for name, value in given.items()}
         body = absolute(body, lambda: target_size(cli.api.get(path)))
         body |= without_none(instance=instance, reason=reason, destinations=destination) | resources
-    print_explanation(cli.output, cli.api.request("POST", "/placements/explain", body))
+    decision = cli.api.request("POST", "/placements/explain", body)
+    print_explanation(cli.output, decision)
+    if exit_code and is_refused(decision):
+        raise Exit(REFUSED)
+
+
+def is_refused(decision: Mapping[str, Any]) -> bool:
+    """A claim, the cluster or the failure reserve may refuse what fits on a node."""
+    return decision["outcome"] == "refused" or bool((decision.get("charged_to") or {}).get("refuses"))
 
 
 def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
@@ -225,6 +238,10 @@ def print_explanation(output: Output, decision: Mapping[str, Any]) -> None:
         output.record({name: decision[name] for name in ("outcome", "code", "stage", "transient", "summary")})
     elif not output.is_human:
         output.listing(ranked, ("node", "weight"))
+    elif output.is_brief and is_refused(decision):
+        fits_a_node = decision["outcome"] != "refused"
+        message = decision["charged_to"]["refuses"]["detail"] if fits_a_node else decision["summary"]
+        output.text("\n".join(brief_lines(decision, message, output.width or 0)))
     else:
         output.text(decision["summary"], style="bold")
         if refusal := (decision.get("charged_to") or {}).get("refuses"):
@@ -319,7 +336,8 @@ def capacity(
     elif result["binds"] in counted or limiter.startswith(POOL_PREFIX):
         output.text(f"limited by {noun_of(result['binds'])} on most nodes")
     elif result["binds"]:
-        output.text(f"{result['binds']} excludes most nodes")
+        in_words = f"most nodes {predicate(stage_words(result['binds']), count=2)}"
+        output.text(in_words if output.is_brief else f"{result['binds']} excludes most nodes")
     output.text(f"{result['nodes_with_room']} of {result['nodes']} nodes have capacity")
     if result["items"] or not output.is_human:  # nodes may be hidden from tenants
         output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")

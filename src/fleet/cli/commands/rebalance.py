@@ -2,11 +2,12 @@
 
 from typing import Annotated
 
-from typer import Option
+from typer import Exit, Option
 
 from fleet.cli.commands.task import Wait, report
+from fleet.cli.dry_run import ExitCode, require_dry_run
 from fleet.cli.durations import duration_option
-from fleet.cli.outcome import Misused
+from fleet.cli.outcome import REFUSED, Misused
 from fleet.cli.session import CliContext
 from fleet.cli.sizes import InvalidValue
 from fleet.client.routes import without_none
@@ -31,6 +32,7 @@ def rebalance(
     cli: CliContext,
     *,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the plan; this is the default")] = False,
+    exit_code: ExitCode = False,
     apply: Annotated[bool, Option("--apply", help="Carry out the plan")] = False,
     relieve: Annotated[bool, Option("--relieve", help="Only move instances away from nodes under pressure")] = False,
     max_moves: Annotated[int | None, Option(min=1, help="The maximum number of moves; default: 10000")] = None,
@@ -41,6 +43,7 @@ def rebalance(
     """Repair broken rules and even out the load. Without --apply, only show the plan."""
     if dry_run and apply:
         raise Misused("--dry-run cannot be combined with --apply")
+    require_dry_run(exit_code=exit_code, dry_run=not apply)
     if wait and not apply:
         raise Misused("--wait requires --apply")
     if relieve and min_gain is not None:
@@ -67,3 +70,5 @@ def rebalance(
         cli.output.text(f"instances that must stay: {left_out}")
     if task["moves"] and not apply:
         cli.output.text("add --apply to carry out the plan")
+    if exit_code and (task.get("unrelieved") or task.get("broken_after")):
+        raise Exit(REFUSED)

@@ -74,7 +74,7 @@ def follow(cli: CliContext, task: Mapping[str, Any]) -> Mapping[str, Any]:
         for position, move in enumerate(running["moves"] if cli.output.is_human else ()):
             if move["state"] == "planned":
                 continue
-            line = _move_line(move)
+            line = cli.output.reworded(_move_line(move))
             if shown.get(position) != line:
                 shown[position] = line
                 echo(status.console, line)

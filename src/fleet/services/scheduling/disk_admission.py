@@ -12,9 +12,11 @@ from fleet.model.admission import Stage
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
+from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
 from fleet.placement.cluster_view import ClusterView
+from fleet.placement.explain.brief import lack_of_own_node
 from fleet.placement.explain.explanation import reasons_of_one_node
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.placement.pipeline import decide
@@ -63,7 +65,9 @@ def admit_plan(
         guards = replace(on.guards, rules=None)  # rules apply only to a new node
         return replace(plan, guards=guards, decision=on.decision)
 
-    chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan)
+    is_move = plan.operation is not None and plan.operation.kind is OperationKind.MOVE_DISK
+    purpose = OperationKind.MOVE_DISK if is_move else None
+    chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan, purpose=purpose)
     if isinstance(chosen, Refusal):
         return disk_refusal(ctx, current, request, chosen, names_nodes=names_nodes)
     if isinstance(chosen, Chosen) and chosen.decision_id is None:  # another request has just added as much
@@ -98,6 +102,8 @@ def disk_refusal(
         added = gb_by_pool(request.disks) - gb_by_pool(current.instance.disks)
         amounts = " and ".join(f"{size_gb} GiB more in pool {pool}" for pool, size_gb in added.items())
         why = reasons_of_one_node(counts, refusal.short_resources)
+        if refusal.decision and (lack := lack_of_own_node(refusal.decision)):
+            why += f"; it {lack}"
         refusal = replace(refusal, detail=f"the instance's node {current.node} cannot give it {amounts}: {why}")
     return _with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
 

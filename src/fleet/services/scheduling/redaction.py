@@ -155,6 +155,7 @@ def _remedies(remedies: list[Document] | None) -> list[Document] | None:
 
 # Problem documents
 
+_BRIEF: Final = fields("cause", closest=null)
 _PROBLEM: Final = fields(
     *("type", "title", "status", "detail", "code", "retry_after_seconds", "budget"),
     *("missing", "nearest", "state", "operation", "task", "strategy", "installed"),
@@ -166,6 +167,7 @@ _PROBLEM: Final = fields(
     instances=fields("uuid", "namespace", "state", "node"),
     counts=whole,
     remedies=_remedies,
+    brief=_BRIEF,
 )
 
 
@@ -184,6 +186,8 @@ _DECISION: Final = fields(
     *("id", "instance_uuid", "instance_name", "namespace", "reason", "node", "created_at", "version"),
     *("outcome", "code", "stage", "transient", "strategy", "seed", "nodes", "ranked_total", "warnings"),
     "short_resources",
+    "nearest",
+    brief=_BRIEF,
     counts=whole,
     ranked=blank,
     weights=blank,

@@ -19,7 +19,7 @@ export function rankingFacts({ ranked, ranked_total: total, counts = {}, dropped
   const drops = Object.entries(counts).flatMap(([stage, reasons]) =>
     Object.entries(reasons).map(([reason, count]) => {
       const names = abridge(dropped?.[stage]?.[reason] ?? [], count);
-      return el("p", `${counted(count, "node")}: ${reasonWords(stage, reason)}`, el("small", names));
+      return el("p", withCode(`${counted(count, "node")}: ${reasonWords(stage, reason)}`), el("small", names));
     }),
   );
   return { "Best first": abridge(ranked, total), "Ruled out": drops, Strategy: strategy };
@@ -40,7 +40,7 @@ function details({ id, request, record, ...decision }) {
   return [
     notice(decision.outcome === "refused" ? "bad" : "good", withCode(sentence(decisionSentence(decision)))),
     facts({
-      Request: [`${decision.reason}: ${size(request)}`, constraints.map((text) => el("p.soft", text))],
+      Request: [`${words(decision.reason)}: ${size(request)}`, constraints.map((text) => el("p.soft", text))],
       Instance: wasCreated(decision)
         ? instanceLink(decision.instance_uuid, decision.instance_name)
         : decision.instance_name,
@@ -84,7 +84,7 @@ export function decisionList(decisions) {
     const { id, outcome, code, reason, node, namespace, instance_name: name, created_at: at } = decision;
     const result = outcome === "refused" ? badge(refusalWords(code || outcome), "bad") : badge(outcome);
     const where = node && (MOVES.includes(reason) ? ` to ${node}` : ` on ${node}`);
-    const title = link([reason, " ", el("b", name), where], `decisions/${id}`);
+    const title = link([words(reason), " ", el("b", name), where], `decisions/${id}`);
     const owner = namespace !== session?.namespace && el("small", namespace);
     const why = el("small", withCode(decisionSentence(decision)));
     return el("li", { key: id }, el("div.row", result, title, owner, el("small.end", when(at))), why);

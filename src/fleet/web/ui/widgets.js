@@ -15,7 +15,7 @@ const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes
 
 export const badge = (text, tone = toneOf(text)) => el(`span.badge.${tone}`, text);
 export const notice = (tone, ...content) => el(`div.notice.${tone}`, content);
-export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", sentence(text)));
+export const warningsOf = ({ warnings = [] }) => warnings.map((text) => notice("warn", withCode(sentence(text))));
 export const empty = (...content) => el("p.empty", content);
 export const copyable = (text) => text && el("code.copy", text);
 /** The service marks commands and values in its texts with backticks. */

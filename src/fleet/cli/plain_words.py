@@ -1,0 +1,39 @@
+"""Rewords stored messages for a terminal, such as why a move waits. They name stages and counters."""
+
+import re
+from typing import Final
+
+from fleet.model.resources import amount_text
+from fleet.placement.explain.ruled_out import listed, predicate, stage_words
+
+_TENANT_CODE: Final = re.compile(r"\b[a-z]+(?:_[a-z]+)+; (?=0 of \d|the |node )")
+_COUNTS: Final = re.compile(r"\b0 of (\d+) nodes fit: ([^;\n]*)")
+_COUNT: Final = re.compile(r"(\d+) (\w+)(?: \((.*)\))?")
+_OUTER_COMMA: Final = re.compile(r", (?![^(]*\))")
+_FIGURES: Final = re.compile(r"([\w/.-]+) \(limit (\d+), used (\d+), requested (\d+)\)")
+
+
+def in_plain_words(text: str) -> str:
+    text = _TENANT_CODE.sub("", text)
+    text = _COUNTS.sub(_none_fits, text)
+    text = _FIGURES.sub(_over_limit, text)
+    return text.replace("the cluster's unclaimed side", "the cluster outside the claims")
+
+
+def _none_fits(match: re.Match[str]) -> str:
+    clauses = []
+    for part in _OUTER_COMMA.split(match[2]):
+        counted = _COUNT.fullmatch(part)
+        if counted is None:
+            clauses.append(part)
+            continue
+        count, stage, detail = counted.groups()
+        which = f" ({detail})" if detail and not stage.startswith("sufficient_") else ""
+        clauses.append(f"{count} {predicate(stage_words(stage), int(count))}{which}")
+    return f"no node can take it: {listed(clauses)}"
+
+
+def _over_limit(match: re.Match[str]) -> str:
+    resource, limit, used, requested = match.groups()
+    needed = amount_text(int(requested), resource)
+    return f"the request needs {needed}, with {max(0, int(limit) - int(used))} of {limit} free"
