@@ -141,6 +141,8 @@ ADMIN_VERBS = (
     ("POST", "/maintenance/cancel"),
     ("POST", "/maintenance/nodes/access/done"),
     ("POST", "/maintenance/nodes/access/skip"),
+    ("POST", "/maintenance/nodes/access/proceed"),
+    ("POST", "/maintenance/resume"),
     ("GET", "/tasks"),
     ("GET", "/tasks/00000000-0000-4000-8000-000000000000"),
     ("POST", "/tasks/00000000-0000-4000-8000-000000000000/cancel"),

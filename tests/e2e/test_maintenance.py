@@ -13,7 +13,9 @@ def test_maintenance_is_previewed_started_once_and_cancelled(fleet: Fleet, serve
     invalid = fleet(*start, "--nodes-at-once", "0%")
     excluded = fleet(*start, "--exclude", node)
     preview = fleet(*start, "--nodes-at-once", "10%", "--dry-run")
-    started = fleet(*start, "--stop-unmovable", "--json")
+    started = fleet(*start, "--stop-unmovable", "--settle", "0", "--pause-after-wave", "--json")
+    proceeded = fleet("maintenance", "proceed", node)
+    resumed = fleet("maintenance", "resume", "--json")
     second = fleet(*start)
     early = fleet("maintenance", "done", node)
     skipped = fleet("maintenance", "skip", node)
@@ -23,6 +25,8 @@ def test_maintenance_is_previewed_started_once_and_cancelled(fleet: Fleet, serve
     assert "no hypervisor" in excluded.err
     assert ("is pinned" in preview.out, "left_out" in preview.out) == (True, True)
     assert [(member["node"], member["state"]) for member in started.json["nodes"]] == [(node, "waiting")]
+    assert "1 waiting" in proceeded.out
+    assert [resumed.json[name] for name in ("settle_seconds", "pause_after_wave", "paused")] == [0, True, False]
     assert "already running" in second.err
     assert "not ready" in early.err
     assert "an operator skipped it" in skipped.out

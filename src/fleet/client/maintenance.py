@@ -44,6 +44,15 @@ class Maintenances:
         """Go on without a node. One that has been ready stays cordoned."""
         return Maintenance.of(self._session.request("POST", f"/maintenance/nodes/{segment(node)}/skip"))
 
+    def proceed(self, node: str) -> Maintenance:
+        """Let a node go on without the siblings or the stopped guests that it waits for now."""
+        path = f"/maintenance/nodes/{segment(node)}/proceed"
+        return Maintenance.of(self._session.request("POST", path, timeout=PLAN_SECONDS))
+
+    def resume(self) -> Maintenance:
+        """End the pause after a wave."""
+        return Maintenance.of(self._session.request("POST", "/maintenance/resume"))
+
     def cancel(self) -> Maintenance:
         """Ready nodes stay cordoned until `done`."""
         return Maintenance.of(self._session.request("POST", "/maintenance/cancel", timeout=PLAN_SECONDS))

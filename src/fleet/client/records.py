@@ -357,6 +357,7 @@ class Maintenance(Record):
     ignore_reserve: bool = False
     ignore_down_siblings: bool = False
     pause_after_wave: bool = False
+    paused: bool = False
     warnings: list[str] = field(default_factory=list)
     expected_moves: int | None
     nodes: list[MaintenanceNode]

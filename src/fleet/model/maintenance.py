@@ -1,14 +1,14 @@
 """A maintenance empties nodes in waves, so that an operator's tool can work on them.
 
-| state of a node | meaning                                                     | next                        |
-|-----------------|-------------------------------------------------------------|-----------------------------|
-| waiting         | It is in no wave yet.                                       | draining, left_out, skipped |
-| draining        | Its guests move away, or stop.                              | ready, left_out, skipped    |
-| ready           | Its worker has confirmed that no domain runs.               | returning, skipped          |
-| returning       | The tool has called `done`; sample and worker are awaited.  | finished, skipped           |
-| finished        | It has its former scheduling, and its stopped guests start. |                             |
-| left_out        | It has a guest that can neither move nor be stopped.        |                             |
-| skipped         | The operator has taken it out.                              |                             |
+| state of a node | meaning                                                     | next                              |
+|-----------------|-------------------------------------------------------------|-----------------------------------|
+| waiting         | It is in no wave.                                           | draining, left_out, skipped       |
+| draining        | Its guests move away, or stop.                              | ready, waiting, left_out, skipped |
+| ready           | Its worker has confirmed that no domain runs.               | returning, skipped                |
+| returning       | After `done`: its sample, worker and guests are awaited.    | finished, skipped                 |
+| finished        | Its stopped guests run, and it has its former scheduling.   |                                   |
+| left_out        | It has a guest that can neither move nor be stopped.        | waiting, after `proceed`          |
+| skipped         | The operator has taken it out.                              |                                   |
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, fields
 from enum import StrEnum
 from typing import Any, Final, Self
 
-from fleet.model.task import Task
+from fleet.model.task import Task, TaskState
 
 
 class MaintenanceState(StrEnum):
@@ -32,10 +32,15 @@ class MaintenanceState(StrEnum):
 # Such a node may be down on purpose. One that still drains has guests, so its loss is an outage.
 IN_MAINTENANCE: Final = (MaintenanceState.READY, MaintenanceState.RETURNING)
 IN_WAVE: Final = (MaintenanceState.DRAINING, *IN_MAINTENANCE)
-UNFINISHED: Final = (MaintenanceState.WAITING, *IN_WAVE)
 NODE_IN_MAINTENANCE: Final = "the instance cannot run while its node is in maintenance; try again later"
 SETTLE_SECONDS_DEFAULT: Final = 60
 SETTLE_SECONDS_MAX: Final = 86_400
+
+# The keys of the task's `params`. The API writes them too, so each write is a patch.
+PLAN_AT: Final = "plan_at"  # no wave is planned before this time
+RESTARTED: Final = "restarted"  # by uuid: since when a stopped guest that has siblings runs again
+WAIVED: Final = "waived"  # by node: the uuids of the guests for which the operator has told it not to wait
+RESUMED_WAVE: Final = "resumed_wave"  # the last wave whose pause has ended
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,6 +59,9 @@ class Options:
     @classmethod
     def of(cls, task: Task) -> Self:
         return cls(**{field.name: task.details[field.name] for field in fields(cls) if field.name in task.details})
+
+    def settled_at_us(self, started_at_us: int) -> int:
+        return started_at_us + self.settle_seconds * 1_000_000
 
     def stored(self) -> dict[str, Any]:
         """Defaults are left out, so that only an option in use blocks a rollback."""
@@ -81,6 +89,24 @@ class Maintenance:
     members: Sequence[Member]
     expected_moves: int | None = None  # only in a dry run
     warnings: Sequence[str] = ()  # a sentence for each power cut
+
+    @property
+    def wave_to_resume(self) -> int | None:
+        """The finished wave after which nothing goes on without the operator."""
+        if not Options.of(self.task).pause_after_wave or self.task.state is not TaskState.RUNNING:
+            return None
+        if any(member.state in IN_WAVE for member in self.members):
+            return None
+        waves = [member.wave or 0 for member in self.members if member.state is MaintenanceState.FINISHED]
+        last = max(waves, default=0)
+        return last if last > self.task.params.get(RESUMED_WAVE, 0) else None
+
+    @property
+    def is_paused(self) -> bool:
+        """The pause begins after the settle time, so that a health check does not meet booting guests."""
+        restarted_at_us = max(self.task.params.get(RESTARTED, {}).values(), default=0)
+        has_settled = Options.of(self.task).settled_at_us(restarted_at_us) <= self.task.read_at
+        return self.wave_to_resume is not None and has_settled
 
 
 def wave_size(nodes_at_once: int | str, node_count: int) -> int:

@@ -15,7 +15,7 @@ from fleet.services.inventory import nodes
 from fleet.services.monitoring import node_metrics
 from fleet.services.operations.delete import delete_instance
 from fleet.services.recovery.restore import discard_open_work
-from fleet.services.tasks import drain, maintenance, maintenance_wave, steps
+from fleet.services.tasks import drain, maintenance, maintenance_restart, maintenance_wave, steps
 from tests.faults.domains import ADMIN
 from tests.faults.maintenance_steps import advance, bring_back, n1, site, start_n1, states_of_n1, stopped
 from tests.faults.operation_steps import domain_of, power, running
@@ -76,7 +76,7 @@ def test_a_node_opens_only_with_a_new_sample_and_an_answer(site: Outage, stopped
     maintenance.done(site.context, "n1")  # a repeat needs no further sample
     maintenance_wave.advance(replace(site.context, ask=lambda *_: {"error": "libvirtd is down"}))
     assert states_of_n1(site) == ("returning", "cordoned")
-    advance(site, 1)
+    advance(site, 2)
     maintenance.done(site.context, "n1")
     assert (*states_of_n1(site), site.instance(stopped).state) == ("finished", "enabled", "running")
 
@@ -178,8 +178,8 @@ def test_a_deleted_guest_and_a_removed_node_hold_nothing_up(site: Outage, stoppe
 def test_a_crash_before_the_stop_or_the_start_leaves_no_guest_off(site: Outage) -> None:
     uuid = running(site, "n1")
     start_n1(site, stop_unmovable=True)
-    for act, state in ((advance, "stopped"), (bring_back, "running")):
-        with patch.object(maintenance_wave, "queue_power_change", side_effect=SystemExit), pytest.raises(SystemExit):
+    for act, module, state in ((advance, maintenance_wave, "stopped"), (bring_back, maintenance_restart, "running")):
+        with patch.object(module, "queue_power_change", side_effect=SystemExit), pytest.raises(SystemExit):
             act(site)
         advance(site, 2)
         assert site.instance(uuid).state == state
@@ -226,7 +226,29 @@ def test_a_former_leader_begins_no_wave(site: Outage) -> None:
     assert states_of_n1(site) == ("waiting", "enabled")
 
 
-def test_a_restored_backup_opens_no_node_and_starts_no_guest(site: Outage, stopped: str) -> None:
+@pytest.mark.parametrize(("rounds", "state"), [(2, "draining"), (3, "ready")])
+def test_a_restored_backup_undoes_the_wave_once_its_node_answers(site: Outage, rounds: int, state: str) -> None:
+    uuid = running(site, "n1")
+    start_n1(site, stop_unmovable=True)
+    advance(site, rounds)
+    assert n1(site).state == state
     discard_open_work(site.db, "test")
     advance(site, 1)
-    assert (*states_of_n1(site), site.count("maintenance_guests")) == ("skipped", "cordoned", 0)
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("returning", "cordoned", "stopped")
+    site.publish("n1")
+    advance(site, 2)
+    assert (*states_of_n1(site), site.instance(uuid).state) == ("finished", "enabled", "running")
+
+
+def test_a_sibling_settles_until_the_operator_proceeds(site: Outage) -> None:
+    """The statements on MariaDB. `tests/overlap/test_maintenance_siblings.py` has the rules."""
+    running(site, "n1", tags={"role": "db"})
+    second = running(site, "n2", affinity={"prefer_without_tag": ["role=db"]})
+    task = maintenance.start(site.context, exclude=["n3", "n4"], stop_unmovable=True, settle_seconds=3600).task
+    advance(site, 3)
+    bring_back(site)
+    assert "gets 3600 s to settle" in site.step(task).reason
+    assert [blocker.uuid for blocker in rollback.blockers(site.db, "r0023")] == [task.id]
+    maintenance.proceed(site.context, "n2")
+    advance(site, 2)
+    assert site.instance(second).state == "stopped"

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from fleet.ledger.nodes import maintenance_nodes, outages, samples
+from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records import tasks
 from fleet.model.errors import Conflict
 from fleet.model.node import Scheduling
@@ -263,7 +263,7 @@ def test_a_reconciler_that_dies_after_each_of_its_writes_still_finishes(site: Ou
             with patch.object(type(site.db), "unit", write_and_die), suppress(SystemExit):
                 one_pass()
         site.work()
-        if maintenance_nodes.in_maintenance(site.db):
+        if n1(site).state == "ready":
             assert running_domains(site) == []
             maintenance.done(site.context, "n1")
             site.publish("n1")

@@ -90,7 +90,7 @@ from tests.support import fleet_setup, time_travel
 from tests.support.attempts import finish_operations, settle, worker_of
 from tests.support.event_page import FIGURES, KNOWN, LOG, RENDERED, ROW, Message
 from tests.support.fence_agents import StandInAgent
-from tests.support.fleet_setup import ask
+from tests.support.fleet_setup import ask, execute
 from tests.support.placement_setup import ROOM, context, create, created, node, overtaken
 from tests.support.update_setup import update
 
@@ -278,7 +278,9 @@ def unanswered(db: Database, ctx: Context) -> None:
 def drained(db: Database, ctx: Context) -> None:
     node(db, ctx, "drained", {"patch": "due"})
     drain.step(ctx, drain.start(ctx, drain.preview(ctx, "drained")))
-    maintenance.start(ctx, labels={"patch": "due"})
+    maintenance.start(ctx, labels={"patch": "due"}, stop_unmovable=True)
+    execute(db, "UPDATE maintenance_nodes SET state = 'left_out'")
+    maintenance.proceed(ctx, "drained")
     maintenance.cancel(ctx)
 
 

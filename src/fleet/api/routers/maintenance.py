@@ -81,6 +81,7 @@ class MaintenanceAnswer(ResponseModel):
     ignore_reserve: bool
     ignore_down_siblings: bool
     pause_after_wave: bool
+    paused: bool = Field(description="a wave has finished and settled, and `resume` is awaited")
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
     warnings: list[str] = Field(description="names each guest whose stop had to cut the power")
@@ -94,6 +95,7 @@ def _answer(found: Maintenance) -> MaintenanceAnswer:
     return MaintenanceAnswer.of(
         found.task,
         nodes=nodes,
+        paused=found.is_paused,
         expected_moves=found.expected_moves,
         warnings=list(found.warnings),
         **asdict(Options.of(found.task)),
@@ -132,7 +134,7 @@ def cancel_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
 
 @router.post("/nodes/{name}/done", operation_id="maintenance_done", responses=errors(404, 409))
 def report_done(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
-    """Report that the work on a ready node has ended. It opens once it has a new sample and its worker answers."""
+    """Report that the work on a ready node has ended. It opens once it answers and its stopped guests run."""
     maintenance.done(ctx, name, by=caller.by)
     return _answer(maintenance.latest(ctx))
 
@@ -141,4 +143,18 @@ def report_done(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAns
 def skip_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
     """Go on without a node. One that has been ready stays cordoned."""
     maintenance.skip(ctx, name, by=caller.by)
+    return _answer(maintenance.latest(ctx))
+
+
+@router.post("/nodes/{name}/proceed", operation_id="maintenance_proceed", responses=errors(404, 409))
+def proceed_with_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+    """Let a node go on without the siblings or the stopped guests that it waits for now."""
+    maintenance.proceed(ctx, name, by=caller.by)
+    return _answer(maintenance.latest(ctx))
+
+
+@router.post("/resume", operation_id="maintenance_resume", responses=errors(404))
+def resume_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
+    """End the pause after a wave. This is safe to repeat."""
+    maintenance.resume(ctx)
     return _answer(maintenance.latest(ctx))

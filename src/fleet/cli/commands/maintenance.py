@@ -78,7 +78,7 @@ def show(cli: CliContext) -> None:
 
 @app.command()
 def done(cli: CliContext, node: NodeName) -> None:
-    """Report that the work on a ready node has ended. It opens once it has a new sample and its worker answers."""
+    """Report that the work on a ready node has ended. It opens once it answers and its stopped guests run."""
     _print(cli.output, cli.api.maintenance.done(node), only=node)
 
 
@@ -89,6 +89,18 @@ def skip(cli: CliContext, node: NodeName) -> None:
     if cli.output.is_human and _is_cordoned(cli, node):
         cli.output.text(f"{node} stays cordoned; to open it, and start the guests that the maintenance stopped:")
         cli.output.text(f"  fleet node uncordon {node}")
+
+
+@app.command()
+def proceed(cli: CliContext, node: NodeName) -> None:
+    """Let a node go on without the siblings or the stopped guests that it waits for now."""
+    _print(cli.output, cli.api.maintenance.proceed(node), only=node)
+
+
+@app.command()
+def resume(cli: CliContext) -> None:
+    """End the pause after a wave."""
+    _print(cli.output, cli.api.maintenance.resume())
 
 
 @app.command()
@@ -125,7 +137,7 @@ def _print(output: Output, maintenance: Maintenance, only: str | None = None) ->
     else:
         summary = f"{maintenance.state}; nodes: " + ", ".join(f"{count} {state}" for state, count in counts.items())
     output.text(f"maintenance: {summary}", style="bold")
-    if maintenance.reason:
+    if maintenance.reason and only is None:  # it predates the command
         output.text(maintenance.reason)
     for warning in maintenance.warnings:
         warn(warning)

@@ -186,6 +186,17 @@ FEATURES: Final = (
         """),
         remedy="let it finish, or run `fleet maintenance cancel`",
     ),
+    _Feature(
+        since="r0024",
+        name="a maintenance with --settle, --pause-after-wave or --ignore-reserve",
+        users=Sql("""
+            SELECT '' AS namespace, '' AS name, id AS uuid FROM tasks
+            WHERE state = 'running' AND COALESCE(JSON_EXTRACT(details, '$.settle_seconds'),
+                JSON_EXTRACT(details, '$.pause_after_wave'), JSON_EXTRACT(details, '$.ignore_reserve')) IS NOT NULL
+            LIMIT :limit
+        """),
+        remedy="let it finish, or run `fleet maintenance cancel`",
+    ),
 )
 
 

@@ -1,6 +1,6 @@
 """The nodes of the latest maintenance. They outlive its task, because a ready node must return even after a cancel.
 
-No state comes twice, so a change that names the state it has read cannot undo another one. These rows are locked after
+A change names the state and the drain that it has read, so it cannot undo another change. These rows are locked after
 nodes and tasks.
 """
 
@@ -13,11 +13,11 @@ from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
 from fleet.ledger.nodes import drains, node_rows, samples
 from fleet.ledger.records import displaced_guests, events, maintenance_guests, tasks
 from fleet.model.errors import Conflict
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, UNFINISHED, MaintenanceState, Member
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, PLAN_AT, RESUMED_WAVE, WAIVED, MaintenanceState, Member
 from fleet.model.node import Scheduling
 from fleet.model.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
 
-_AS_READ = "node = :node AND task_id = :task_id AND state = :state"
+_AS_READ = "node = :node AND task_id = :task_id AND state = :state [AND drain_id = :drain_id]"
 LIST = Sql("SELECT * FROM maintenance_nodes WHERE state IN :states ORDER BY node")
 GET = Sql("SELECT * FROM maintenance_nodes WHERE node = :node")
 ABANDONED = Sql("""
@@ -33,9 +33,10 @@ INSERT = Insert("""
 SET_STATE = Sql(f"UPDATE maintenance_nodes SET state = :to, why = :why, state_at = {{now}} WHERE {_AS_READ}")
 SET_WHY = Sql(f"UPDATE maintenance_nodes SET why = :why WHERE {_AS_READ}")
 SET_WAVE = Sql("UPDATE maintenance_nodes SET wave = :wave, drain_id = :drain_id, reopens = :reopens WHERE node = :node")
-SET_DRAIN = Sql(f"UPDATE maintenance_nodes SET drain_id = :new_id WHERE {_AS_READ} AND drain_id = :drain_id")
+SET_DRAIN = Sql(f"UPDATE maintenance_nodes SET drain_id = :new_id WHERE {_AS_READ}")
 KEEP_CORDONED = Sql("UPDATE maintenance_nodes SET reopens = 0 WHERE node = :node")
-SKIP_ALL = Sql("UPDATE maintenance_nodes SET state = 'skipped', why = :why, state_at = {now} WHERE state IN :states")
+DRAINED = Sql("SELECT node FROM maintenance_nodes WHERE task_id = :task_id AND drain_id IS NOT NULL")
+SET_ALL = Sql("UPDATE maintenance_nodes SET state = :to, why = :why, state_at = {now} WHERE state IN :states")
 NODE_IDS = Sql("SELECT id FROM nodes WHERE name IN :names ORDER BY id")
 # One statement, so that a start which ends meanwhile is seen in one of its halves.
 ACTIVE_GUESTS = Sql("""
@@ -56,6 +57,11 @@ def get(source: Source, node: str) -> Member | None:
 
 def in_maintenance(source: Source) -> set[str]:
     return {member.node for member in listing(source, IN_MAINTENANCE)}
+
+
+def drained(source: Source, task_id: str) -> set[str]:
+    """Return the nodes that are or were in a wave."""
+    return set(DRAINED.scalars(source, task_id=task_id))
 
 
 def abandoned(source: Source) -> list[Member]:
@@ -137,7 +143,7 @@ def make_ready(conn: Connection, member: Member) -> list[str]:
 
 
 def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
-    """Give a node its last state and its former scheduling, and let its stopped guests start."""
+    """Take a node out of its wave, give it its former scheduling, and let its stopped guests start."""
     _, scheduling = drains.lock_node(conn, member.node)
     row = LOCK.first(conn, **vars(member))
     if row is None:
@@ -162,8 +168,24 @@ def set_scheduling(conn: Connection, node: str, scheduling: Scheduling, by: str)
         raise Conflict(f"node {node} is in maintenance; {remedy}")
 
 
-def discard(conn: Connection, why: str) -> None:
-    """Skip all nodes, without opening one or starting a guest."""
-    SKIP_ALL.run(conn, why=why, states=UNFINISHED)
-    maintenance_guests.forget_all(conn)
+def waive(conn: Connection, member: Member, uuids: Collection[str], by: str) -> None:
+    """Let a node go on without these guests. A node that was left out gets another turn."""
+    tasks.patch_params(conn, member.task_id, {WAIVED: {member.node: dict.fromkeys(uuids, True)}, PLAN_AT: None})
+    if member.state is MaintenanceState.LEFT_OUT:
+        change_state(conn, member, MaintenanceState.WAITING, by=by)
+    else:
+        set_why(conn, member, "")
+    payload = {"task": member.task_id, "why": member.why}
+    events.record(conn, "node", member.node, "node maintenance told to proceed", payload, "warning", by=by)
+
+
+def resume(conn: Connection, task: Task, wave: int) -> None:
+    tasks.patch_params(conn, task.id, {RESUMED_WAVE: wave, PLAN_AT: None})
+    tasks.set_reason(conn, task, "")
+
+
+def call_back(conn: Connection, why: str) -> None:
+    """Skip the waiting nodes, and let the wave return. Nobody knows how far it has come, so each node must answer."""
+    SET_ALL.run(conn, to=MaintenanceState.SKIPPED, why=why, states=[MaintenanceState.WAITING])
+    SET_ALL.run(conn, to=MaintenanceState.RETURNING, why=why, states=IN_WAVE)
     displaced_guests.store(conn, dict.fromkeys(displaced_guests.notes(conn)))

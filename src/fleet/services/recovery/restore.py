@@ -1,7 +1,8 @@
 """Makes a restored backup safe to use, before any daemon starts.
 
 Work that was open in the backup has usually ended since. Repeating it could stop a guest, create it a second time, or
-clean the node that it now runs on. Only deletes continue, because a delete cannot be withdrawn.
+clean the node that it now runs on. Only deletes continue, because a delete cannot be withdrawn. A maintenance is
+undone: the nodes of its wave open once they answer, and the guests that it has stopped start.
 """
 
 from dataclasses import asdict, replace
@@ -29,7 +30,7 @@ LISTED_MAX: Final = 10_000
 def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     """Return a row for each task, operation and state that was ended. This is safe to repeat."""
     rows = [_end_task(db, task, by) for task in tasks.listing(db, LISTED_MAX, state=TaskState.RUNNING)]
-    db.unit(lambda conn: maintenance_nodes.discard(conn, RESTORED))
+    db.unit(lambda conn: maintenance_nodes.call_back(conn, RESTORED))
     uuids = {uuid for node in observed_domains.nodes(db) for uuid in observed_domains.involved(db, node.node_id)}
     uuids |= {stranded.uuid for stranded in observed_domains.stranded(db, LISTED_MAX)}
     for uuid in sorted(uuids | {entry.uuid for entry in waiting.queue(db)}):

@@ -4,21 +4,24 @@
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Final
 
+from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
-from fleet.ledger.records import displaced_guests, instances, operations, tasks
+from fleet.ledger.records import displaced_guests, instances, maintenance_guests, operations, tasks
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.labels import selector_text
 from fleet.model.maintenance import (
     IN_WAVE,
+    PLAN_AT,
+    RESTARTED,
     SETTLE_SECONDS_DEFAULT,
     Maintenance,
     MaintenanceState,
@@ -33,8 +36,10 @@ from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.base.features import has_feature
 from fleet.services.base.similar_names import similar_nodes
-from fleet.services.tasks import displaced, maintenance_wave, put_back, steps
+from fleet.services.tasks import displaced, maintenance_siblings, maintenance_wave, put_back, steps
 from fleet.services.tasks.maintenance_plan import Planner, Unmovable
+from fleet.services.tasks.maintenance_siblings import Cause, Obstacle, StopCheck
+from fleet.services.tasks.planned_moves import INSTANCES_PER_READ
 
 PLAN_AGAIN_SECONDS: Final = 15  # while no node can go; a plan reads the whole fleet
 NODES_PER_READ: Final = 500
@@ -86,10 +91,20 @@ def start(
         why = "it has no worker" if node.backend in WITHOUT_DRIVER else _why_left_out(ctx, task, guests)
         members.append(replace(member, state=MaintenanceState.LEFT_OUT, why=why) if why else member)
     if dry_run:
-        return _forecast(planner, task, members)
-    new = replace(task, id=ctx.new_uuid())
+        return _forecast(ctx, planner, task, members)
+    new = replace(task, id=ctx.new_uuid(), params={RESTARTED: _still_settling(ctx, options)})
     ctx.database.unit(lambda conn: maintenance_nodes.begin(conn, new, members))
     return latest(ctx)
+
+
+def _still_settling(ctx: Context, options: Options) -> dict[str, int]:
+    """An operator may give each host a maintenance of its own."""
+    return {
+        uuid: at_us
+        for last in tasks.listing(ctx.database, 1, kind=TaskKind.MAINTENANCE)
+        for uuid, at_us in last.params.get(RESTARTED, {}).items()
+        if options.settled_at_us(at_us) > last.read_at
+    }
 
 
 def latest(ctx: Context) -> Maintenance:
@@ -136,6 +151,40 @@ def skip(ctx: Context, node: str, *, by: str = "") -> None:
         maintenance_wave.skip(ctx, member, "an operator skipped it", by)
 
 
+def proceed(ctx: Context, node: str, *, by: str = "") -> None:
+    """Let a node go on without the guests that it waits for now. A guest that fails later holds it up again."""
+    member = _member(ctx, node)
+    task = steps.get(ctx, member.task_id)
+    is_left_out = member.state is MaintenanceState.LEFT_OUT
+    if member.state is MaintenanceState.SKIPPED or (is_left_out and task.state is not TaskState.RUNNING):
+        remedy = "start another one for it, with --ignore-down-siblings if a sibling is down"
+        raise Conflict(f"the maintenance is over for node {node}; {remedy}")
+    if member.state is MaintenanceState.RETURNING:
+        awaited = list(maintenance_guests.nodes_by_uuid(ctx.database, node))
+    elif member.state in {MaintenanceState.READY, MaintenanceState.FINISHED}:  # a repeat
+        return
+    else:
+        if is_left_out and not (Options.of(task).stop_unmovable and _has_driver(ctx, node)):
+            raise Conflict(f"no sibling keeps node {node} out: {member.why}")
+        check = _stop_check(ctx, task, [guest.uuid for guest in instances.guests(ctx.database, node)])
+        awaited = [obstacle.sibling for obstacle in check.obstacles().get(node, ())]
+    if awaited or is_left_out:
+        ctx.database.unit(lambda conn: maintenance_nodes.waive(conn, member, awaited, by))
+
+
+def _has_driver(ctx: Context, node: str) -> bool:
+    view = node_registry.get(ctx.database, node)
+    return view is not None and view.backend not in WITHOUT_DRIVER
+
+
+def resume(ctx: Context) -> None:
+    """End the pause after a wave. This is safe to repeat."""
+    found = latest(ctx)
+    wave = found.wave_to_resume
+    if wave is not None:
+        ctx.database.unit(lambda conn: maintenance_nodes.resume(conn, found.task, wave))
+
+
 def cancel(ctx: Context, *, by: str = "") -> None:
     steps.cancel(ctx, latest(ctx).task.id, by=by)
     maintenance_wave.skip_abandoned(ctx, by)
@@ -149,8 +198,15 @@ def step(ctx: Context, task: Task) -> None:
     if maintenance_nodes.listing(ctx.database, IN_WAVE):
         return
     members = maintenance_nodes.listing(ctx.database)
+    progress = Maintenance(task, members)
+    if progress.wave_to_resume is not None:
+        pause = "`fleet maintenance resume` goes on" if progress.is_paused else "its guests settle before the pause"
+        reason = f"wave {progress.wave_to_resume} has finished; {pause}"
+        if reason != task.reason:
+            ctx.database.unit(lambda conn: tasks.set_reason(conn, task, reason))
+        return
     waiting = [member for member in members if member.state is MaintenanceState.WAITING]
-    if waiting and task.read_at < task.params.get("plan_at", 0):
+    if waiting and task.read_at < task.params.get(PLAN_AT, 0):
         return
     if returns := put_back.advance(ctx):
         ctx.database.unit(lambda conn: tasks.set_reason(conn, task, f"guests return first; see task {returns.id}"))
@@ -177,7 +233,12 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
             candidates[member.node] = member
     if not candidates:
         return
-    wave = planner.next_wave(list(candidates), task.details["nodes_at_once"])
+    check = _stop_check(ctx, task, [guest.uuid for node in candidates for guest in unmovable[node]])
+    held = check.obstacles()
+    wave = planner.next_wave(list(candidates), task.details["nodes_at_once"], held, check.apart())
+    if not wave.nodes and _leave_out(ctx, task, held):
+        return
+    wave.blocked.update({node: maintenance_siblings.why_waiting(node, found) for node, found in held.items()})
     for node, member in candidates.items():
         maintenance_wave.explain(ctx, member, wave.blocked.get(node, ""))
     if wave.nodes:
@@ -187,8 +248,27 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
             db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains))
     else:
         db.unit(lambda conn: tasks.set_reason(conn, task, f"no node can go: {_obstacles(wave.blocked)}"))
-        plan_at = task.read_at + PLAN_AGAIN_SECONDS * 1_000_000
-        db.unit(lambda conn: tasks.patch_params(conn, task.id, {"plan_at": plan_at}))
+        settled_at = [obstacle.ends_at_us for found in held.values() for obstacle in found if obstacle.ends_at_us]
+        plan_at = min([task.read_at + PLAN_AGAIN_SECONDS * 1_000_000, *settled_at])
+        db.unit(lambda conn: tasks.patch_params(conn, task.id, {PLAN_AT: plan_at}))
+
+
+def _stop_check(ctx: Context, task: Task, uuids: Iterable[str]) -> StopCheck:
+    pages = chunks(sorted(uuids) if Options.of(task).stop_unmovable else [], INSTANCES_PER_READ)
+    guests = (guest for page in pages for guest in instances.listing(ctx.database, None, len(page), uuids=page))
+    return StopCheck(ctx, task, guests)
+
+
+def _leave_out(ctx: Context, task: Task, held: Mapping[str, Sequence[Obstacle]]) -> bool:
+    """Leave out the nodes whose siblings will not come back by themselves. False: there is no such node."""
+    members = maintenance_nodes.listing(ctx.database)
+    idle_us = task.read_at - max(member.state_at_us for member in members)
+    hopeless = maintenance_siblings.hopeless(held, idle_us / 1_000_000)
+    leaving = [member for member in members if member.node in hopeless and member.state is MaintenanceState.WAITING]
+    for member in leaving:
+        why = maintenance_siblings.why_left_out(held[member.node])
+        ctx.database.unit(partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why))
+    return bool(leaving)
 
 
 def _selected(ctx: Context, labels: Mapping[str, str], exclude: Collection[str]) -> list[NodeView]:
@@ -225,10 +305,16 @@ def _why_left_out(ctx: Context, task: Task, unmovable: Sequence[Unmovable]) -> s
     return maintenance_wave.needs_consent([guest.name for guest in active])
 
 
-def _forecast(planner: Planner, task: Task, members: Sequence[Member]) -> Maintenance:
+def _forecast(ctx: Context, planner: Planner, task: Task, members: Sequence[Member]) -> Maintenance:
     by_node = {member.node: member for member in members}
     waiting = [member.node for member in members if member.state is MaintenanceState.WAITING]
-    waves = planner.forecast(waiting, task.details["nodes_at_once"])
+    check = _stop_check(ctx, task, [guest["uuid"] for node in waiting for guest in by_node[node].unmovable])
+    for node, obstacles in check.obstacles().items():
+        if node in waiting and obstacles[0].cause is Cause.DOWN:
+            why = maintenance_siblings.why_left_out(obstacles)
+            by_node[node] = replace(by_node[node], state=MaintenanceState.LEFT_OUT, why=why)
+            waiting.remove(node)
+    waves = planner.forecast(waiting, task.details["nodes_at_once"], check.apart())
     for number, wave in enumerate(waves, 1):
         by_node |= {node: replace(by_node[node], wave=number) for node in wave.nodes}
         if not wave.nodes:

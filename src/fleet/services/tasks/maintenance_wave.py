@@ -3,7 +3,7 @@
 Each pass derives its work from the ledger, so another reconciler can continue after any write.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from fleet.ledger.nodes import drains, maintenance_nodes, node_registry
@@ -11,16 +11,19 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, maintenance_guests, operations, tasks
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
-from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
+from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, WAIVED, MaintenanceState, Member
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.task import MoveState, Task, TaskState
 from fleet.services.base.context import Context
+from fleet.services.operations.cancel import cancel
 from fleet.services.operations.node_queries import domains_if_answering
-from fleet.services.operations.power import POWERED, queue_power_change
-from fleet.services.tasks import steps
+from fleet.services.operations.power import queue_power_change
+from fleet.services.tasks import maintenance_restart, steps
+from fleet.services.tasks.guest_health import GuestHealth
+from fleet.services.tasks.maintenance_restart import BY
+from fleet.services.tasks.maintenance_siblings import Siblings, StopCheck, why_waiting
 from fleet.telemetry import get_logger, logged_errors
 
-BY = "maintenance"  # tells a tenant why its guest was stopped
 SILENT = "its worker or its hypervisor does not answer"
 
 _log = get_logger(__name__)
@@ -28,19 +31,14 @@ _log = get_logger(__name__)
 
 def advance(ctx: Context) -> None:
     skip_abandoned(ctx)
+    siblings = Siblings(ctx.database)
+    maintenance_restart.advance(ctx, siblings)
     members = maintenance_nodes.listing(ctx.database, IN_WAVE)
     views = node_registry.named(ctx.database, [member.node for member in members]) if members else []
     nodes = {view.name: view for view in views}
     for member in members:
         with logged_errors(_log, "task.step_postponed", "task.step_broke", task=member.task_id, node=member.node):
-            _advance_node(ctx, member, nodes.get(member.node))
-    for uuid in maintenance_guests.due(ctx.database):
-        instance = instances.get(ctx.database, uuid)
-        with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
-            # Its owner may have stopped it since the list was read.
-            if instance and instance.state in POWERED and maintenance_guests.has(ctx.database, uuid):
-                queue_power_change(ctx, uuid, None, OperationKind.START, by=BY)
-            maintenance_guests.forget(ctx.database, uuid)
+            _advance_node(ctx, member, nodes.get(member.node), siblings)
 
 
 def skip_abandoned(ctx: Context, by: str = "") -> None:
@@ -54,6 +52,7 @@ def skip(ctx: Context, member: Member, why: str, by: str = "") -> None:
     if member.state is MaintenanceState.DRAINING:
         with suppress(Conflict, NotFound):  # it has ended
             steps.cancel(ctx, member.drain_id or "", by=by)
+        _withdraw_stops(ctx, member)
         write = maintenance_nodes.release
     ctx.database.unit(lambda conn: write(conn, member, MaintenanceState.SKIPPED, why, by))
 
@@ -67,7 +66,7 @@ def needs_consent(names: Sequence[str]) -> str:
     return f"{steps.listed(names)} cannot move; --stop-unmovable stops such guests and starts them again"
 
 
-def _advance_node(ctx: Context, member: Member, node: NodeView | None) -> None:
+def _advance_node(ctx: Context, member: Member, node: NodeView | None, siblings: Siblings) -> None:
     drain = None if member.state in IN_MAINTENANCE else tasks.get(ctx.database, member.drain_id or "")
     why = None
     if node is None:
@@ -80,15 +79,19 @@ def _advance_node(ctx: Context, member: Member, node: NodeView | None) -> None:
         stuck = drain.having(MoveState.WAITING) if drain else []
         why = f"{stuck[0].name} waits: {stuck[0].why}" if stuck else "its guests are moving away"
     elif member.state is MaintenanceState.DRAINING:
-        why = _make_ready(ctx, member, node, drain)
+        why = _make_ready(ctx, member, node, drain, siblings)
     elif member.state is MaintenanceState.RETURNING:
-        why = _reopen(ctx, member, node)
+        why = _reopen(ctx, member, node, siblings)
     if why is not None:
         explain(ctx, member, why)
 
 
-def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None) -> str | None:
+def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None, siblings: Siblings) -> str | None:
     """Return what a node waits for after its drain, which retention may have deleted."""
+    # A stop can wait long for its worker or behind a snapshot, and a sibling can fail meanwhile.
+    held = maintenance_guests.nodes_by_uuid(ctx.database, member.node)
+    if _postpone_for_siblings(ctx, member, held, siblings):
+        return None
     if drain and drain.state is TaskState.DONE and not drains.is_drained(ctx.database, node.node_id, drain):
         ctx.database.unit(lambda conn: maintenance_nodes.drain_again(conn, member, drain, ctx.new_uuid()))
         return None
@@ -112,9 +115,40 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
         why = needs_consent(names)
         ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
         return None
+    if _postpone_for_siblings(ctx, member, running.keys() - held.keys(), siblings):
+        return None
     for uuid in running:
         _stop(ctx, member, uuid, options.get("shutdown_seconds"))
     return f"it waits for {steps.listed(names)} to stop"
+
+
+def _postpone_for_siblings(ctx: Context, member: Member, uuids: Iterable[str], siblings: Siblings) -> bool:
+    """If a sibling forbids a stop that has not begun, put the node back among the waiting nodes, and return True."""
+    guests = [
+        guest
+        for guest in filter(None, map(GuestHealth(ctx).read, uuids))
+        if guest.instance.state is InstanceState.RUNNING
+        and not any(stop.attempts for stop in guest.unfinished(OperationKind.STOP))
+    ]
+    if not guests:
+        return False
+    check = StopCheck(ctx, steps.get(ctx, member.task_id), [guest.instance for guest in guests], siblings)
+    obstacles = check.obstacles().get(member.node)
+    if not obstacles:
+        return False
+    _withdraw_stops(ctx, member)
+    why = why_waiting(member.node, obstacles)
+    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.WAITING, why))
+    return True
+
+
+def _withdraw_stops(ctx: Context, member: Member) -> None:
+    """Cancel the stops that no worker has begun. Outside the wave, nothing would check them against the siblings."""
+    for uuid in maintenance_guests.nodes_by_uuid(ctx.database, member.node):
+        for operation in operations.unfinished(ctx.database, uuid):
+            if operation.kind is OperationKind.STOP and not operation.attempts:  # it has not reached the guest
+                with suppress(Conflict):  # it has just ended
+                    cancel(ctx, operation, by=BY)
 
 
 def _stop(ctx: Context, member: Member, uuid: str, shutdown_seconds: int | None) -> None:
@@ -143,7 +177,7 @@ def _hold(ctx: Context, member: Member, uuid: str) -> bool:
     return ctx.database.unit(lambda conn: maintenance_nodes.hold_guest(conn, member, uuid))
 
 
-def _reopen(ctx: Context, member: Member, node: NodeView) -> str | None:
+def _reopen(ctx: Context, member: Member, node: NodeView, siblings: Siblings) -> str | None:
     """Return what a returning node waits for."""
     if node.sample_at_us is None or node.sample_at_us <= member.state_at_us:
         return "it has sent no new sample yet"
@@ -151,5 +185,13 @@ def _reopen(ctx: Context, member: Member, node: NodeView) -> str | None:
         return f"it is in state {node.state}"
     if domains_if_answering(ctx, node.node_id) is None:
         return SILENT
+    if maintenance_guests.has_unreleased(ctx.database, member.node):
+        ctx.database.unit(lambda conn: maintenance_guests.release(conn, member.node))
+        maintenance_restart.advance(ctx, siblings, member.node)
+    awaited = set(maintenance_guests.nodes_by_uuid(ctx.database, member.node))
+    if awaited:
+        awaited.difference_update(steps.get(ctx, member.task_id).params.get(WAIVED, {}).get(member.node, ()))
+    if awaited:  # it stays closed, because the work on it may be the reason
+        return maintenance_restart.why_waiting(ctx, member.node, awaited)
     ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED))
     return None

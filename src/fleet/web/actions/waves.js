@@ -1,9 +1,9 @@
-// Starting and cancelling a maintenance, and reporting or skipping one of its nodes.
+// Starting, resuming and cancelling a maintenance, and the actions on its nodes.
 
 import { may, post } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted } from "../lib/format.js";
-import { FLAG, NAMES, PAIRS } from "../lib/types.js";
+import { FLAG, NAMES, PAIRS, TIME } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
 import { OPTIONS, guestTable, memberTable, unmovableGuests } from "../ui/waves.js";
 import { button, facts, notice } from "../ui/widgets.js";
@@ -65,11 +65,41 @@ export function startButton() {
         hint: "They start again when their node is back. Otherwise their node is left out.",
       },
       shutdownField({ placeholder: "that of each guest" }),
+      {
+        name: "settle_seconds",
+        label: "Settle time",
+        type: TIME,
+        placeholder: "60s",
+        hint: "How long a restarted guest runs before a sibling is stopped. Siblings avoid each other.",
+      },
+      {
+        name: "ignore_down_siblings",
+        label: OPTIONS["--ignore-down-siblings"],
+        type: FLAG,
+        hint: "This can stop the last replica of a service.",
+      },
+      {
+        name: "ignore_reserve",
+        label: OPTIONS["--ignore-reserve"],
+        type: FLAG,
+        hint: "If a node dies meanwhile, its guests may find no room.",
+      },
+      { name: "pause_after_wave", label: "Pause after each wave", type: FLAG, hint: "Check your services, and resume." },
     ],
     preview: async (body) => planPreview(await post("/maintenance", { ...body, dry_run: true })),
     run: (body) => post("/maintenance", body),
   };
   return may("POST /maintenance") && button("Start maintenance", () => openAction(dialog), "primary");
+}
+
+export function resumeButton() {
+  const dialog = {
+    title: "Resume the maintenance",
+    confirm: "Resume",
+    preview: () => el("p", "The next wave begins, if a node still waits."),
+    run: () => post("/maintenance/resume"),
+  };
+  return may("POST /maintenance/resume") && button("Resume", () => openAction(dialog), "primary");
 }
 
 export function cancelButton() {
@@ -91,9 +121,16 @@ const SKIPS = {
   ready: STAYS_CORDONED,
   returning: STAYS_CORDONED,
 };
-const DONE = "It opens, and its stopped guests start, once it has sent a new sample and its worker answers.";
+const DONE = "Its stopped guests start once it has sent a new sample and its worker answers. It opens when they run.";
+const STOPS_ANYWAY = "Its guests are stopped even if siblings are down or settling now. This can take a service down.";
+const PROCEEDS = {
+  waiting: STOPS_ANYWAY,
+  left_out: STOPS_ANYWAY,
+  returning: "It opens even if its stopped guests do not run. Their siblings still stay up.",
+};
 
-export function memberActions({ node, state }) {
+export function memberActions({ node, state, why }, maintenance) {
+  const isHeldUp = why && maintenance.stop_unmovable && (maintenance.state === "running" || state === "returning");
   const offer = (verb, confirm, title, effect, kind) => {
     const run = () => post(`/maintenance/nodes/${node}/${verb}`);
     const open = () => openAction({ title, confirm, preview: () => el("p", effect), run });
@@ -102,6 +139,7 @@ export function memberActions({ node, state }) {
   };
   const buttons = [
     state === "ready" && offer("done", "Done", `Report the work on ${node} as done`, DONE, "primary"),
+    isHeldUp && PROCEEDS[state] && offer("proceed", "Proceed", `Proceed with ${node}`, PROCEEDS[state]),
     SKIPS[state] && offer("skip", "Skip", `Skip ${node}`, SKIPS[state]),
   ];
   return buttons.some(Boolean) && el("div.row", buttons);

@@ -24,6 +24,7 @@ const SCHEDULING = {
 };
 
 const MAINTENANCE = {
+  waiting: "The node waits for a later wave of the maintenance",
   draining: "The node is being emptied for maintenance",
   ready: "The node is empty, and ready for maintenance",
   returning: "The work on the node was reported as done",
@@ -101,6 +102,7 @@ export const NODES = {
 
   "task started": ({ kind, moves }) => `The ${task(kind)} began${moves ? ` with ${counted(moves, "move")}` : ""}`,
   "task ended": ({ kind, state, reason }) => `The ${task(kind)} ${ended(state)}${reasonOf(reason)}`,
+  "node maintenance told to proceed": () => "The maintenance was told not to wait for guests that are down",
   "node maintenance changed": ({ to: state, wave, why }) =>
     (MAINTENANCE[state] ?? "The node's state in the maintenance has changed") +
     `${phrase(" (wave ", String, ")")(wave)}${reasonOf(why)}`,

@@ -10,13 +10,15 @@ const STATES = {
   waiting: "it waits for its turn",
   draining: "its guests are moving away",
   ready: "it is empty, and waits for your work",
-  returning: "it waits for a new sample, and for its worker",
+  returning: "it waits for a new sample, its worker and its stopped guests",
 };
 
 /** The labels that the options of `fleet maintenance start` have in the console. */
 export const OPTIONS = {
   "--ignore-pins": "Move pinned instances too",
   "--stop-unmovable": "Stop guests that cannot move",
+  "--ignore-down-siblings": "Ignore siblings that are down",
+  "--ignore-reserve": "Use the failure reserve",
 };
 const FLAGS = new RegExp(Object.keys(OPTIONS).join("|"), "g");
 

@@ -1,6 +1,6 @@
 // The running maintenance, or else the last one.
 
-import { cancelButton, memberActions, startButton } from "../actions/waves.js";
+import { cancelButton, memberActions, resumeButton, startButton } from "../actions/waves.js";
 import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
@@ -55,6 +55,10 @@ function summary(maintenance) {
       "Pinned guests": maintenance.ignore_pins ? "move too" : "cannot move",
       "Unmovable guests": maintenance.stop_unmovable ? "are stopped and started again" : "keep their node out",
       "Shutdown timeout": maintenance.shutdown_seconds > 0 && counted(maintenance.shutdown_seconds, "second"),
+      "Settle time": maintenance.stop_unmovable && counted(maintenance.settle_seconds, "second"),
+      "Siblings that are down": maintenance.ignore_down_siblings && "are ignored",
+      "Failure reserve": maintenance.ignore_reserve && "may be used",
+      "After each wave": maintenance.pause_after_wave && "it pauses",
       Task: link(id.slice(0, 8), `tasks/${id}`),
     }),
   );
@@ -66,11 +70,12 @@ function content(maintenance) {
   const wave = having(...IN_WAVE);
   const ready = having("ready").map(({ node }) => node);
   const finished = having("finished").sort((a, b) => b.wave - a.wave);
-  const members = (rows) => memberTable(rows, memberActions);
+  const members = (rows) => memberTable(rows, (member) => memberActions(member, maintenance));
   // A new maintenance is refused until all nodes of the last one are back.
   const mayStart = !isRunning && wave.length === 0;
   return [
     pageHeader("Maintenance", isRunning && workBadge("running"), [
+      maintenance.paused && resumeButton(),
       isRunning && cancelButton(),
       mayStart && startButton(),
     ]),
