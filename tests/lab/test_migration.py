@@ -25,7 +25,7 @@ def cpu_model(lab, model):
 
 
 def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
-    with cpu_model(lab, COMMON_MODEL), created(lab, "web", "--node h1") as web:
+    with cpu_model(lab, COMMON_MODEL), created(lab, "web", "--node h1 --cpus 2") as web:
         web.wait_for_boot()
         assert "QEMU Virtual CPU" in web.run("grep -m1 'model name' /proc/cpuinfo")
         web.write("on h1")
@@ -44,6 +44,9 @@ def test_guest_with_a_common_model_migrates_both_ways_over_tls(lab):
         assert readable == 0
         web.assert_confined_kvm(lab.h2)
         assert web.read() == "on h1"
+        arguments = lab.h2.run(f"xargs -0 </proc/{web.qemu_pid(lab.h2)}/cmdline")
+        for tuning in ('"id":"iothread1"', '"aio":"native"', '"mq":true'):
+            assert tuning in arguments
         assert web.uuid not in lab.h1.run("virsh list --all --uuid; ls /var/lib/sf/instances")
 
         web.write("on h2")

@@ -213,7 +213,7 @@ class Host(HostCopies, HostMigrations):
         if uuid not in self.guests or not self.guests[uuid].is_saved:
             raise refused("the guest was not saved, because it has stopped or the sleep was cancelled")
 
-    def start(self, uuid):
+    def start(self, uuid, progress=None):
         guest = self._existing(uuid)
         if guest.state is DomainState.RUNNING:
             return

@@ -129,7 +129,6 @@ def test_worker_snapshots_and_restores_a_disk_that_it_cannot_read(site, name, ot
     fleet(site, f"instance stop {guest}-2 --force --wait")
     on_disk(other, copy, "read -P 7")
 
-    # Only the guest from Debian 12 has a machine type that both releases know.
     mover, moved = (guest, uuid) if name == "h1" else (f"{guest}-2", copy)
     fleet(site, f"instance start {mover} --wait")
     fleet(site, f"instance migrate {mover} --to h2 --wait")

@@ -192,6 +192,12 @@ class OperationAttempt:
                 self.control.call(held_operation.progress, self.leased, str(report), self.lease_seconds)
             self._progress_at = self.worker.monotonic()
 
+    def start_progress(self, report: ProgressReport) -> None:
+        """`progress` for a slow start, which a cancel aborts. A deadline must not: the start has its own limit."""
+        self.progress(report)
+        if self.leased.deadline_at is None:
+            raise_if_cancelled(self.cancelled)
+
     def is_interrupted(self) -> bool:
         """Check for a cancel or a passed deadline. The handler then undoes its work and reports that."""
         with suppress(FleetError):  # a long copy outlives an outage of the API or the database

@@ -42,7 +42,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
         _require_unused(attempt, spec)
         attempt.fetch_image(spec)
         restore.install_for_create(attempt, spec, job.definition)
-        attempt.driver.create(spec, attempt.progress)
+        attempt.driver.create(spec, attempt.start_progress)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
             return _give_up(attempt, error.detail)
@@ -93,7 +93,11 @@ def _remove_disks(attempt: OperationAttempt, spec: DomainSpec) -> bool:
 
 def _give_up(attempt: OperationAttempt, error: str) -> WorkResult:
     """End a create without another attempt."""
-    exists = attempt.domain_exists()
-    if exists:
+    domain = None
+    is_absent = False
+    with logged_errors(_log, "domain.unproven", instance_id=attempt.instance_uuid, node=attempt.leased.node):
+        domain = attempt.domain()
+        is_absent = domain is None
+    if domain is not None and not domain.is_unfinished:
         return attempt.settle(create.done, attempt.guest(), after_error=True)
-    return attempt.call(create.failed, error, is_absent=exists is False)
+    return attempt.call(create.failed, error, is_absent=is_absent)

@@ -61,6 +61,7 @@ def drivers_of(settings: Settings, described: Iterable[SimulatedNode] = ()) -> C
             images=image_cache_of(settings),
             migration_uri=migration_uri_of(settings),
             dedicated_cpus=settings.node_dedicated_cpus,
+            freeze_seconds=settings.node_freeze_seconds,
         )
         driver.abilities()
     except HypervisorError as error:

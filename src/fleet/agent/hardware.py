@@ -35,7 +35,7 @@ def _start_with(attempt: OperationAttempt, equipment: Equipment | None) -> None:
         if obstacle and not _has_process(attempt):  # libvirt would wait for a card that the host uses
             raise refused(f"{equipment.spec.name} cannot start: {obstacle}")
         attempt.driver.assign(equipment.spec)
-    attempt.driver.start(attempt.instance_uuid)
+    attempt.driver.start(attempt.instance_uuid, attempt.start_progress)
 
 
 def _has_process(attempt: OperationAttempt) -> bool:

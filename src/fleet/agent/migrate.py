@@ -41,7 +41,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         spec = job.definition.require()
         _require_cpu(attempt, job)
         attempt.fetch_image(spec)
-        attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
+        buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
         if job.needs_variables:
             variables = attempt.call(migrate.variables)
             if isinstance(variables, WorkResult):
@@ -54,6 +54,8 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
             return attempt.retry(error.detail)
         return attempt.call(migrate.abort, error.detail, occupied=error.fault is Fault.DOMAIN_DIFFERS)
     attempt.fault("worker_after_hypervisor_receive")
+    if buffered_disks:  # compat(0.3.0): its API knows no such argument
+        return attempt.call(migrate.prepared, list(buffered_disks))
     return attempt.call(migrate.prepared)
 
 
@@ -93,6 +95,9 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         uefi_code=job.uefi_code,
         hardware=job.hardware,
         is_offline=is_offline,
+        machine=job.machine,
+        keeps_io_thread=job.keeps_io_thread,
+        buffered_disks=job.buffered_disks,
     )
     try:
         if job.must_be_off and (domain := attempt.domain()) and domain.state is DomainState.RUNNING:

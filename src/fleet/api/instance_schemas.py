@@ -115,7 +115,7 @@ class InstanceAnswer(ResponseModel):
     ports: Annotated[dict[str, str], AfterValidator(valid_ports)] = source(
         "guest.ports", {}, "Forwarded ports, such as `22`: `127.0.0.1:40001`"
     )
-    machine: str = source("guest.machine", "", "The hypervisor's machine type; it never changes")
+    machine: str = source("guest.machine", "", "The hypervisor's machine type; a cold move can change it")
     sleep_after_idle_seconds: int = source("request.sleep_after_idle_seconds", 0, "0: it never sleeps")
     restart: RestartPolicy
     shutdown_seconds: int = Field(description="A stop or reboot cuts the power after this time")

@@ -71,7 +71,7 @@ class DomainSpec(HasRecord):
     gateway_routes: bool = False  # whether its seed may be of version 3
     host_name: str = ""  # in the seed of an existing guest; empty: made from `name`
     seed_utc_offset_seconds: int | None = None  # of the dates in its seed; compat(0.3.0): None is the node's own zone
-    machine: str = ""  # the versioned machine type of an earlier definition; empty: the newest
+    machine: str = ""  # a versioned machine type; empty: the node's newest
     cpu_model: str = "host-model"
     panic_device: bool = False  # compat(0.1.0): its guests have none, and never get one
     request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
@@ -132,6 +132,9 @@ class MigrationSpec:
     uefi_code: str = ""  # of the destination; see `Abilities`
     hardware: Assignment = NO_HARDWARE  # on the destination
     is_offline: bool = False  # a pool is offline and `cancelled` is true, so the driver aborts without using a file
+    machine: str = ""  # the new machine type of a guest that is off; empty: it stays
+    buffered_disks: tuple[str, ...] = ()  # the result of the destination's `receive`
+    keeps_io_thread: bool = False  # the destination has `Feature.IO_THREAD`
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,8 +263,8 @@ class Hypervisor(Protocol):
     ) -> DiskCopyOut:
         """Copy these disks as they are at one moment. Each call begins anew, and a failed one leaves nothing behind.
 
-        The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for at most
-        10 s. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
+        The guest stays as it is: running, paused, stopped or saved. A guest agent freezes its file systems for a short
+        time. REFUSED if the domain is adopted or has no disk, or if the copy would use the node's reserved disk space.
         `check_size` is called with the sum of the copies as they grow, and at the end.
         """
 
@@ -298,10 +301,11 @@ class Hypervisor(Protocol):
     def save(self, uuid: str, progress: Progress, cancelled: Cancelled) -> None:
         """Save the guest's memory and stop it. After an error that is not transient, it is not saved."""
 
-    def start(self, uuid: str) -> None:
+    def start(self, uuid: str, progress: Progress = no_progress) -> None:
         """Boot the guest, also one that has crashed. Restore it if it is saved, and resume it if it is paused.
 
         Like `create`, it first compares the guest's hardware with the host: HARDWARE_CHANGED or DEVICE_MISSING.
+        Both call `progress` while a slow start lasts. A HypervisorError from `progress` aborts the start.
         """
 
     def assign(self, spec: DomainSpec) -> None:
@@ -412,10 +416,10 @@ class Hypervisor(Protocol):
 
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
-    ) -> None:
+    ) -> Sequence[str]:
         """Prepare the image and files for an incoming migration; REFUSED if `shared_pools` is wrong.
 
-        Disks with data from an earlier stay of the guest are set aside.
+        Disks with data from an earlier stay of the guest are set aside. Return the disks that have no direct I/O here.
         """
 
     def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Self
 
-from fleet.model import storage_pools
+from fleet.model import machine_types, storage_pools
 from fleet.model.capacity import Ratios
 from fleet.model.config_parsers import FLAG, decimal, matching, one_of, or_unlimited, or_word, whole
 from fleet.model.config_value import (
@@ -36,6 +36,7 @@ _POOL = matching(storage_pools.NAME_PATTERN, f"the name of a storage pool: {stor
 _DAYS = whole(1, 36_500)
 # Plugins add strategies, so only the syntax is checked here. The service that stores the value looks the name up.
 _STRATEGY = matching(STRATEGY_PATTERN, f"the name of a strategy: {STRATEGY_SYNTAX}")
+_MACHINE_TYPE = matching(machine_types.SETTING_PATTERN, "common, or a type for each architecture: pc-q35-7.2,virt-7.2")
 _CPU_MODEL = matching(r"[A-Za-z0-9][\w.-]{0,62}", "host-model, or a libvirt model such as Skylake-Server-noTSX-IBRS")
 
 
@@ -81,6 +82,11 @@ class ClusterConfig(ReservationKeys):
     reconcile_interval_seconds: int = key("300", whole(1, 86_400), "seconds between two passes of the reconciler")
     cleaner_delay_seconds: int = key("3600", whole(0, 30 * 86_400), "seconds a deleted namespace keeps its claims")
     cpu_model: str = key("host-model", _CPU_MODEL, "the guests' CPU; in a mixed cluster, a model that all nodes have")
+    machine_type: str = key(
+        machine_types.COMMON,
+        _MACHINE_TYPE,
+        "QEMU's machine type of new guests; `common`: the newest that all nodes have",
+    )
     node_failures_cordon: int = key("0", whole(0, 1000), "failed create attempts in a row that cordon a node; 0: never")
     auto_evacuate: bool = key("false", FLAG, "fence a missing node with its agent in FENCE_FILE, then evacuate it")
     fence_after_seconds: int = key("300", whole(1, 86_400), "seconds a node is missing before AUTO_EVACUATE fences it")

@@ -132,6 +132,11 @@ class Domain(HasRecord):
         return bool(self.request.get("restart") == RestartPolicy.ON_FAILURE)
 
     @property
+    def is_unfinished(self) -> bool:
+        """Whether its first start or its arrival is under way, so that the guest has never run here."""
+        return self.is_defined is False and self.paused_by is None
+
+    @property
     def is_sleepy(self) -> bool:
         return bool(self.request.get("sleep_after_idle_seconds"))
 

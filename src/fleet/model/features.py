@@ -22,3 +22,5 @@ class Feature(StrEnum):
     MOVE_DISK = "move_disk"  # moves a disk to another pool
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation
     ROOT_POOL = "root_pool"  # keeps a root disk, with the UEFI variables, in any pool
+    MACHINE_CHANGE = "machine_change"  # sends a stopped guest away with another machine type
+    IO_THREAD = "io_thread"  # its QEMU can serve a snapshot of a disk that is on an I/O thread

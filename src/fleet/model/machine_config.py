@@ -163,6 +163,7 @@ class NodeKeys(ReservationKeys):
     node_idle_cpu_percent: Decimal = key(
         "2", decimal(0, 100, above_low=True), "a sleepy guest is idle below this percentage of one CPU"
     )
+    node_freeze_seconds: int = key("7", whole(1, 300), "seconds a guest gets to freeze its file systems for a snapshot")
     api_url: str = key("", _TEXT, "the API's addresses, separated by commas, such as https://10.0.0.1:13000")
     api_ca_file: str = key("", or_empty(_PATH), "CA certificates that verify API_URL; empty: those of the system")
     node_token_file: str = key("", or_empty(_PATH), "file with the node's API token (fleet node token)")

@@ -1,17 +1,21 @@
 """Calls that wait for hanging guests, on a libvirtd that has started the 20 threads of its default limit."""
 
+import errno
 import os
 import signal
 import threading
 import time
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, Lane, LibvirtConnection
+from fleet.hypervisor.libvirt import domain_list
+from fleet.hypervisor.libvirt.connection import LANE_WIDTHS, Lane, LibvirtConnection, destroy
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.progress import never, no_progress
@@ -123,3 +127,41 @@ def test_call_that_gave_up_waiting_for_its_turn_never_runs(host_packages, second
     assert caught.value.fault is fault
     assert caught.value.by_request is (fault is Fault.TIMED_OUT)  # a full lane is no fault of the node
     assert ran[len(holders) :] == ["next"]
+
+
+@pytest.mark.system
+def test_hanging_guests_cost_no_list(libvirt_host, host_packages, tmp_path, monkeypatch):
+    libvirt = load_binding(host_packages)
+    monkeypatch.setitem(LANE_WIDTHS, Lane.STATS, 1)
+    monkeypatch.setattr(domain_list, "SIZES_SECONDS", 0.2)
+    driver = open_driver(libvirt_host.uri, tmp_path)
+    for number in range(2):
+        driver.create(DomainSpec(uuid=uuid_of(number), name="web", cpus=2, memory_mb=16, disk_gb=1))
+    frozen = qemu_processes(libvirt_host)
+    try:
+        for pid in frozen:
+            os.kill(pid, signal.SIGSTOP)
+        for _ in range(4):
+            listed = [(domain.state, domain.vcpus, domain.memory_mb) for domain in driver.domains()]
+            assert listed == [(DomainState.RUNNING, 2, 16)] * 2
+        controls = [domain.controlInfo()[0] for domain in libvirt.open(libvirt_host.uri).listAllDomains()]
+        assert libvirt.VIR_DOMAIN_CONTROL_OK in controls  # the full lane has kept a second call from blocking
+    finally:
+        for pid in frozen:
+            os.kill(pid, signal.SIGCONT)
+        remove_domains(libvirt.open(libvirt_host.uri))
+
+
+def test_destroy_waits_longer_for_more_memory(host_packages, monkeypatch):
+    libvirt = load_binding(host_packages)
+    busy = libvirt.libvirtError("Failed to terminate process")
+    busy.get_error_code = lambda: libvirt.VIR_ERR_SYSTEM_ERROR
+    busy.get_int1 = lambda: errno.EBUSY
+    monkeypatch.setattr("fleet.hypervisor.libvirt.connection.time", Mock(monotonic=count(0, 40).__next__))
+
+    def domain_of(memory_gb):
+        return Mock(maxMemory=lambda: memory_gb * 2**20, destroy=Mock(side_effect=[busy, busy, busy, None]))
+
+    destroy(libvirt, domain_of(512))
+    with pytest.raises(libvirt.libvirtError):
+        destroy(libvirt, domain_of(1))

@@ -128,7 +128,8 @@ def test_guest_on_nat_network_has_address(
     assert abilities.networks == ()
     libvirt.open(uri).networkCreateXML(NETWORK)
 
-    spec = DomainSpec(uuid=UUID, name="web", cpus=1, memory_mb=96, disk_gb=1, boot=put_tiny(tiny_image, folder))
+    spec = DomainSpec(uuid=UUID, name="web", cpus=2, memory_mb=96, disk_gb=1, boot=put_tiny(tiny_image, folder))
+    spec = replace(spec, user_data="#!/bin/sh\necho queues: $(ls /sys/class/net/eth0/queues)\n")
     old = os.umask(0o077)  # the daemons' umask
     try:
         driver.create(spec)
@@ -155,6 +156,11 @@ def test_guest_on_nat_network_has_address(
         check=True,
     )
     assert UUID in page.stdout
+    wait_until(
+        lambda: b"queues: rx-0 rx-1 tx-0 tx-1" in driver.console(UUID, 0, 100_000).content,
+        seconds=BOOT_SECONDS_MAX,
+        what="two queues in the guest",
+    )
 
     driver.delete(UUID)
 

@@ -3,6 +3,7 @@
 import os
 import signal
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -50,7 +51,7 @@ def test_panicked_guest_can_reboot_by_itself_or_be_started_anew(nodes, tiny_imag
     assert driver.domains()[0].stopped_by is StopCause.CRASHED
 
 
-def test_paused_guest_stays_paused_through_a_copy_and_a_migration(nodes):
+def test_paused_guest_stays_paused_through_a_copy_and_a_migration(nodes, monkeypatch):
     a, b = nodes
     uuid = EMPTY.uuid
     a.driver.create(replace(EMPTY, panic_device=True))
@@ -65,5 +66,8 @@ def test_paused_guest_stays_paused_through_a_copy_and_a_migration(nodes):
     assert [(domain.state, domain.paused_by) for domain in b.driver.domains()] == [
         (DomainState.PAUSED, PauseReason.USER)
     ]
+    set_time = Mock()
+    monkeypatch.setattr(import_libvirt()[0].virDomain, "setTime", set_time)
     b.driver.resume(uuid)
+    set_time.assert_called_once()
     assert b.states() == {uuid: DomainState.RUNNING}

@@ -26,7 +26,7 @@ from fleet.agent.guests import GuestWatcher
 from fleet.agent.sleep import IdleWatcher
 from fleet.config import load_settings
 from fleet.config.fence_file import read_fence_file
-from fleet.hypervisor.contract import Abilities, DomainSpec
+from fleet.hypervisor.contract import Abilities, DomainSpec, GuestInfo
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hypervisor
 from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.ledger.capacity import disk_charges, release
@@ -469,7 +469,7 @@ def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
 
 
 def equipped(db: Database, folder: Path) -> None:
-    """A guest is found on another core, moves to another device, and loses its core there."""
+    """A guest is found on another core, moves to another device and machine type, and loses its core there."""
     ctx = context(db)
     faults = {"script": [{"call": "start", "nth": 1, "fault": "hardware_changed"}]}
     worker = worker_of(ctx, lambda name: simulated_hypervisor(folder, name, faults=faults))
@@ -495,7 +495,9 @@ def equipped(db: Database, folder: Path) -> None:
     migrate_instance(ctx, instances.get(db, uuid), replaces_devices=True)
     offer("right", 2)
     change_power(ctx, uuid, None, OperationKind.START)
-    finish_operations(db, worker, uuid)
+    fleet_setup.execute(db, f"UPDATE instances SET guest = JSON_OBJECT('machine', 'pc-q35-9.2') WHERE uuid = '{uuid}'")
+    with patch.object(type(worker.hypervisor_of("right")), "guest", return_value=GuestInfo(machine="pc-q35-7.2")):
+        finish_operations(db, worker, uuid)
 
 
 def attached(db: Database) -> None:

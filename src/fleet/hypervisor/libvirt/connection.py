@@ -12,11 +12,13 @@ connection of its own, events have another one, and the calls that can take long
 | `GUEST` | a QEMU or a guest agent | start, power button, addresses | 6, one for each domain |
 | `JOB` | a transfer, or the guest's cooperation | migrate, save, resize | 6, one for each domain |
 | `STEER` | the QEMU of a job | read its progress, abort it | 4, one for each domain |
+| `STATS` | each QEMU in turn | the statistics of all domains | 3 |
 
 A call may wait for room in its lane for as long as it may then run. An abandoned call keeps its place until libvirt
 answers.
 """
 
+import errno
 import sys
 import threading
 import time
@@ -33,6 +35,7 @@ from typing import Any, Final, TypeVar
 from fleet.hypervisor.libvirt.host import TEST, Host, read_host
 from fleet.hypervisor.libvirt.lock_conflict import lock_conflict
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
+from fleet.model import power_limits
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, never
 from fleet.time_limit import in_thread
@@ -55,9 +58,10 @@ class Lane(Enum):
     GUEST = auto()
     JOB = auto()
     STEER = auto()
+    STATS = auto()
 
 
-LANE_WIDTHS: Final = {Lane.QUICK: CALLS_MAX, Lane.GUEST: 6, Lane.JOB: 6, Lane.STEER: 4}
+LANE_WIDTHS: Final = {Lane.QUICK: CALLS_MAX, Lane.GUEST: 6, Lane.JOB: 6, Lane.STEER: 4, Lane.STATS: 3}
 
 
 class _Places:
@@ -87,13 +91,17 @@ class _Places:
                 del self._waiting[ticket]
                 self._changed.notify_all()
 
+    @property
+    def is_full(self) -> bool:
+        return len(self._running) >= self._width
+
     def leave(self, uuid: str) -> None:
         with self._changed:
             self._running.remove(uuid)
             self._changed.notify_all()
 
     def _next(self) -> object | None:
-        if len(self._running) >= self._width:
+        if self.is_full:
             return None
         return next((ticket for ticket, uuid in self._waiting.items() if not uuid or uuid not in self._running), None)
 
@@ -120,12 +128,22 @@ def import_libvirt(distribution: Path = Path("/usr/lib/python3/dist-packages")) 
 
 
 def destroy(libvirt: Any, domain: Any) -> None:
-    """End the domain's process. libvirt calls it an error if that has ended since the caller's last look."""
-    try:
-        domain.destroy()
-    except libvirt.libvirtError as error:
-        if error.get_error_code() not in {libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN}:
-            raise
+    """End the domain's process. libvirt calls it an error if that has ended since the caller's last look.
+
+    libvirt also gives up after about 40 s, although the kernel can need minutes to release the memory.
+    """
+    began = time.monotonic()
+    while True:
+        try:
+            domain.destroy()
+            return
+        except libvirt.libvirtError as error:
+            code = error.get_error_code()
+            if code in {libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN}:
+                return
+            is_ending = code == libvirt.VIR_ERR_SYSTEM_ERROR and error.get_int1() == errno.EBUSY
+            if not is_ending or time.monotonic() - began >= power_limits.DESTROY.seconds(domain.maxMemory() // 1024):
+                raise
 
 
 @cache
@@ -199,6 +217,22 @@ class LibvirtConnection:
             return in_thread("libvirt-call", run).result(seconds)
         except TimeoutError:
             raise HypervisorError(Fault.TIMED_OUT, f"libvirt did not answer within {seconds:g} s") from None
+
+    def read_stats(self, read: Callable[[Any], T], seconds: float = CALL_SECONDS) -> T:
+        """Like `call`, for bulk statistics that ask QEMU.
+
+        NOWAIT skips only a domain that another call holds. So each QEMU that hangs blocks one such call for good.
+        """
+        if self._lanes[Lane.STATS].is_full:
+            raise HypervisorError(Fault.TIMED_OUT, "earlier reads of the guests' statistics have not ended")
+        return self.call(read, seconds, lane=Lane.STATS)
+
+    def seconds_for(self, uuid: str, limit: power_limits.PowerLimit) -> int:
+        """Return the limit for the memory of this domain."""
+        memory_kb = None
+        with suppress(HypervisorError):  # the call that gets the limit meets this error too
+            memory_kb = self.on_domain(uuid, lambda domain: domain.maxMemory())
+        return limit.seconds((memory_kb or 0) // 1024)
 
     def has_domain(self, uuid: str) -> bool:
         return self.on_domain(uuid, lambda _domain: True) is not None

@@ -9,18 +9,21 @@ from typing import Any
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, write_disks, write_guest_files
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
-from fleet.hypervisor.libvirt.host import Host, has_network
+from fleet.hypervisor.libvirt.host import Host, has_network, has_room_for_native_io
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.probe import starts_plain_guest
 from fleet.hypervisor.libvirt.xml.domain import domain_xml
+from fleet.hypervisor.libvirt.xml.tuning import tuned_xml, untuned_xml
+from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused, unfit_request
 from fleet.model.network import NetworkKind, NodeNetwork
@@ -69,6 +72,7 @@ class GuestCreation:
                     raise unfit_request(f"{name} is a `user` network on this node, which allows no fixed addresses")
             return host
 
+        launch.await_earlier(self.link, spec.uuid, progress)
         host = self.link.call(check, START_SECONDS)
         if host is not None:
             self._create_new(spec, host, [networks[name] for name in names], progress)
@@ -78,19 +82,20 @@ class GuestCreation:
 
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
-    ) -> None:
+    ) -> Sequence[str]:
         if self.link.has_domain(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
         with self.images.holding(spec.needed_image, progress) as image:
             confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
             unshared = self.storage.begin_receive(spec.uuid, spec.pools, confirmed, shared_pools)
             if DEFAULT_POOL in unshared:
-                write_guest_files(self.storage.home(spec.uuid), unshared, spec, image)
+                disks = write_guest_files(self.storage.home(spec.uuid), unshared, spec, image).disks
             else:
-                write_disks(unshared, spec, image)
+                disks = write_disks(unshared, spec, image)
             host = self.link.call(self.link.host, START_SECONDS)
             folder = self.storage.variables_folder(spec.uuid, spec.disks)
             firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors)
+        return [disk.name for disk in disks if not disk.volume.direct_io]
 
     def _create_new(self, spec: DomainSpec, host: Host, attached: Sequence[NodeNetwork], progress: Progress) -> None:
         volumes = self.storage.online(spec.uuid, spec.pools)
@@ -108,7 +113,8 @@ class GuestCreation:
                 files = replace(files, uefi=firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
-                self.link.call(partial(self._start_new, spec=spec, xml=xml), START_SECONDS, lane=Lane.GUEST)
+                start = partial(self._start_new, spec=spec, xml=xml)
+                launch.follow(self.link, spec.uuid, start, power_limits.START.seconds(spec.memory_mb), progress)
                 self.link.changed(spec.uuid)  # libvirt's event arrives a moment later
             except HypervisorError as error:
                 if xml and error.fault is Fault.REFUSED:
@@ -127,8 +133,10 @@ class GuestCreation:
         if domain is None:
             return False
         spec.require_match(self.link.definition(domain).domain)
+        if launch.is_starting(self.link.libvirt, domain):
+            raise HypervisorError(Fault.TIMED_OUT, "another process is starting the guest", by_request=True)
         if not domain.isPersistent():
-            connection.defineXML(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE))
+            connection.defineXML(untuned_xml(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE)))
         return True
 
     def _start_new(self, connection: Any, spec: DomainSpec, xml: str) -> None:
@@ -136,8 +144,9 @@ class GuestCreation:
         if not spec.starts:
             connection.defineXML(xml)
             return
+        live_xml = tuned_xml(xml, self.link.host(connection), native_io=has_room_for_native_io())
         try:
-            domain = connection.createXML(xml)
+            domain = connection.createXML(live_xml or xml)
         except self.link.libvirt.libvirtError:
             if self._already_created(connection, spec):  # another process was faster
                 return

@@ -1,7 +1,9 @@
 """Lists libvirt's domains with their states and present sizes."""
 
+from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX
@@ -10,17 +12,37 @@ from fleet.hypervisor.libvirt.guest.pause import is_suspended, was_own_pause
 from fleet.hypervisor.libvirt.probe import PROBE_PREFIX
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
 from fleet.model.domain import Domain, DomainState, StopCause
+from fleet.model.driver_errors import HypervisorError
+
+SIZES_SECONDS: Final = 5.0
+
+_Listed = list[tuple[Domain, tuple[str, ...]]]
 
 
-def read_domains(link: LibvirtConnection, connection: Any, *, needs_pins: bool) -> list[tuple[Domain, tuple[str, ...]]]:
+def read_domains(link: LibvirtConnection, *, needs_pins: bool) -> _Listed:
     """Return each domain with its disks. `needs_pins`: `allowed_cpus` must be current also for stopped ones."""
+    sizes = {}
+    with suppress(HypervisorError):  # if a QEMU hangs, only the guests' resident memory is unknown
+        sizes = link.read_stats(partial(_read_sizes, link), SIZES_SECONDS)
+    return link.call(partial(_list, link, sizes=sizes, needs_pins=needs_pins))
+
+
+def _read_sizes(link: LibvirtConnection, connection: Any) -> dict[int, dict[str, int]]:
+    """Return them by the domain's id, which each start changes."""
     lib = link.libvirt
     link.host(connection)
-    wanted = lib.VIR_DOMAIN_STATS_STATE | lib.VIR_DOMAIN_STATS_BALLOON | lib.VIR_DOMAIN_STATS_VCPU
-    # Without NOWAIT, one hanging guest would block the whole list.
-    flags = link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
+    flags = lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_ACTIVE | link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
+    listed = connection.getAllDomainStats(lib.VIR_DOMAIN_STATS_BALLOON | lib.VIR_DOMAIN_STATS_VCPU, flags)
+    return {domain.ID(): stats for domain, stats in listed if domain.ID() > 0}
+
+
+def _list(link: LibvirtConnection, connection: Any, *, sizes: dict[int, dict[str, int]], needs_pins: bool) -> _Listed:
+    """No call here asks a QEMU."""
+    lib = link.libvirt
+    link.host(connection)
     found = []
-    for domain, stats in connection.getAllDomainStats(wanted, flags):
+    for domain, stats in connection.getAllDomainStats(lib.VIR_DOMAIN_STATS_STATE, 0):
+        stats.update(sizes.get(domain.ID(), {}))
         if domain.name().startswith((READER_PREFIX, PROBE_PREFIX)):
             continue
         try:

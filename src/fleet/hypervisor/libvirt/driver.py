@@ -45,6 +45,7 @@ from fleet.hypervisor.libvirt.domain_list import read_domains
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
+from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS
 from fleet.hypervisor.libvirt.guest.serial_port import LibvirtSerialPort
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -56,6 +57,7 @@ from fleet.hypervisor.libvirt.pki import missing_certificates
 from fleet.hypervisor.libvirt.power import DESTROY_SECONDS, GUEST_SECONDS, START_SECONDS
 from fleet.hypervisor.libvirt.size_reader import SizeReader
 from fleet.hypervisor.libvirt.xml.domain import moved_definition, read_definition
+from fleet.model import power_limits
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.domain import Domain, DomainRecord, MigrationEndpoint
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
@@ -83,6 +85,7 @@ class LibvirtHypervisor(Hypervisor):
     migration_uri: str = ""  # where other hosts reach this one; empty: no migrations
     firmware_descriptors: Sequence[Path] = firmware.DESCRIPTOR_FOLDERS
     dedicated_cpus: frozenset[int] = frozenset()
+    freeze_seconds: int = FREEZE_SECONDS
 
     def __post_init__(self) -> None:
         self.folder = self.pools[DEFAULT_POOL].folder
@@ -114,6 +117,7 @@ class LibvirtHypervisor(Hypervisor):
             images=self.images,
             firmware_descriptors=self.firmware_descriptors,
             sockets=sockets_folder(self.uri, self.images.folder.parent),
+            freeze_seconds=self.freeze_seconds,
         )
         self._creation = GuestCreation(
             link=self._link,
@@ -128,7 +132,7 @@ class LibvirtHypervisor(Hypervisor):
         )
 
     def domains(self) -> Sequence[Domain]:
-        listed = self._link.call(partial(read_domains, self._link, needs_pins=bool(self.dedicated_cpus)))
+        listed = read_domains(self._link, needs_pins=bool(self.dedicated_cpus))
         with suppress(HypervisorError):  # while the storage hangs, only the use of the disks is unknown
             return self._reads.run(lambda: [self._with_disk_use(domain, disks) for domain, disks in listed])
         return [domain for domain, _ in listed]
@@ -173,7 +177,9 @@ class LibvirtHypervisor(Hypervisor):
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
             features.append(Feature.SHUTDOWN_TIMEOUT)
-            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK]
+            features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
+            if host.has_safe_io_thread:
+                features.append(Feature.IO_THREAD)
             if uefi is not None:
                 features.append(Feature.UEFI)
             if connection.getLibVersion() >= LIBVIRT_MIN_FOR_SNAPSHOTS:
@@ -224,9 +230,9 @@ class LibvirtHypervisor(Hypervisor):
         folder = managed_save.save_folder(self.uri)
         managed_save.save(self._link, uuid, folder, self.images.reservation_bytes, progress, cancelled)
 
-    def start(self, uuid: str) -> None:
+    def start(self, uuid: str, progress: Progress = no_progress) -> None:
         self._access.catch_up(uuid)
-        power.start(self._link, uuid, self._prepare_start)
+        power.start(self._link, uuid, self._prepare_start, progress)
 
     def assign(self, spec: DomainSpec) -> None:
         self._hardware.assign(spec)
@@ -344,7 +350,7 @@ class LibvirtHypervisor(Hypervisor):
 
         by_pool = {} if keep_disks else self._storage.online(uuid, pools)
         former = None if keep_disks else self._link.on_domain(uuid, self._link.definition)
-        self._link.call(remove, DESTROY_SECONDS)
+        self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
         self._link.changed(uuid)
         with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
@@ -446,8 +452,8 @@ class LibvirtHypervisor(Hypervisor):
 
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
-    ) -> None:
-        self._creation.receive(spec, progress, shared_pools=shared_pools)
+    ) -> Sequence[str]:
+        return self._creation.receive(spec, progress, shared_pools=shared_pools)
 
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
         self._copies.copy_disk(source, spec, progress, cancelled)

@@ -21,8 +21,11 @@ NEWER_FLAGS: Final = {
     "VIR_DOMAIN_UNDEFINE_KEEP_TPM": 8_009_000,
 }
 PCI_PANIC_DEVICE_SINCE: Final = 9_001_000
+# Debian 12's QEMU aborts when an NBD client leaves a disk that is on an I/O thread, as after each snapshot (ADR 52).
+IO_THREAD_SINCE_QEMU: Final = 9_001_000
 TEST: Final = "test"  # the domain type of libvirt's test driver
 AARCH64: Final = "aarch64"
+AIO_FOLDER: Final = Path("/proc/sys/fs")
 _MAX_VCPUS: Final = {"x86_64": 255}  # more need a special interrupt controller, whatever libvirt reports
 _MACHINES: Final = {"x86_64": "q35", AARCH64: "virt"}
 
@@ -32,12 +35,13 @@ class Host:
     version: str
     domain_type: str  # kvm, qemu or test
     arch: str
-    machine: str = ""  # the versioned machine type of new guests; empty: the hypervisor has none
+    machine: str = ""  # its newest machine type; empty: the hypervisor has none
     machines: tuple[str, ...] = ()
     cpu_models: tuple[str, ...] = ()
     panic_model: str = ""  # of its panic device; empty: it has none
     max_vcpus: int
     libvirt_version: int = 0
+    has_safe_io_thread: bool = False
     qemu_user: QemuUser | None = None  # None: QEMU runs as libvirtd's own, unprivileged user
 
 
@@ -75,6 +79,7 @@ def read_host(connection: Any, guest_arch: str = "") -> Host:
     return Host(
         version=version,
         libvirt_version=libvirt_version,
+        has_safe_io_thread=hypervisor_version >= IO_THREAD_SINCE_QEMU,
         qemu_user=None if owner is None else QemuUser(int(owner[1]), int(owner[2])),
         domain_type=domain_type,
         arch=arch,
@@ -95,6 +100,14 @@ def _panic_model(arch: str, libvirt_version: int) -> str:
 def newer_flag(lib: Any, connection: Any, name: str) -> int:
     """Return one of NEWER_FLAGS, or 0 if libvirtd or the Python module is too old for it."""
     return int(getattr(lib, name, 0)) if connection.getLibVersion() >= NEWER_FLAGS[name] else 0
+
+
+def has_room_for_native_io() -> bool:
+    """QEMU cannot open a disk once the kernel's AIO events are used up. Half are left for incoming migrations."""
+    try:
+        return int((AIO_FOLDER / "aio-nr").read_text()) < int((AIO_FOLDER / "aio-max-nr").read_text()) // 2
+    except OSError:  # a kernel without AIO
+        return False
 
 
 def has_network(connection: Any, network: NodeNetwork) -> bool:

@@ -1,7 +1,6 @@
 """Sleep on libvirt: the activity counters of guests, and saving a guest's memory to a file."""
 
 import os
-import time
 from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
@@ -9,17 +8,17 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from fleet.hypervisor.libvirt import launch
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.domain_states import pause_reason
-from fleet.hypervisor.libvirt.guest.addresses import AGENT_SECONDS
+from fleet.hypervisor.libvirt.guest.clock import set_clock
+from fleet.model import power_limits
 from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.idleness import Activity
-from fleet.model.progress import Progress, ProgressReport
+from fleet.model.progress import Progress, ProgressReport, no_progress
 from fleet.storage.files import require_room
 from fleet.time_limit import in_thread
 
-SAVE_SECONDS: Final = 3600.0
-RESTORE_SECONDS: Final = 600.0
 POLL_SECONDS: Final = 0.5
 
 
@@ -36,7 +35,7 @@ def read_activity(link: LibvirtConnection) -> dict[str, Activity]:
             if "cpu.time" in stats
         }
 
-    return link.call(read)
+    return link.read_stats(read)
 
 
 def save_folder(uri: str) -> Path:
@@ -75,7 +74,8 @@ def save(
         """A guest that is not running may have been saved by an earlier attempt, which only `run` finds out."""
         return cancelled() and link.on_domain(uuid, lambda domain: domain.state()[0]) == lib.VIR_DOMAIN_RUNNING
 
-    saving = in_thread("save", lambda: link.on_domain(uuid, run, SAVE_SECONDS, lane=Lane.JOB, cancelled=may_give_up))
+    seconds = 2 * link.seconds_for(uuid, power_limits.SLEEP)  # the deadline of the operation comes first
+    saving = in_thread("save", lambda: link.on_domain(uuid, run, seconds, lane=Lane.JOB, cancelled=may_give_up))
     while not wait([saving], POLL_SECONDS).done:
         with suppress(HypervisorError):  # the job has not begun, or has just ended
             job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
@@ -88,16 +88,17 @@ def save(
     link.changed(uuid)
 
 
-def restore(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None]) -> None:
+def restore(
+    link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], progress: Progress = no_progress
+) -> None:
     """Let a saved guest continue. Any other domain is left as it is."""
 
-    def run(domain: Any) -> None:
-        if domain.hasManagedSaveImage() and not domain.isActive():
+    def run(connection: Any) -> None:
+        domain = link.find(connection, uuid)
+        if domain is not None and domain.hasManagedSaveImage() and not domain.isActive():
             prepare(domain)
             domain.create()
-            with suppress(link.libvirt.libvirtError):  # only a guest agent can set the clock, which stood still
-                domain.agentSetResponseTimeout(AGENT_SECONDS)  # by default, an agent may take for ever
-                domain.setTime({"seconds": int(time.time()), "nseconds": 0})
+            set_clock(link.libvirt, domain)
 
     if link.on_domain(uuid, lambda domain: domain.hasManagedSaveImage()):
-        link.on_domain(uuid, run, RESTORE_SECONDS, lane=Lane.GUEST)
+        launch.follow(link, uuid, run, link.seconds_for(uuid, power_limits.WAKE), progress)

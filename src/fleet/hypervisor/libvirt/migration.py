@@ -27,8 +27,10 @@ from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.pki import TLS
-from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition
+from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks
+from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
+from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
 from fleet.model.disks import ROOT
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.hardware import Assignment
@@ -165,6 +167,8 @@ class OutgoingMigration:
         if not domain.isActive():
             # This definition holds only until the guest stops again.
             carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+            if not is_saved:
+                carrier = with_machine(carrier, self.spec.machine)
             carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
             domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
         disk_changes.attach(lib, domain)
@@ -187,6 +191,8 @@ class OutgoingMigration:
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
+        if not self.spec.running:  # the stored definition here keeps its type, in case the migration fails
+            stored_xml = with_machine(stored_xml, read_definition(live_xml).machine)
         parameters: dict[str, str | int | list[str]] = {
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
@@ -253,6 +259,9 @@ class OutgoingMigration:
     def _for_destination(self, xml: str, hardware: Assignment) -> str:
         endpoint = self.spec.endpoint
         shared = SharedCpus(endpoint.shared_cpus, are_remote=hardware.cell in endpoint.unshared_cells)
+        if not self.spec.keeps_io_thread:
+            xml = without_io_thread(xml)
+        xml = with_buffered_disks(xml, self.spec.buffered_disks)
         return with_hardware(self.rewrite(xml), hardware, NO_GPUS, shared)
 
     def _restore(self, domain: Any) -> bool:

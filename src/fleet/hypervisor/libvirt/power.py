@@ -5,39 +5,47 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from fleet.hypervisor.contract import Grace
-from fleet.hypervisor.libvirt import managed_save, resizing
+from fleet.hypervisor.libvirt import launch, managed_save, resizing
 from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
+from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.host import TEST
+from fleet.model import power_limits
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused
-from fleet.model.progress import Cancelled
+from fleet.model.progress import Cancelled, Progress, no_progress
 from fleet.model.shutdown import CutCause
 
 GUEST_SECONDS: Final = 5.0
+# For the calls around a start and a destroy. These two have `power_limits`.
 START_SECONDS: Final = 90.0
 DESTROY_SECONDS: Final = 45.0
 BUTTON_SECONDS: Final = 5.0  # a booting guest misses the power button, so it is pressed repeatedly
 ENDED: Final = frozenset({DomainState.CRASHED, DomainState.SHUTTING_DOWN})  # only the process is left
 
 
-def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None]) -> None:
+def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], progress: Progress = no_progress) -> None:
     """`prepare` gets the domain just before it gets a process."""
 
-    def power_on(domain: Any) -> bool:
+    def continue_if_paused(domain: Any) -> None:
+        if domain_state(*domain.state()) is DomainState.PAUSED:
+            _continue(link, domain)
+
+    def power_on(connection: Any) -> None:
+        domain = link.find(connection, uuid)
+        if domain is None:
+            raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         state = domain_state(*domain.state())
         if state in ENDED:
             destroy(link.libvirt, domain)
         if state in ENDED or state is DomainState.SHUT_OFF:
             prepare(domain)
-            domain.create()
-        elif state is DomainState.PAUSED:
-            _continue(link, domain)
-        return True
+            launch.boot(link, domain)
 
-    managed_save.restore(link, uuid, prepare)
-    if not link.on_domain(uuid, power_on, START_SECONDS, lane=Lane.GUEST):
-        raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
+    launch.await_earlier(link, uuid, progress)
+    managed_save.restore(link, uuid, prepare, progress)
+    link.on_domain(uuid, continue_if_paused, START_SECONDS, lane=Lane.GUEST)
+    launch.follow(link, uuid, power_on, link.seconds_for(uuid, power_limits.START), progress)
     link.changed(uuid)
 
 
@@ -58,6 +66,7 @@ def _continue(link: LibvirtConnection, domain: Any) -> None:
         domain.pMWakeup()
     else:
         domain.resume()
+    set_clock(link.libvirt, domain)
 
 
 def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
@@ -71,7 +80,7 @@ def end_panic(link: LibvirtConnection, uuid: str, *, resume: bool) -> None:
             destroy(link.libvirt, domain)
 
     # `start` has the same lane, so the guest cannot boot between the check and the act.
-    link.on_domain(uuid, end, DESTROY_SECONDS, lane=Lane.GUEST)
+    link.on_domain(uuid, end, link.seconds_for(uuid, power_limits.DESTROY), lane=Lane.GUEST)
 
 
 def stop(
@@ -123,7 +132,7 @@ def stop(
             return
         if state is not DomainState.SHUTTING_DOWN:  # such a guest has finished, and only its process is left
             grace.before_cut(CutCause.CRASHED if state is DomainState.CRASHED else CutCause.TIMEOUT)
-    link.on_domain(uuid, cut, DESTROY_SECONDS, lane=Lane.QUICK, cancelled=cancelled)
+    link.on_domain(uuid, cut, link.seconds_for(uuid, power_limits.DESTROY), lane=Lane.QUICK, cancelled=cancelled)
     link.changed(uuid)
 
 

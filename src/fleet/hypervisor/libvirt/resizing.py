@@ -16,6 +16,7 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
+from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.disks import ROOT_TARGET
 from fleet.hypervisor.libvirt.xml.domain import STATS_SECONDS, can_unplug_vcpus, read_definition, set_next_size
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, metadata_of
@@ -65,6 +66,7 @@ def resize(
     set_next_size(definition, target._replace(disk_gb=disk_gb), defined.request, link.host(connection))
     shared = confinement.shared_cpus(connection, defined.hardware.cell)
     put_hardware(definition, defined.hardware, gpus_in(definition), shared)
+    put_address_bits(definition, link.host(connection))
     connection.defineXML(ET.tostring(definition, encoding="unicode"))
     if not domain.isActive():
         return

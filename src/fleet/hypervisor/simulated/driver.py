@@ -209,7 +209,7 @@ class SimulatedHypervisor(Hypervisor):
         if needed_seconds > grace.seconds:
             grace.before_cut(CutCause.TIMEOUT)
 
-    def start(self, uuid: str) -> None:
+    def start(self, uuid: str, progress: Progress = no_progress) -> None:
         with self._call("start") as state:
             state.domains[uuid] = replace(state.get(uuid), state=DomainState.RUNNING, stopped_by=None, paused_by=None)
 
@@ -403,11 +403,12 @@ class SimulatedHypervisor(Hypervisor):
 
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
-    ) -> None:
+    ) -> Sequence[str]:
         with self._call("receive") as state:
             if spec.uuid in state.domains:
                 raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
             state.write_files(spec.uuid, [disk for disk in spec.disks if disk.pool not in shared_pools])
+        return ()
 
     def has_own_copy(self, uuid: str, pool: str = DEFAULT_POOL) -> bool:
         return True

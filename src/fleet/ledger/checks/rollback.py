@@ -45,6 +45,15 @@ FEATURES: Final = (
         remedy="in the database, run: DELETE FROM operations WHERE kind = 'move_disk' AND finished_at IS NOT NULL",
     ),
     _Feature(
+        since="r0024",
+        name="a named machine type",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'MACHINE_TYPE' AND value <> 'common' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config MACHINE_TYPE`",
+    ),
+    _Feature(
         since="r0023",
         name="strict names",
         users=Sql("""

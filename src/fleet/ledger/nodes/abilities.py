@@ -24,6 +24,7 @@ _NODES = """
 """
 NODES = Sql(_NODES)
 NAMED_NODES = Sql(f"{_NODES} AND n.name IN :names")
+MACHINES = Sql("SELECT DISTINCT JSON_EXTRACT(worker, '$.machines') AS machines FROM nodes WHERE state <> 'deleted'")
 SHARED_POOLS = Sql(f"""
     SELECT r.node_id, r.name, r.shared FROM nodes n JOIN node_resources r ON r.node_id = n.id
     WHERE r.declared_by = '{Declarer.POOLS}' AND r.shared <> ''
@@ -43,6 +44,11 @@ def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
         if any(cpus.values()):
             stored["landing_cpus"] = cpus
     return stored
+
+
+def machine_types(db: Database) -> set[str]:
+    """Return those that any node has."""
+    return {name for row in MACHINES.all(db) for name in json.loads(row["machines"] or "[]")}
 
 
 def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbilities]:

@@ -3,6 +3,7 @@
 Only nodes whose worker has reported run real guests. All other nodes are kept.
 """
 
+from fleet.model import machine_types
 from fleet.model.arch import ARM64, effective_arch
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -32,6 +33,9 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
         found.append((MIN_DISK, real))
     if machine := request.machine:
         found.append((MACHINE, offers.where(lambda offer: bool(offer.machines) and machine not in offer.machines)))
+    setting = frame.config.machine_type
+    if setting != machine_types.COMMON and request.reason == "create" and not request.external:
+        found.append((MACHINE, offers.where(lambda offer: machine_types.lacks_named(setting, offer.machines))))
     model = required_cpu_model(frame)
     if model is not None:
         lacking = offers.where(lambda offer: bool(offer.cpu_models) and model not in offer.cpu_models)
@@ -50,6 +54,8 @@ def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
         values |= {"image_arch": needs.arch, "image_min_disk_gb": needs.min_disk_gb, "disk_gb": query.request.disk_gb}
     if query.request.machine:
         values["machine"] = query.request.machine
+    elif frame.config.machine_type != machine_types.COMMON:
+        values["machine"] = frame.config.machine_type
     return values | {"cpu_model": frame.config.cpu_model}
 
 
@@ -72,6 +78,8 @@ STAGE = Filter(
         Example("a disk smaller than the image", MIN_DISK, request={**_IMAGE, "disk_gb": 1}, node=_NODE),
         Example("a moving guest with a newer machine type", MACHINE, request={"machine": "pc-q35-9.1"}, node=_NODE),
         Example("a hypervisor that reports no machine types", request={"machine": "x"}, node={"worker": True}),
+        Example("a `MACHINE_TYPE` that the node lacks", MACHINE, node=_NODE, config={"MACHINE_TYPE": "pc-q35-9.1"}),
+        Example("a `MACHINE_TYPE` of another architecture", node=_NODE, config={"MACHINE_TYPE": "virt-9.1"}),
         Example("`host-model`", node=_NODE, config={"CPU_MODEL": "host-model"}),
         Example("a CPU model that the node lacks", CPU_MODEL, node=_NODE, config={"CPU_MODEL": "Skylake-Server"}),
         Example("an x86 CPU model on arm64", node={**_NODE, "arch": "arm64"}, config={"CPU_MODEL": "Skylake-Server"}),

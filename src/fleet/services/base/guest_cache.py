@@ -30,7 +30,7 @@ from fleet.services.base.view_cache import ViewCache
 REUSE_SECONDS: Final = 0.5  # a proof by the bound may rest on guests that were read this long ago
 RECOUNT_SECONDS: Final = 10.0  # for what raises no generation: a worker's abilities, a sample that grows stale
 # A restart does not depend on these fields of a request.
-_IGNORED: Final = fields_with(Role.NONE, Role.LABEL, Role.ONE_OFF)
+_IGNORED: Final = {*fields_with(Role.NONE, Role.LABEL, Role.ONE_OFF), "machine"}
 
 
 class GuestReader:

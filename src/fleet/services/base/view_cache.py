@@ -196,6 +196,11 @@ class ViewCache:
             frame = self._cluster.frame
         return ClusterView(self.with_mix(frame, [""]))
 
+    def recent_frame(self) -> FleetColumns:
+        """Return the nodes without reading their counters."""
+        self._reload_if_behind()
+        return self.last_frame()
+
     def last_frame(self) -> FleetColumns:
         """Return the nodes as they were last read."""
         with self._lock:
@@ -243,9 +248,12 @@ class ViewCache:
             except Exception:
                 log.exception("view.refresh_failed")
 
-    def _update(self, fresh_since: float | None, *, gpus: bool, supplies: bool) -> None:
-        # A request reloads only at first use, or if the background thread has fallen far behind.
+    def _reload_if_behind(self) -> None:
+        """A request reloads only at first use, or if the background thread has fallen far behind."""
         self._reload_if_older(RELOAD_SECONDS + 3 * float(self._configuration().scheduler_cache_timeout))
+
+    def _update(self, fresh_since: float | None, *, gpus: bool, supplies: bool) -> None:
+        self._reload_if_behind()
         thorough = fresh_since is not None and self._thorough_at < fresh_since
         if thorough or not self._is_recent(self._quick_at):
             self._read_counters(thorough=thorough)

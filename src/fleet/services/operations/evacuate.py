@@ -192,6 +192,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
     payload = {name: value for name, value in leased.params.items() if name not in {KEEPS_PIN, KEEPS_ROOT}}
     events = [operation.event("instance evacuated", "warning", previous_node=instance.node, **payload)]
+    events += operation.machine_events(instance, guest)
     if kept_paths:
         events += clean.kept_events(operation, clean.DISK_KEPT, path=", ".join(map(str, kept_paths.values())))
     plan = Plan(

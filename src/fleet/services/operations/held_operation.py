@@ -51,6 +51,7 @@ from fleet.services.base.calls import CALLS, Lane, NodeCall, NodeScope, P, R, no
 from fleet.services.disk_snapshots.unpacked_sizes import unpacked_sizes
 from fleet.services.operations.addresses import domain_interfaces, has_gateway_routes
 from fleet.services.operations.hardware_moves import assignment_on
+from fleet.services.scheduling import machine_choice
 
 LEASE_SECONDS_MIN: Final = 1.0
 LEASE_SECONDS_MAX: Final = 3600.0
@@ -179,8 +180,8 @@ class HeldOperation:
             self.ctx.wake(WakeUp(self.leased.uuid, self.leased.node_id, self.leased.number))
         return result
 
-    def hand_over(self, node_id: int, **change: Any) -> WorkResult:
-        self.commit(Plan(), OperationState.PENDING, node_id=node_id, **change)
+    def hand_over(self, node_id: int, plan: Plan | None = None, **change: Any) -> WorkResult:
+        self.commit(plan or Plan(), OperationState.PENDING, node_id=node_id, **change)
         self.ctx.wake(WakeUp(self.leased.uuid, node_id, self.leased.number))
         return WorkResult.REDIRECTED
 
@@ -242,6 +243,9 @@ class HeldOperation:
             hardware = assignment_on(self.db, instance.uuid, self.leased.node_id)
         record = record_of(instance)
         is_new = self.leased.kind in {OperationKind.CREATE, OperationKind.FORK}
+        machine = instance.guest.get("machine", "")
+        if self.leased.kind in {OperationKind.CREATE, OperationKind.EVACUATE}:
+            machine = machine_choice.for_new_domain(self.ctx, machine, self.leased.node_id)
         spec = DomainSpec(
             uuid=instance.uuid,
             name=instance.name,
@@ -274,7 +278,7 @@ class HeldOperation:
             gateway_routes=has_gateway_routes(self.db, instance, is_new=is_new),
             host_name=instance.guest.get("host_name", ""),
             seed_utc_offset_seconds=instance.guest.get(SEED_OFFSET, 0 if is_new else None),
-            machine=instance.guest.get("machine", ""),
+            machine=machine,
             panic_device=not instance.lacks_panic_device,
             cpu_model=self.ctx.configuration().cpu_model,
         )
@@ -293,6 +297,13 @@ class HeldOperation:
         if definition.spec is not None and not snapshot.fits(definition.spec.data_disks, only_disks):
             return Definition(None, "the data disks of its snapshot were not admitted; upgrade all control hosts")
         return replace(definition, snapshot=snapshot, unpacked_bytes=unpacked_sizes(self.ctx.settings, snapshot))
+
+    def machine_events(self, instance: InstanceView, arrived: GuestInfo | None) -> list[Event]:
+        """Return the event of a move that has changed the guest's machine type."""
+        old = instance.guest.get("machine")
+        if not old or arrived is None or arrived.machine in {"", old}:
+            return []
+        return [self.event("machine type changed", "warning", old=old, new=arrived.machine[:FACT_LENGTH_MAX])]
 
     def wake_next(self) -> None:
         """Read the queue after the commit: an operation that was requested during this call may be waiting already."""

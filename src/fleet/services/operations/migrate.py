@@ -48,7 +48,7 @@ from fleet.ledger.records import migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
-from fleet.ledger.records.operations import NewOperation
+from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model import cpu_features
 from fleet.model.disks import DEFAULT_POOL
@@ -93,7 +93,7 @@ from fleet.services.operations.move_job import MoveJob
 from fleet.services.operations.node_queries import Copy, ask_variables, copy_on, take_console
 from fleet.services.operations.submit import CONTENDED, TRIES_MAX, require_confirmed
 from fleet.services.operations.undo import Leftovers, abort_move
-from fleet.services.scheduling import reschedule
+from fleet.services.scheduling import machine_choice, reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
@@ -187,6 +187,7 @@ def begin_migration(
             ctx.fault("api_after_migrate_commit_before_wake")
             ctx.wake(WakeUp(operation_id, chosen.node_id))
             warnings = (data_lost, *chosen.warnings) if data_lost else chosen.warnings
+            warnings += machine_choice.warnings_of(ctx, current.instance, chosen.node_id)
             return Migrating(instance.uuid, str(instance.shown_state), operation_id, warnings)
     raise Conflict(CONTENDED)
 
@@ -233,6 +234,9 @@ class MigrationJob(MoveJob):
     landing: MigrationEndpoint | None = None  # for COPY; None: the destination takes no guests
     uefi_code: str = ""  # for COPY: the destination's firmware
     hardware: Assignment = NO_HARDWARE  # for COPY: what the guest gets on the destination
+    machine: str = ""  # for COPY, like the next two; see `MigrationSpec`
+    buffered_disks: tuple[str, ...] = ()
+    keeps_io_thread: bool = False
     must_be_off: bool = False  # for COPY: it is carried without its hardware
     equipment: Equipment | None = None  # on this node: to wake the guest for COPY, or for SETTLE if it is stopped
     is_urgent: bool = False  # a cancel, a delete or a forced stop waits for its end, so it must not wait for a storage
@@ -302,13 +306,21 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         job = replace(
             job,
             hardware=hardware,
+            machine=machine_choice.for_migration(operation.ctx, instance, reservation.destination) or "",
+            buffered_disks=tuple(leased.params.get("buffered_disks", ())),
             must_be_off=instance.is_off and bool(hardware or leased.refits or instance.request.get("gpus")),
             equipment=equipment_of(operation, instance) if instance.sleeping else None,
         )
         target = next((node for node in abilities.listing(db) if node.node_id == reservation.destination), None)
         if target is None:
             return job
-        return replace(job, landing=target.endpoint, uefi_code=reported_abilities(db, target).get("uefi_code", ""))
+        reported = reported_abilities(db, target)
+        return replace(
+            job,
+            landing=target.endpoint,
+            uefi_code=reported.get("uefi_code", ""),
+            keeps_io_thread=Feature.IO_THREAD in reported.get("features", ()),
+        )
 
     return _preparation(operation, instance, reservation, job, is_blocked=is_blocked)
 
@@ -367,12 +379,17 @@ def variables(operation: HeldOperation) -> Variables | WorkResult:
 
 
 @operation_call("migrate.prepared", OperationKind.MIGRATE)
-def prepared(operation: HeldOperation) -> WorkResult:
+def prepared(operation: HeldOperation, buffered_disks: list[Text] | None = None) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.PREPARE)
     if operation.is_blocked():
         return operation.wait_while(operation.is_blocked)
+    plan = Plan()
+    instance = operation.instance() if buffered_disks else None
+    if buffered_disks and instance:
+        names = [disk.name for disk in instance.disks if disk.name in buffered_disks]
+        plan = Plan(changes=(NewParams(operation.leased.uuid, {**operation.leased.params, "buffered_disks": names}),))
     try:
-        return operation.hand_over(reservation.source, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
+        return operation.hand_over(reservation.source, plan, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
     except FencedOff:
         if not operation.interruption():
             raise
@@ -416,6 +433,7 @@ def arrived(operation: HeldOperation, guest: GuestInfo | None, *, is_offline: bo
     events = [operation.event("instance migrated", previous_node=instance.node)]
     if data_lost := hardware_moves.data_left_behind(operation.db, instance):
         events.append(operation.event("devices replaced", "warning", previous_node=instance.node, data_lost=data_lost))
+    events += operation.machine_events(instance, guest)
     plan = Plan(
         charge=SettleMove(instance.uuid),
         changes=(replace(arrival(instance, leased, reservation), guest=facts_of(guest)),),

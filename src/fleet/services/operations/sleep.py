@@ -4,10 +4,11 @@ from typing import Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.plan import Plan
-from fleet.ledger.records import sleepy
+from fleet.ledger.records import instances, sleepy
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
+from fleet.model import power_limits
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.idleness import AwakeInstance
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -18,7 +19,6 @@ from fleet.services.operations.held_operation import HeldOperation, Id, Text, fa
 from fleet.services.operations.power import RESULTS
 from fleet.services.operations.submit import submit
 
-SLEEP_DEADLINE_SECONDS: Final = 1800
 ASLEEP: Final = "instance went to sleep"
 RESTORED: Final = "instance restored from sleep"
 
@@ -33,7 +33,8 @@ def awake(scope: NodeScope, node_ids: list[int]) -> list[AwakeInstance]:
 def report_idle(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
     """Request sleep for a sleepy instance that has not changed since `as_of_us`."""
     instance = next((sleeper for sleeper in scope.call(awake, [node_id]) if sleeper.uuid == uuid), None)
-    if instance is None or instance.updated_at_us != as_of_us:
+    stored = instances.get(scope.db, uuid)
+    if instance is None or stored is None or instance.updated_at_us != as_of_us:
         return
     operation = NewOperation(
         uuid=scope.ctx.new_uuid(),
@@ -42,7 +43,7 @@ def report_idle(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None
         namespace=instance.namespace,
         node_id=node_id,
         known=(),
-        deadline_seconds=SLEEP_DEADLINE_SECONDS,
+        deadline_seconds=power_limits.SLEEP.seconds(stored.sizes.current.memory_mb),
     )
     payload = {"operation": operation.uuid, "idle_seconds": instance.idle_seconds}
     plan = Plan(

@@ -143,7 +143,8 @@ def _disk_problems(domain: Domain, entry: ExpectedInstance) -> list[str]:
 
 
 def state_of(domain: Domain) -> InstanceState:
-    return InstanceState.RUNNING if domain.state.holds_capacity else InstanceState.STOPPED
+    has_run = domain.state.holds_capacity and not domain.is_unfinished
+    return InstanceState.RUNNING if has_run else InstanceState.STOPPED
 
 
 def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, request: PlacementRequest) -> AddCharge:

@@ -5,10 +5,10 @@ from typing import Any
 
 from fleet.ledger.claims import claim_views
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, supplies
+from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.records import cluster_config
 from fleet.ledger.records.cluster_config import ConfigEntry
-from fleet.model import storage_pools
+from fleet.model import machine_types, storage_pools
 from fleet.model.cluster_config import cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.input_errors import invalid
@@ -29,6 +29,8 @@ def put(db: Database, key: str, value: str, *, by: str, reservations: Mapping[st
         strategy_named(str(parsed), name)
     if name == "NEW_DISKS_POOL":
         _require_pool(db, str(parsed))
+    if name == "MACHINE_TYPE" and parsed != cluster_config.load(db).machine_type:
+        _require_machine_type(db, str(parsed))
     return cluster_config.store(db, key, value, by=by, reservations=reservations)
 
 
@@ -40,6 +42,14 @@ def _require_pool(db: Database, pool: str) -> None:
     )
     if not is_known and node_registry.listing(db, 1):
         raise invalid("NEW_DISKS_POOL", storage_pools.unknown_pool(pool, declared))
+
+
+def _require_machine_type(db: Database, setting: str) -> None:
+    """A misspelled type would refuse every create on its architecture."""
+    offered = abilities.machine_types(db)
+    for name in setting.split(","):
+        if machine_types.lacks_named(name, offered):
+            raise invalid("MACHINE_TYPE", f"no node has the machine type {name}; see `virsh capabilities` on a node")
 
 
 def warnings_after(db: Database, changed: ConfigEntry) -> list[str]:

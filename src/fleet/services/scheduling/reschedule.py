@@ -38,7 +38,7 @@ from fleet.model.stored_request import without_fields
 from fleet.placement.rules import Constraints
 from fleet.placement.stage import all_strategies
 from fleet.services.base.context import Context
-from fleet.services.scheduling import placed_event
+from fleet.services.scheduling import machine_choice, placed_event
 from fleet.services.scheduling.admit import Planner
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Refusal, place
@@ -195,6 +195,8 @@ def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: A
         placement.pop("node", None)  # a pin applies only while the instance stays on that node
     hardware = Assignment.of(current.charge.holdings)
     has_gpus = current.charge.gpus.count > 0
+    if "machine" in body and (reason is Reason.EVACUATE or machine_choice.may_change(ctx, current.instance)):
+        del body["machine"]
     if hardware.groups:
         body["device_names"] = hardware.device_names
     if reason is not Reason.EVACUATE:  # an evacuated guest gets a new domain

@@ -114,6 +114,8 @@ export const INSTANCES = {
   "instance migrate requested": () => "A migration was requested",
   "migration cancel requested": () => "A request was made to cancel the migration",
   "instance migrated": ({ node, previous_node: source }) => `The instance moved${from(source)}${to(node)}`,
+  "machine type changed": ({ old, new: now }) =>
+    `The machine type changed${phrase(" from ")(old)}${phrase(" to ")(now)}`,
   "devices replaced": ({ node, data_lost: lost }) => `The guest got other devices${on(node)}${dataLost(lost)}`,
   "cores and pages chosen anew": ({ error }) => `The guest got other cores and huge pages${because(error)}`,
   "instance lost with its node": ({ node }) => `The instance was lost with its node${named(node)}`,

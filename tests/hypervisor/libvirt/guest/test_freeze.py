@@ -93,11 +93,13 @@ def test_failed_action_thaws(tmp_path: Path) -> None:
 
 
 def test_slow_action_does_not_keep_the_guest_frozen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guest_freeze, "FROZEN_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(guest_freeze, "ACTION_SECONDS", 0.01)
     guest = Guest()
     seen = []
 
-    assert not freeze_of(guest, tmp_path).during(guest.domain, lambda: seen.append(guest.thawed.wait(SECONDS_MAX)))
+    freeze = GuestFreeze(guest, "uuid", tmp_path, seconds=0)
+
+    assert not freeze.during(guest.domain, lambda: seen.append(guest.thawed.wait(SECONDS_MAX)))
 
     assert seen == [True]
 

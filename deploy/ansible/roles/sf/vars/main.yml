@@ -77,6 +77,7 @@ sf_keys:
   - {key: NODE_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
   - {key: NODE_IDLE_CPU_PERCENT, kind: number, minimum: 0.001, maximum: 100}
+  - {key: NODE_FREEZE_SECONDS, kind: whole, minimum: 1, maximum: 300}
   - {key: API_URL, kind: text}
   - {key: API_CA_FILE, kind: path}
   - {key: NODE_TOKEN_FILE, kind: path}

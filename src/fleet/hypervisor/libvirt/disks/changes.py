@@ -18,6 +18,7 @@ from xml.etree import ElementTree as ET
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, lacks_disk, lacks_file
 from fleet.hypervisor.libvirt import metadata
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
+from fleet.hypervisor.libvirt.host import has_room_for_native_io
 from fleet.hypervisor.libvirt.xml.disk_ports import has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
     DefinedDisk,
@@ -30,6 +31,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.elements import metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import SharedCpus, carrier_xml
+from fleet.hypervisor.libvirt.xml.tuning import is_tunable, tune_disk, uses_io_thread
 from fleet.model.disks import Disk
 from fleet.model.driver_errors import file_errors, refused
 from fleet.model.units import GIB
@@ -72,8 +74,11 @@ def attach(lib: Any, domain: Any) -> tuple[str, ...]:
     repeat_list(lib, domain, stored)
     for defined in detached_disks(lib, domain, domain.XMLDesc(0)):
         element = element_of(stored, defined.name)
-        if element is not None and has_free_port(live_tree(domain)):
+        live = live_tree(domain)
+        if element is not None and has_free_port(live):
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
+            if is_tunable(live):
+                tune_disk(element, io_thread=uses_io_thread(live), native_io=has_room_for_native_io())
             domain.attachDeviceFlags(ET.tostring(element, encoding="unicode"), lib.VIR_DOMAIN_AFFECT_LIVE)
     return tuple(defined.name for defined in detached_disks(lib, domain, domain.XMLDesc(0)))
 

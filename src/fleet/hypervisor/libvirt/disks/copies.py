@@ -32,6 +32,7 @@ class GuestCopies:
     images: ImageCache
     firmware_descriptors: Sequence[Path]
     sockets: Path  # see `sockets_folder`
+    freeze_seconds: int
 
     def copy_disk(self, source: str, spec: DomainSpec, progress: Progress, cancelled: Callable[[], bool]) -> None:
         if self.link.has_domain(spec.uuid):  # an earlier attempt has created it
@@ -118,4 +119,6 @@ class GuestCopies:
                 raise refused(f"the source's data disks differ from those of the fork ({names}); fork it again")
 
     def _export(self, uuid: str) -> DiskExport:
-        return DiskExport(self.link, uuid, TransitFolders(self.storage, uuid), self.sockets)
+        return DiskExport(
+            self.link, uuid, TransitFolders(self.storage, uuid), self.sockets, freeze_seconds=self.freeze_seconds
+        )

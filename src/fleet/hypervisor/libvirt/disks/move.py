@@ -36,7 +36,7 @@ from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
 from fleet.hypervisor.libvirt.disks.mirrors import begin_mirror, ended_early, mirrors_of
-from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks
+from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, start_reader
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.xml.disks import (
@@ -159,9 +159,13 @@ class DiskMoves:
         stored = defined_disks(lib, guest, [spec.disk.name])
         [(holder, [original])] = open_disks(lib, guest, stored, _reader_name(spec.uuid), reader_cpus)
         key = uuid4().hex
+        note = f'<move key="{key}" target="{original.target}"/>'
         try:
-            _write_note(lib, holder, f'<move key="{key}" target="{original.target}"/>')
+            _write_note(lib, holder, note)
             volume = self._create_target(spec, original, holder.blockInfo(original.target)[0], reserved_bytes)
+            if original.volume.direct_io and not volume.direct_io:
+                holder = self._buffered_reader(guest, holder, original, spec, reader_cpus)
+                _write_note(lib, holder, note)
             copy = replace(original, pool=spec.disk.pool, volume=volume)
             element = self._element_for(guest, copy)
             shares_base = volume.base == original.volume.base
@@ -170,6 +174,15 @@ class DiskMoves:
             self._end_mirror(guest)  # a reader would keep the disk locked
             raise
         return _Job(key=key, holder=holder.UUIDString(), source_pool=original.pool, copy=copy)
+
+    def _buffered_reader(self, guest: Any, holder: Any, original: DefinedDisk, spec: DiskMoveSpec, cpus: str) -> Any:
+        """libvirt opens a mirror in the cache mode of its source, and cannot change that in a running QEMU."""
+        if holder is guest:
+            self._discard(guest, spec.disk.name, spec.disk.pool, None)
+            raise unfit_request(f"pool {spec.disk.pool} has no direct I/O; stop the guest to move a disk there")
+        destroy(self.link.libvirt, holder)
+        buffered = replace(original, volume=replace(original.volume, direct_io=False))
+        return start_reader(self.link.libvirt, guest, [buffered], _reader_name(spec.uuid), cpus)
 
     def _element_for(self, guest: Any, copy: DefinedDisk) -> ET.Element:
         """The pivot takes the base and the labels of this element into the definition."""

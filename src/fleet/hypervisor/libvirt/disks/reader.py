@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
 from xml.etree import ElementTree as ET
 
-from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disks_in
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disks_in, set_direct_io
 from fleet.model.driver_errors import unfit_request
 
 READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed
@@ -66,6 +66,7 @@ def start_reader(lib: Any, guest: Any, disks: Iterable[DefinedDisk], name: str, 
     for disk in disks:
         [element] = source.findall(f"devices/disk/target[@dev='{disk.target}']/..")
         element[:] = [part for part in element if part.tag != "address"]
+        set_direct_io(element, is_direct=disk.volume.direct_io)
         devices.append(element)
     flags = lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY
     return guest.connect().createXML(ET.tostring(reader, encoding="unicode"), flags)

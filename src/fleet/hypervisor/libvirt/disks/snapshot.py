@@ -26,7 +26,7 @@ from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.fork import CALL_SECONDS
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, reader_uuid
-from fleet.hypervisor.libvirt.guest.freeze import GuestFreeze
+from fleet.hypervisor.libvirt.guest.freeze import FREEZE_SECONDS, GuestFreeze
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled, refused, unfit_request
@@ -73,6 +73,7 @@ class DiskExport:
     transit: TransitFolders
     sockets: Path
     reader_cpus: str = ""  # a CPU list; empty: all
+    freeze_seconds: int = FREEZE_SECONDS
 
     def run(
         self, names: Sequence[str], reserved_bytes: int, progress: Progress, cancelled: Cancelled, check_size: SizeCheck
@@ -100,7 +101,8 @@ class DiskExport:
                     copies[disk.name] = self.transit.new_file(".qcow2", disk.pool)
                 watch(0, 0)
                 begin = partial(self._begin, disks=disks)
-                moment = self.link.call(begin, CALL_SECONDS, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
+                seconds = CALL_SECONDS + self.freeze_seconds
+                moment = self.link.call(begin, seconds, lane=Lane.GUEST, uuid=self.uuid, cancelled=cancelled)
                 variables = self._copy_variables(self.transit.storage.variables_folder(self.uuid, guest.disks))
                 for number, name in enumerate(names):
                     self._compress(moment.exports[name], copies[name], partial(watch, number))
@@ -242,7 +244,7 @@ class DiskExport:
 
     @property
     def _freeze(self) -> GuestFreeze:
-        return GuestFreeze(self.link, self.uuid, self.transit.storage.home(self.uuid).folder)
+        return GuestFreeze(self.link, self.uuid, self.transit.storage.home(self.uuid).folder, self.freeze_seconds)
 
     @property
     def _reader_name(self) -> str:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from fleet.hypervisor.contract import GuestInfo
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.model.driver_errors import refused
 from fleet.model.network import NetworkKind
 
@@ -24,6 +25,8 @@ def read_guest(link: LibvirtConnection, domain: Any) -> GuestInfo:
     guest = GuestInfo(machine=known.machine, features=known.domain.features, macs=known.domain.macs)
     if not domain.isActive():
         return guest
+    if domain.state()[0] == link.libvirt.VIR_DOMAIN_PAUSED:  # a cold move may carry it with another machine type
+        guest = replace(guest, machine=read_definition(domain.XMLDesc(link.libvirt.VIR_DOMAIN_XML_INACTIVE)).machine)
     addresses = _addresses(link.libvirt, domain, {mac for kind, mac in known.networks if kind != NetworkKind.USER})
     kinds = [kind for kind, _ in known.networks]
     if not known.forwarded_from or NetworkKind.USER not in kinds:

@@ -15,7 +15,7 @@ ALL_DISKS: Final = ""  # libvirt then answers with the sums
 
 
 def read_counters(link: LibvirtConnection) -> dict[str, GuestCounters]:
-    guests = link.call(partial(_read_cpus_and_networks, link), READ_SECONDS)
+    guests = link.read_stats(partial(_read_cpus_and_networks, link), READ_SECONDS)
     deadline = time.monotonic() + READ_SECONDS
     for uuid, counters in guests.items():
         seconds = deadline - time.monotonic()

@@ -20,7 +20,7 @@ from fleet.telemetry import get_logger
 from fleet.time_limit import in_thread
 
 FREEZE_SECONDS: Final = 7  # for the guest to write its caches to the disk
-FROZEN_SECONDS_MAX: Final = 8.0  # with the time for the agent's answer, a guest is thawed after 10 s
+ACTION_SECONDS: Final = 1.0  # the thaw begins at most this much later
 THAW_PAUSE_SECONDS: Final = 1.0
 THAW_SECONDS_MAX: Final = 600.0
 MAY_BE_FROZEN: Final = "may-be-frozen"
@@ -34,6 +34,7 @@ class GuestFreeze:
     link: LibvirtConnection
     uuid: str
     folder: Path  # of the guest
+    seconds: int = FREEZE_SECONDS
 
     @property
     def may_be_frozen(self) -> bool:
@@ -57,7 +58,7 @@ class GuestFreeze:
             self._ask_to_thaw(domain)
 
         self._flag.touch()
-        timer = threading.Timer(FROZEN_SECONDS_MAX, thaw_early)
+        timer = threading.Timer(self.seconds + ACTION_SECONDS, thaw_early)
         timer.daemon = True
         timer.start()
         try:
@@ -91,7 +92,7 @@ class GuestFreeze:
 
     def _ask_to_freeze(self, domain: Any) -> bool:
         try:
-            domain.agentSetResponseTimeout(FREEZE_SECONDS)
+            domain.agentSetResponseTimeout(self.seconds)
             return bool(domain.fsFreeze())  # the number of file systems
         except (self.link.libvirt.libvirtError, UnicodeError, SystemError):  # the last two: an answer that is not UTF-8
             return False

@@ -17,6 +17,7 @@ from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml import device_ports
+from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.domain import read_definition, set_next_size
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, Gpus, put_hardware, with_hardware
 from fleet.model.domain import Domain
@@ -120,6 +121,7 @@ class GuestHardware:
             spec.require_vcpus(host.max_vcpus)
             set_next_size(definition, Size(spec.cpus, spec.memory_mb, guest.disk_gb), spec.request, host)
         put_hardware(definition, spec.hardware, gpus, self.confinement.shared_cpus(connection, spec.hardware.cell))
+        put_address_bits(definition, self.link.host(connection))
         connection.defineXML(ET.tostring(definition, encoding="unicode"))
         self.link.changed(spec.uuid)
         return True

@@ -100,7 +100,7 @@ def with_plain_cpu(xml: str) -> str:
     if cpu is None or cpu.get("mode") == "custom" or domain.find("os/type[@arch='x86_64']") is None:
         return xml
     cpu.attrib = {"mode": "custom", "match": "exact", "check": "none"}
-    cpu[:] = [part for part in cpu if part.tag in {"topology", "numa"}]
+    cpu[:] = [part for part in cpu if part.tag in {"topology", "numa", "maxphysaddr"}]
     ET.SubElement(cpu, "model", fallback="forbid").text = PLAIN_MODEL
     ET.SubElement(cpu, "feature", policy="disable", name="svm")
     return ET.tostring(domain, encoding="unicode")

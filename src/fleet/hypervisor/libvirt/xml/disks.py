@@ -30,9 +30,7 @@ class DefinedDisk:
 
 def disk_element(disk: DefinedDisk) -> ET.Element:
     element = ET.Element("disk", type=_type_of(disk.volume), device="disk")
-    driver = add(element, "driver", name="qemu", type=disk.volume.format, discard="unmap")
-    if disk.volume.direct_io:
-        driver.set("cache", "none")
+    add(element, "driver", name="qemu", type=disk.volume.format, discard="unmap")
     set_volume(element, disk.volume)
     add(element, "target", dev=disk.target, bus="virtio")
     if disk.name != ROOT:
@@ -41,11 +39,12 @@ def disk_element(disk: DefinedDisk) -> ET.Element:
 
 
 def set_volume(element: ET.Element, volume: Volume) -> None:
-    """Point a disk's element at this volume. Its cache mode, target and address stay."""
+    """Point a disk's element at this volume. Its target and address stay."""
     remove(element, "source", "backingStore")
     element.set("type", _type_of(volume))
     [driver] = element.findall("driver")
     driver.set("type", volume.format)
+    set_direct_io(element, is_direct=volume.direct_io)
     element.append(_source_of(volume))
     if volume.base is not None:
         # Naming the base protects it from eviction while the guest is off, and libvirt need not probe for it.
@@ -56,6 +55,24 @@ def set_volume(element: ET.Element, volume: Volume) -> None:
         add(base, "backingStore")
     elif volume.format == "qcow2":
         add(element, "backingStore")  # the end of the chain: neither libvirt nor QEMU follows a name in the file
+
+
+def set_direct_io(element: ET.Element, *, is_direct: bool) -> None:
+    """Another cache mode is an operator's choice, and stays."""
+    [driver] = element.findall("driver")
+    if is_direct:
+        driver.attrib.setdefault("cache", "none")
+    elif driver.get("cache") == "none":
+        del driver.attrib["cache"]
+        driver.attrib.pop("io", None)  # native I/O must be direct
+
+
+def with_buffered_disks(xml: str, names: Iterable[str]) -> str:
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    for name in names:
+        if (element := element_of(domain, name)) is not None:
+            set_direct_io(element, is_direct=False)
+    return ET.tostring(domain, encoding="unicode")
 
 
 def volume_element(volume: Volume) -> ET.Element:

@@ -12,6 +12,7 @@ from fleet.hypervisor.libvirt.boot.network_config import macs_of, seed_version
 from fleet.hypervisor.libvirt.hardware.passthrough import gpus_of
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml import hardware as hardware_xml
+from fleet.hypervisor.libvirt.xml.address_bits import put_address_bits
 from fleet.hypervisor.libvirt.xml.device_ports import ports_in
 from fleet.hypervisor.libvirt.xml.disk_ports import add_ports, has_free_port
 from fleet.hypervisor.libvirt.xml.disks import (
@@ -33,7 +34,6 @@ from fleet.model.stored_request import StoredRequest
 STATS_SECONDS: Final = 10
 MEMORY_SLOTS_MAX: Final = 32  # each live growth of memory uses one until the next start
 VIDEO_MEMORY_KB: Final = 4096  # holds QEMU's default screen of 1280 x 800; no charge covers it
-ADDRESS_BITS_SINCE_LIBVIRT: Final = 8_007_000
 # An interface's type is also the name of its source attribute.
 INTERFACE_SOURCES: Final = {NetworkKind.BRIDGE: "bridge", NetworkKind.LIBVIRT: "network", NetworkKind.USER: "user"}
 
@@ -122,9 +122,7 @@ def domain_xml(
         else:
             cpu.attrib.update(mode="custom", match="exact")
             add(cpu, "model", text=spec.cpu_model, fallback="forbid")
-        is_x86_kvm = (host.arch, host.domain_type) == ("x86_64", "kvm")
-        if spec.gpu_addresses and is_x86_kvm and host.libvirt_version >= ADDRESS_BITS_SINCE_LIBVIRT:
-            add(cpu, "maxphysaddr", mode="passthrough")  # the memory of a few large cards fills the default 40 bits
+        add(domain, "iothreads", text="1")
     set_size(domain, Size(spec.cpus, spec.memory_mb, spec.disk_gb), spec.request, host)
     add(domain, "on_reboot", text="restart")
     has_panic_device = spec.panic_device and bool(host.panic_model)
@@ -138,6 +136,7 @@ def domain_xml(
         # Nobody sees this screen, but the GRUB of Debian 13's cloud images hangs without one.
         add(add(devices, "video"), "model", type="vga", vram=str(VIDEO_MEMORY_KB))
     hardware_xml.put_hardware(domain, spec.hardware, gpus_of(spec), shared)
+    put_address_bits(domain, host)
     add_ports(devices, kind.get("machine", ""))
     return ET.tostring(domain, encoding="unicode")
 
@@ -333,11 +332,22 @@ def moved_definition(
         if name not in there:
             raise refused(f"the other node has no network {network.name}")
         kind, source = there[name]
+        if kind == NetworkKind.USER and interface.find("driver[@queues]") is not None:
+            raise refused(f"{name} is a `user` network on the other node, with only one queue; stop the guest first")
         _attach(interface, NetworkKind(kind), source)
         if kind == NetworkKind.USER:
             forwarded_from = forwarded_from or source
     if (own := domain.find(f"metadata/{{{NAMESPACE}}}instance")) is not None:
         own.set("forwarded_from", forwarded_from)
+    return ET.tostring(domain, encoding="unicode")
+
+
+def with_machine(xml: str, machine: str) -> str:
+    """Only for a guest without memory. An empty `machine` changes nothing."""
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    if machine:
+        [kind] = domain.findall("os/type")
+        kind.set("machine", machine)
     return ET.tostring(domain, encoding="unicode")
 
 
