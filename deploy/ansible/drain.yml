@@ -53,7 +53,8 @@
     - name: Drain the node
       ansible.builtin.command:
         argv: >-
-          {{ sf_fleet + ['node', 'drain', sf_node_name, '--deadline', sf_drain_deadline | string, sf_mode]
+          {{ sf_fleet + ['node', 'drain', sf_node_name, sf_mode]
+          + (['--deadline', sf_drain_deadline | string] if sf_drain_deadline is defined else [])
           + (['--ignore-pins'] if sf_ignore_pins | bool else []) }}
       vars:
         sf_mode: "{{ '--dry-run' if ansible_check_mode else '--wait' }}"

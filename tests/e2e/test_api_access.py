@@ -154,6 +154,7 @@ ADMIN_VERBS = (
     ("GET", "/auth/namespaces/nobody/claims"),
     ("POST", "/operations/00000000-0000-4000-8000-000000000000/retry"),
     ("POST", "/operations/00000000-0000-4000-8000-000000000000/cancel"),
+    ("POST", "/operations/00000000-0000-4000-8000-000000000000/finish"),
     ("GET", "/admin/resources"),
     ("GET", "/admin/overview"),
     ("GET", "/admin/cluster-capacity"),

@@ -153,6 +153,7 @@ class Host(HostCopies, HostMigrations):
                 Feature.ROOT_POOL,
                 Feature.LEFTOVERS,
                 Feature.MOVE_DISK,
+                Feature.MIGRATION_LIMITS,
             ),
             updates=True,
         )

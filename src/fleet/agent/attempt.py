@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from fleet.agent.snapshot_store import StoreAccess
 from fleet.config import Settings
 from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
 from fleet.measure.facts import Machine
+from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
 from fleet.model.driver_errors import raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
@@ -28,6 +30,7 @@ BEATS_PER_LEASE: Final = 3
 POLL_SECONDS: Final = 1.0  # between two reports of progress, and two checks for a cancel
 POLLING_OPERATIONS: Final = 4  # of one namespace; more of them poll less often
 REPEAT_SECONDS: Final = 0.5
+RENEWAL_SECONDS: Final = 60.0  # between two renewals of the deadlines that depend on a copy
 
 _log = get_logger(__name__)
 
@@ -130,6 +133,9 @@ class OperationAttempt:
         self._leased_at = leased_at
         self._progress_at = float("-inf")
         self._asked_at = float("-inf")
+        self._marks: dict[str, LowWaterMark] = defaultdict(LowWaterMark)  # by activity
+        self._has_unreported_low = False
+        self._renewed_at = float("-inf")
 
     @property
     def driver(self) -> Hypervisor:
@@ -187,10 +193,19 @@ class OperationAttempt:
     def progress(self, report: ProgressReport) -> None:
         """Store progress at most once a second. 100 % is always stored, because users see it during the next step."""
         self.worker.progressed(self.leased.uuid)
-        if report.percent == 100 or self.worker.monotonic() - self._progress_at >= self._poll_seconds():
-            with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
-                self.control.call(held_operation.progress, self.leased, str(report), self.lease_seconds)
-            self._progress_at = self.worker.monotonic()
+        if self._marks[report.activity].lower(report.remainder):
+            self._has_unreported_low = True
+        now = self.worker.monotonic()
+        if report.percent != 100 and now - self._progress_at < self.poll_seconds():
+            return
+        renews = self._has_unreported_low and now - self._renewed_at >= RENEWAL_SECONDS
+        with logged_errors(_log, "operation.progress_unwritten", operation_id=self.leased.uuid):
+            text = str(report)
+            self.control.call(held_operation.progress, self.leased, text, self.lease_seconds, has_advanced=renews)
+            if renews:
+                self._has_unreported_low = False
+                self._renewed_at = now
+        self._progress_at = self.worker.monotonic()
 
     def start_progress(self, report: ProgressReport) -> None:
         """`progress` for a slow start, which a cancel aborts. A deadline must not: the start has its own limit."""
@@ -206,14 +221,14 @@ class OperationAttempt:
 
     def cancelled(self) -> bool:
         """`is_interrupted` for a driver that asks several times a second."""
-        if self.worker.monotonic() - self._asked_at < self._poll_seconds():
+        if self.worker.monotonic() - self._asked_at < self.poll_seconds():
             return False
         if self.is_interrupted():
             return True
         self._asked_at = self.worker.monotonic()
         return False
 
-    def _poll_seconds(self) -> float:
+    def poll_seconds(self) -> float:
         alike = [leased for leased in self.worker.heartbeat.held.copy() if leased.namespace == self.leased.namespace]
         return POLL_SECONDS * max(1.0, len(alike) / POLLING_OPERATIONS)
 

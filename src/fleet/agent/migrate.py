@@ -5,6 +5,7 @@ arrived. So the guest's location is certain even after a lost answer or a crash.
 """
 
 from base64 import b64decode
+from contextlib import suppress
 
 from fleet.agent import resize, sleep, update
 from fleet.agent.attempt import OperationAttempt
@@ -12,8 +13,9 @@ from fleet.hypervisor.contract import ConsolePart, MigrationSpec
 from fleet.model.cpu_features import lacking, missing_features
 from fleet.model.domain import DomainState, MigrationEndpoint, StopCause
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, refused
+from fleet.model.errors import FleetError
 from fleet.model.operation import MigrationStep, WorkResult
-from fleet.services.operations import migrate
+from fleet.services.operations import finish_migration, migrate
 from fleet.services.operations.hardware_moves import STARTED
 from fleet.services.operations.migrate import MigrationJob
 from fleet.telemetry import get_logger, logged_errors
@@ -77,6 +79,21 @@ def _goes_on_offline(attempt: OperationAttempt, job: MigrationJob) -> bool:
     return False
 
 
+class _FinishRequest:
+    def __init__(self, attempt: OperationAttempt) -> None:
+        self._attempt = attempt
+        self._seconds = attempt.leased.max_pause_seconds
+        self._asked_at = attempt.worker.monotonic()
+
+    def pause_seconds(self) -> int | None:
+        attempt = self._attempt
+        if attempt.worker.monotonic() - self._asked_at >= attempt.poll_seconds():
+            with suppress(FleetError):  # the copy outlives an outage of the API; compat(0.3.0): it lacks the call
+                self._seconds = attempt.control.call(finish_migration.allowed_pause, attempt.leased)
+            self._asked_at = attempt.worker.monotonic()
+        return self._seconds
+
+
 def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     is_offline = _goes_on_offline(attempt, job)
     if job.sleeping and not is_offline:  # libvirt does not move saved memory
@@ -98,6 +115,9 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         machine=job.machine,
         keeps_io_thread=job.keeps_io_thread,
         buffered_disks=job.buffered_disks,
+        bandwidth_mb=job.bandwidth_mb,
+        throttle_seconds=job.throttle_seconds,
+        allowed_pause=_FinishRequest(attempt).pause_seconds,
     )
     try:
         if job.must_be_off and (domain := attempt.domain()) and domain.state is DomainState.RUNNING:

@@ -99,7 +99,7 @@ def _send(attempt: OperationAttempt, copy: DiskCopyOut) -> tuple[dict[str, str],
     def report(piece_bytes: int) -> None:
         nonlocal sent_bytes
         sent_bytes += piece_bytes
-        attempt.progress(ProgressReport("uploading the snapshot", sent_bytes * 100 // total_bytes))
+        attempt.progress(ProgressReport.of_bytes("uploading the snapshot", sent_bytes, total_bytes))
 
     variables_sha256 = ""
     if copy.variables and variables_size_bytes:

@@ -20,6 +20,7 @@ from fleet.model.input_errors import invalid
 from fleet.model.interfaces import guest_macs
 from fleet.model.json_schemas import DocumentedAs, RuleShape, TagAffinity
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
+from fleet.model.migration import BANDWIDTH_MB_MAX
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.update import affinity_of
 
@@ -212,6 +213,9 @@ class ForkBody(StrictModel):
 
 class MigrateBody(StrictModel):
     node: Name | None = Field(None, description="The destination; admin only. Overrides labels, rules and affinity")
+    bandwidth_mb: int | None = Field(
+        None, ge=0, le=BANDWIDTH_MB_MAX, description="MiB/s; admin only. 0: no limit. Default: MIGRATION_BANDWIDTH_MB"
+    )
     dry_run: bool = Field(default=False, description="Change nothing, and answer 200 with the likely destination")
 
 

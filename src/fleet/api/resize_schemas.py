@@ -37,7 +37,10 @@ class ResizeBody(StrictModel):
     dedicated: bool | None = Field(None, description="Turn dedicated cores on or off; the instance must be stopped")
     huge_pages_mb: PageSize | None = Field(None, description="2 or 1024, or 0 for ordinary memory; likewise")
     deadline_seconds: int | None = Field(
-        None, ge=1, le=DEADLINE_SECONDS_MAX, description="Default: 10 minutes, or 6 hours with a migration"
+        None,
+        ge=1,
+        le=DEADLINE_SECONDS_MAX,
+        description="Default: 10 minutes, or with a migration at least 6 hours, and longer while the copy advances",
     )
 
     def amounts(self) -> dict[str, int]:

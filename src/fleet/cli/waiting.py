@@ -8,7 +8,7 @@ from typer import Option
 
 from fleet.cli.durations import duration_option, wait_time
 from fleet.cli.outcome import Misused
-from fleet.cli.output import note, warn
+from fleet.cli.output import echo, note, warn
 from fleet.cli.progress import StatusLine
 from fleet.cli.session import CliContext
 
@@ -34,7 +34,7 @@ class WaitOptions:
             raise Misused("--wait-seconds requires --wait")
 
     def for_a_disk(self) -> Self:
-        """Return the options for an operation that transfers a snapshot or moves a disk."""
+        """Return the options for an operation that may copy a disk."""
         return replace(self, wait_seconds=DISK_WAIT_SECONDS) if self.wait and not self.wait_seconds else self
 
 
@@ -55,8 +55,14 @@ def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: Wait
     from fleet.client.waiting import for_operation
 
     uuid = accepted["operation_id"]
+    has_noted_throttle = False
 
     def show(operation: "Operation") -> None:
+        nonlocal has_noted_throttle
+        if operation.throttle_percent and not has_noted_throttle and cli.output.is_human:
+            has_noted_throttle = True
+            hint = f"the admin can pause it instead: fleet operation finish {uuid}"
+            echo(status.console, f"note: the migration throttles the guest; {hint}", "dim")
         subject = f"{operation.requested_kind or operation.kind} of instance {name}"
         subject += f" on {operation.node}" if operation.node else ""
         if operation.state == "running" and operation.shutdown_seconds and not operation.progress:
@@ -80,6 +86,6 @@ def wait_for(cli: CliContext, name: str, accepted: dict[str, Any], waiting: Wait
         raise
     if done is not None and done.power_cut:
         accepted["power_cut"] = True
-        for warning in done.warnings:
-            warn(f"instance {name}: {warning}")
+    for warning in done.warnings if done else ():
+        warn(f"instance {name}: {warning}")
     return cli.api.get(f"/instances/{accepted['uuid']}")

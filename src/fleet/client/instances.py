@@ -251,9 +251,11 @@ class Instances:
         answer = self._session.request("DELETE", _disk_path(instance, name))
         return DiskChange(self._session, answer, _name_of(instance))
 
-    def migrate(self, instance: InstanceReference, *, node: str | None = None) -> Accepted:
-        """Move it to the best other node. Only the admin can name one."""
-        return self._act(instance, "migrate", without_none(node=node), DISK_WAIT_SECONDS)
+    def migrate(
+        self, instance: InstanceReference, *, node: str | None = None, bandwidth_mb: int | None = None
+    ) -> Accepted:
+        """Move it to the best other node. Only the admin can name a node, or a bandwidth in MiB/s (0: no limit)."""
+        return self._act(instance, "migrate", without_none(node=node, bandwidth_mb=bandwidth_mb), DISK_WAIT_SECONDS)
 
     def explain_migration(self, instance: InstanceReference, *, node: str | None = None) -> Explanation:
         return self._explain_again(instance, reason="migrate", node=node)
@@ -354,6 +356,11 @@ class Operations:
 
     def retry(self, uuid: str) -> Operation:
         return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/retry"))
+
+    def finish(self, uuid: str, *, max_pause_seconds: int | None = None) -> Operation:
+        """Tell a migration to pause its guest and copy the rest: at once, or when that should take no longer."""
+        body = without_none(max_pause_seconds=max_pause_seconds)
+        return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/finish", body))
 
     def cancel(self, uuid: str) -> Operation:
         return Operation.of(self._session.request("POST", f"/operations/{segment(uuid)}/cancel"))

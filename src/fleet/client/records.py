@@ -207,6 +207,8 @@ class Operation(Record):
     shutdown_seconds: int = 0
     power_cut: bool = False
     requested_kind: str | None = None  # compat(0.3.0): its API sends none
+    throttle_percent: int = 0
+    max_pause_seconds: int | None = None
     warnings: list[str] = field(default_factory=list, hash=False)
 
 
@@ -309,6 +311,7 @@ class Move(Record):
     state: str
     why: str | None
     operation_id: str | None
+    throttle_percent: int = 0
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -25,6 +25,7 @@ from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
 from fleet.model.leftovers import PoolPage
 from fleet.model.load import GuestCounters
+from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
 from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes, Size
@@ -135,6 +136,9 @@ class MigrationSpec:
     machine: str = ""  # the new machine type of a guest that is off; empty: it stays
     buffered_disks: tuple[str, ...] = ()  # the result of the destination's `receive`
     keeps_io_thread: bool = False  # the destination has `Feature.IO_THREAD`
+    bandwidth_mb: int = 0  # MiB/s; 0: no limit
+    throttle_seconds: float = THROTTLE_SECONDS_DEFAULT  # it fails after throttling for so long without progress
+    allowed_pause: Callable[[], int | None] = lambda: None  # in seconds, once it has been told to finish
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from fleet.model.config_value import (
 )
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.machine_config import MACHINE_KEYS, ReservationKeys
+from fleet.model.migration import BANDWIDTH_MB_MAX, THROTTLE_SECONDS_DEFAULT
 from fleet.model.node import COUNTED_SAMPLE_AGE_SECONDS
 from fleet.model.spelling import suggestion
 
@@ -91,6 +92,14 @@ class ClusterConfig(ReservationKeys):
     auto_evacuate: bool = key("false", FLAG, "fence a missing node with its agent in FENCE_FILE, then evacuate it")
     fence_after_seconds: int = key("300", whole(1, 86_400), "seconds a node is missing before AUTO_EVACUATE fences it")
     fence_max_per_hour: int = key("2", whole(1, 1000), "limit of automatic fencings in an hour, including failed ones")
+    migration_bandwidth_mb: int = key(
+        "0", whole(0, BANDWIDTH_MB_MAX), "MiB that each migration may send in a second, also in a drain; 0: no limit"
+    )
+    migration_throttle_seconds: int = key(
+        str(THROTTLE_SECONDS_DEFAULT),
+        whole(1, 30 * 86_400),
+        "seconds of throttling its guest without progress after which a migration fails",
+    )
     rebalance_interval_seconds: int = key("0", whole(0, 30 * 86_400), "seconds between automatic rebalances; 0: none")
     rebalance_min_gain: Decimal = key("20", decimal(0, 100), "smallest gain, in percent, of a rebalancing move")
     rebalance_rest_seconds: int = key("3600", whole(0, 86_400), "seconds until a rebalance may move an instance again")

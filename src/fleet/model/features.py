@@ -19,6 +19,7 @@ class Feature(StrEnum):
     CUSTOM_RESOURCES = "custom_resources"  # reads requests that have some, and writes their changes into the domain
     HARDWARE = "hardware"  # gives guests cores, huge pages and devices, and replaces the devices of a stopped one
     LEFTOVERS = "leftovers"  # lists and purges the files in its pools, and sets a dropped disk aside
+    MIGRATION_LIMITS = "migration_limits"  # limits the bandwidth of a migration, and finishes it on request
     MOVE_DISK = "move_disk"  # moves a disk to another pool
     DATA_DISKS = "data_disks"  # knows storage pools, and carries all disks of a guest through every operation
     ROOT_POOL = "root_pool"  # keeps a root disk, with the UEFI variables, in any pool

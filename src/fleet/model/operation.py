@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.migration import MAX_PAUSE_SECONDS, PEAK_THROTTLE_PERCENT
 from fleet.model.progress import ProgressReport
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause, cut_warning
 
@@ -104,7 +105,13 @@ class StoredOperation:
         return POWER_CUT in self.params
 
     @property
+    def max_pause_seconds(self) -> int | None:
+        return self.params.get(MAX_PAUSE_SECONDS)
+
+    @property
     def warnings(self) -> list[str]:
+        if percent := self.params.get(PEAK_THROTTLE_PERCENT):
+            return [f"the migration has throttled the guest's vCPUs by up to {percent} %"]
         return [cut_warning(CutCause(self.params[POWER_CUT]), self.shutdown_seconds)] if self.power_cut else []
 
 
@@ -130,6 +137,10 @@ class OperationView(StoredOperation):
     @property
     def progress_percent(self) -> int | None:
         return ProgressReport.parse(self.progress).percent
+
+    @property
+    def throttle_percent(self) -> int:
+        return ProgressReport.parse(self.progress).throttle_percent
 
     @property
     def was_leased(self) -> bool:

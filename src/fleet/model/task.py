@@ -56,6 +56,7 @@ class Move:
     retry_at: int = 0
     was_cancel_requested: bool = False  # of its operation; a fence cancels a move without a request
     disk_wait: str = ""  # of its unfinished operation; it is not stored with the move
+    throttle_percent: int = 0  # likewise
     details: Mapping[str, Any] = field(default_factory=dict)  # fields of the kind, which the API shows
 
     @property

@@ -35,7 +35,7 @@ def receive_file(source: IncomingFile, path: Path, progress: Progress, cancelled
     with file:
         for chunk in source.chunks():  # an OSError of the network is not one of the disk
             if time.monotonic() >= next_report:
-                progress(ProgressReport("downloading the snapshot", received * 100 // max(1, source.size_bytes)))
+                progress(ProgressReport.of_bytes("downloading the snapshot", received, source.size_bytes))
                 raise_if_cancelled(cancelled)
                 next_report = time.monotonic() + REPORT_SECONDS
             received += len(chunk)

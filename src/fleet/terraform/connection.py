@@ -19,6 +19,9 @@ SETTINGS: Final = (
     Attribute("key_file", TEXT, "The file that holds the key; default: FLEET_KEY_FILE", optional=True),
     Attribute("ca_file", TEXT, "The CA of an https URL; default: FLEET_CA_FILE, or the system's", optional=True),
     Attribute("wait_seconds", NUMBER, "The limit of each wait; default: 300, or 6 hours for a disk", optional=True),
+    Attribute(
+        "migration_bandwidth_mb", NUMBER, "MiB/s for the migration after a new pin or rule; admin only", optional=True
+    ),
 )
 
 
@@ -28,6 +31,7 @@ class Connection:
         self.has_refreshed = False
         self.choosing_a_node = Lock()
         self.wait_seconds: int | None = None
+        self.migration_bandwidth_mb: int | None = None
         self._environ = environ
         self._client: Client | None = None
         self._failure: Exception | None = None
@@ -58,6 +62,7 @@ class Connection:
         self.wait_seconds = settings["wait_seconds"]
         if self.wait_seconds is not None and not (isinstance(self.wait_seconds, int) and self.wait_seconds > 0):
             raise Problem(f"wait_seconds must be a whole number above 0, not {self.wait_seconds}")
+        self.migration_bandwidth_mb = settings["migration_bandwidth_mb"]
         client = InterruptibleClient.from_env(
             url=settings["url"],
             namespace=settings["namespace"],

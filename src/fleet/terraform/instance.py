@@ -317,9 +317,10 @@ class InstanceResource(FleetResource):
         return updated
 
     def _migrate(self, diagnostics: Diagnostics, instance: Instance, node: str | None) -> Instance:
-        accepted = self.connection.client.instances.migrate(instance, node=node)
+        bandwidth_mb = self.connection.migration_bandwidth_mb
+        accepted = self.connection.client.instances.migrate(instance, node=node, bandwidth_mb=bandwidth_mb)
         warn(diagnostics, accepted.warnings)
-        return self._wait(accepted)
+        return self._wait_and_warn(diagnostics, accepted)
 
     def _resize(
         self, diagnostics: Diagnostics, instance: Instance, amounts: dict[str, Any], resources: dict[str, int | None]
@@ -328,7 +329,7 @@ class InstanceResource(FleetResource):
             return instance
         accepted = self.connection.client.instances.resize(instance, custom_resources=resources or None, **amounts)
         warn(diagnostics, accepted.warnings)
-        return self._wait(accepted)
+        return self._wait_and_warn(diagnostics, accepted)
 
     @reporting
     def delete(self, ctx: DeleteContext, current: State) -> None:
@@ -352,6 +353,12 @@ class InstanceResource(FleetResource):
             summary = f"fleet cannot compare these arguments of {instance.name}: {', '.join(sorted(unrecorded))}"
             ctx.diagnostics.add_warning(summary, "No value of them plans a change. To apply one, use -replace.")
         return state | {"unrecorded": sorted(unrecorded)}
+
+    def _wait_and_warn(self, diagnostics: Diagnostics, accepted: Accepted) -> Instance:
+        instance = self._wait(accepted)
+        if accepted.operation is not None:
+            warn(diagnostics, accepted.operation.warnings)
+        return instance
 
     def _wait(self, accepted: Accepted) -> Instance:
         return accepted.wait(self.connection.wait_seconds, self.connection.interruption.end_wait)

@@ -15,7 +15,7 @@ from fleet.cli.app import run
 from fleet.cli.refusal_text import remedy_lines
 from fleet.client import Client, Response
 from fleet.ledger.nodes import node_registry, spawns
-from fleet.ledger.records import instances, tasks
+from fleet.ledger.records import deadlines, instances, tasks
 from fleet.model.request import InstanceRequest
 from fleet.model.task import TaskKind
 from fleet.services.operations.wait_queue import WaitQueue
@@ -387,6 +387,19 @@ def test_only_explain_suggests_moves_in_a_large_fleet(fragmented: Cluster, monke
     monkeypatch.setattr(make_room, "QUICK_INSTANCES_MAX", 8)
     assert "make_room" not in fragmented.post("/instances", 507, **LARGE)
     assert "make_room" in fragmented.post("/placements/explain", 200, **LARGE)
+
+
+def test_a_copy_that_makes_room_renews_the_wait_of_the_instance(fragmented: Cluster) -> None:
+    created = fragmented.post("/instances", 202, **LARGE, make_room=True)
+    runner.advance(fragmented.context, fragmented.lease, created["task_id"])
+    move = fragmented.api.get(f"/tasks/{created['task_id']}").json()["moves"][0]
+    execute(fragmented.db, "UPDATE tasks SET deadline_at = deadline_at - 6000000000")
+    execute(fragmented.db, "UPDATE instances SET wait_deadline_at = wait_deadline_at - 6000000000")
+    before = fragmented.instance(created["uuid"]).wait_deadline_at_us
+
+    deadlines.renew(fragmented.db, fragmented.operation(move["operation_id"]))
+
+    assert fragmented.instance(created["uuid"]).wait_deadline_at_us >= before + 2400 * 10**6
 
 
 def test_the_task_and_its_instance_end_together(fragmented: Cluster) -> None:

@@ -133,14 +133,14 @@ def test_memory_avoids_the_tls_connection_that_two_threads_use(nodes, tiny_image
         sent.update(answer["return"].get("ram", {}))
         return sent["transferred"] > 4 * 2**20
 
-    domain.migrateSetMaxSpeed(4)
     with pytest.raises(HypervisorError) as caught:
-        a.driver.migrate(MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools, cancelled=is_well_under_way))
+        a.driver.migrate(
+            MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools, cancelled=is_well_under_way, bandwidth_mb=4)
+        )
 
     assert sent["multifd-bytes"] > 0.95 * sent["transferred"]
     assert caught.value.fault is Fault.CANCELLED
     assert (a.states(), b.states()) == ({UUID: DomainState.RUNNING}, {})
-    domain.migrateSetMaxSpeed(1000)
     a.driver.migrate(MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools))
     assert UUID in page_of(b.driver)
 

@@ -67,7 +67,7 @@ from fleet.services.leftovers import dropped_disks
 from fleet.services.leftovers.catalogue import purge
 from fleet.services.leftovers.questions import Inquiry
 from fleet.services.leftovers.stores import SnapshotPlace
-from fleet.services.operations import attach, guests, restart, snapshot_schedule
+from fleet.services.operations import attach, finish_migration, guests, restart, snapshot_schedule
 from fleet.services.operations.cancel import cancel
 from fleet.services.operations.create import Created
 from fleet.services.operations.delete import delete_instance
@@ -492,7 +492,8 @@ def equipped(db: Database, folder: Path) -> None:
     change_power(ctx, uuid, None, OperationKind.STOP)
     finish_operations(db, worker, uuid)
     offer("right", 1)
-    migrate_instance(ctx, instances.get(db, uuid), replaces_devices=True)
+    moving = migrate_instance(ctx, instances.get(db, uuid), replaces_devices=True)
+    finish_migration.finish(ctx, operations.get(db, moving.operation_id), 5)
     offer("right", 2)
     change_power(ctx, uuid, None, OperationKind.START)
     fleet_setup.execute(db, f"UPDATE instances SET guest = JSON_OBJECT('machine', 'pc-q35-9.2') WHERE uuid = '{uuid}'")

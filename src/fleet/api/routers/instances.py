@@ -54,7 +54,7 @@ from fleet.services.operations.create_batch import WaitingCreate
 from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.fork import fork, fork_request
-from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.migrate import migrate_instance, require_bandwidth_limit
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import finished_resize, resize_instance
 from fleet.services.operations.update import update_instance
@@ -383,6 +383,8 @@ async def migrate(
     """Move an instance to another node. The guest stays running, paused or stopped. The body is optional."""
     if body.node is not None and not caller.is_admin:
         raise Forbidden("only the admin chooses the node that an instance moves to")
+    if body.bandwidth_mb is not None and not caller.is_admin:  # a slow copy holds up the node's other migrations
+        raise Forbidden("only the admin chooses the bandwidth of a migration")
 
     def refused(refusal: Refusal) -> Response:
         nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.is_admin)
@@ -390,18 +392,23 @@ async def migrate(
 
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)
+        require_bandwidth_limit(ctx.database, instance, body.bandwidth_mb)
         forecast = Forecast(ctx)
         to = forecast.migrate(instance, body.node, replaces_devices=caller.is_admin)
         if isinstance(to, Refusal):
             return refused(to)
-        seconds = expected_seconds(ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "")
+        seconds = expected_seconds(
+            ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "", bandwidth_mb=body.bandwidth_mb
+        )
         shown = to if sees_nodes(ctx, caller) else None
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
         return json_response(_with_warnings(content, forecast.warnings(instance.uuid)))
 
     def begin() -> Response:
         instance = visible_instance(ctx, caller, uuid)
-        result = migrate_instance(ctx, instance, body.node, replaces_devices=caller.is_admin, by=caller.by)
+        result = migrate_instance(
+            ctx, instance, body.node, replaces_devices=caller.is_admin, bandwidth_mb=body.bandwidth_mb, by=caller.by
+        )
         return refused(result) if isinstance(result, Refusal) else _accepted(result)
 
     if body.dry_run:

@@ -30,7 +30,7 @@ from fleet.model.request import Name
 from fleet.model.resources import Amounts, Limits
 from fleet.model.sample import hardware_problems
 from fleet.model.supply import Declarer, sums_of
-from fleet.model.task import DEADLINE_SECONDS, PARALLEL, PARALLEL_MAX
+from fleet.model.task import PARALLEL, PARALLEL_MAX
 from fleet.services.base.notices import notify
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
@@ -161,7 +161,7 @@ class DrainBody(StrictModel):
     any: bool = Field(default=False, description="Use other nodes when the destinations have no room")
     parallel: int = Field(PARALLEL, ge=1, le=PARALLEL_MAX, description="Concurrent migrations; libvirt runs up to 4")
     ignore_pins: bool = Field(default=False, description="Move pinned instances too; each pin then names the new node")
-    deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
+    deadline_seconds: DeadlineSeconds = None
     dry_run: bool = False
 
 
@@ -176,7 +176,7 @@ class EvacuateBody(StrictModel):
         max_length=evacuation_snapshots.CHOICES_MAX,
         description="The snapshot for each of these instances, even without `restore`; both by name or uuid",
     )
-    deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
+    deadline_seconds: DeadlineSeconds = None
     dry_run: bool = False
 
 

@@ -1,23 +1,26 @@
 """`/operations`: work that the nodes carry out."""
 
+from typing import Final
 from uuid import UUID
 
 from pydantic import Field
 
-from fleet.api.dependencies import NODES_ONLY, CallerOrNodeDep, ContextDep, InstanceQuery, NodeOrAdminDep
+from fleet.api.dependencies import NODES_ONLY, AdminDep, CallerOrNodeDep, ContextDep, InstanceQuery, NodeOrAdminDep
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import instances, operations
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.migration import PAUSE_SECONDS_MAX
 from fleet.model.operation import OperationView
 from fleet.model.request import Name
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.operations import cancel, retry
+from fleet.services.operations import cancel, finish_migration, retry
 
 router = make_router("operations", "/operations")
 
@@ -38,13 +41,26 @@ class OperationAnswer(ResponseModel):
     created_at: Timestamp
     updated_at: Timestamp
     finished_at: Timestamp | None
-    deadline_at: Timestamp | None = Field(description="It fails if it is not done by then; null: no deadline")
+    deadline_at: Timestamp | None = Field(
+        description="It fails if it is not done by then. A copy that advances renews a default deadline; null: none"
+    )
     cancel_requested_at: Timestamp | None
     progress: str = Field(description="Progress of the current attempt, for people; may be empty")
     progress_percent: int | None = Field(description="How much of the activity in `progress` is done; null: unknown")
+    throttle_percent: int = Field(description="By how much a migration slows the guest's vCPUs now")
+    max_pause_seconds: int | None = Field(description="Set once a migration has been told to finish")
     shutdown_seconds: int = Field(description="How long a graceful stop or reboot waits for the guest; otherwise 0")
     power_cut: bool = Field(description="A graceful stop or reboot had to cut the power")
     warnings: list[str] = Field(description="About its result, for people")
+
+
+class FinishBody(StrictModel):
+    max_pause_seconds: int = Field(
+        PAUSE_SECONDS_MAX, ge=1, le=PAUSE_SECONDS_MAX, description="Pause the guest once the rest should take no longer"
+    )
+
+
+AT_ONCE: Final = FinishBody()
 
 
 def _answer(ctx: Context, operation: OperationView) -> OperationAnswer:
@@ -115,3 +131,10 @@ def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: UUID) -> Ope
     """
     operation = _visible(ctx, caller, uuid)
     return _answer(ctx, cancel.cancel(ctx, operation, by=caller.by, node_id=caller.node_id))
+
+
+@router.post("/{uuid}/finish", operation_id="operation_finish", responses=errors(404, 409))
+def finish_operation(ctx: ContextDep, caller: AdminDep, uuid: UUID, body: FinishBody = AT_ONCE) -> OperationAnswer:
+    """Tell a migration to finish now. Once the disks are copied, the guest pauses until its memory has arrived."""
+    operation = _visible(ctx, caller, uuid)
+    return _answer(ctx, finish_migration.finish(ctx, operation, body.max_pause_seconds, by=caller.by))

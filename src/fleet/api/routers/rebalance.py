@@ -13,7 +13,7 @@ from fleet.ledger.records import tasks
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest
-from fleet.model.task import DEADLINE_SECONDS, TaskKind
+from fleet.model.task import TaskKind
 from fleet.services.base.context import Context
 from fleet.services.tasks import make_room, relief, steps
 from fleet.services.tasks.rebalance import MOVES_MAX, preview
@@ -28,7 +28,7 @@ class RebalanceBody(StrictModel):
         None, ge=0, le=100, description="In percent; 0 is no minimum; default: REBALANCE_MIN_GAIN"
     )
     relieve: bool = Field(False, description="Only move instances away from nodes under pressure")
-    deadline_seconds: DeadlineSeconds = DEADLINE_SECONDS
+    deadline_seconds: DeadlineSeconds = None
 
 
 DEFAULTS: Final = RebalanceBody()

@@ -18,7 +18,14 @@ from fleet.model.task import DEADLINE_SECONDS_MAX, Move, MoveState, Task, TaskKi
 from fleet.services.tasks import steps
 
 router = make_router("tasks", "/tasks")
-DeadlineSeconds = Annotated[int, Field(ge=1, le=DEADLINE_SECONDS_MAX, description="No move starts after this time")]
+DeadlineSeconds = Annotated[
+    int | None,
+    Field(
+        ge=1,
+        le=DEADLINE_SECONDS_MAX,
+        description="No move starts after this time. Default: 2 hours, and longer while a copy advances",
+    ),
+]
 
 
 class MoveAnswer(ResponseModel, extra="allow", serialize_by_alias=True):
@@ -30,6 +37,7 @@ class MoveAnswer(ResponseModel, extra="allow", serialize_by_alias=True):
     state: MoveState
     why: NullIfEmpty
     operation_id: str | None
+    throttle_percent: int = Field(description="By how much its migration slows the guest's vCPUs now")
 
 
 class Progress(BaseModel):

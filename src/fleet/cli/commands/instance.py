@@ -81,7 +81,9 @@ class ResizeOptions:
     dedicated: Annotated[bool | None, DEDICATED] = None
     huge_pages: Annotated[int | None, PAGE_SIZE] = None
     reboot: Annotated[bool, Option("--reboot", help="Wait, and reboot the guest if a part cannot apply live")] = False
-    deadline: Annotated[int | None, duration_option("Give up after this time; default: 10min, or 6h to migrate")] = None
+    deadline: Annotated[int | None, duration_option("Give up after this time; default: 10min, longer to migrate")] = (
+        None
+    )
 
 
 @app.command(epilog=EXAMPLES)
@@ -372,18 +374,22 @@ def migrate(
     waiting: WaitOptions,
     *,
     to: Annotated[str | None, Option(help="The new node; default: the best", autocompletion=completion.nodes)] = None,
+    bandwidth: Annotated[
+        int | None, Option(min=0, metavar="MIB", help="MiB/s; 0: no limit; default: MIGRATION_BANDWIDTH_MB; admin only")
+    ] = None,
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the destination and the expected duration")] = False,
     exit_code: ExitCode = False,
 ) -> None:
     """Move an instance and its disks to another node. A running guest keeps running."""
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
+    body = without_none(node=to or None, bandwidth_mb=bandwidth)
     if dry_run:
-        preview = cli.api.request("POST", f"{instance_path(cli, instance)}/migrate", {"node": to, "dry_run": True})
+        preview = cli.api.request("POST", f"{instance_path(cli, instance)}/migrate", {**body, "dry_run": True})
         _warn(cli, preview)
         cli.output.record(preview)
         return
     try:
-        _change(cli, [instance], waiting, "/migrate", {"node": to} if to else {})
+        _change(cli, [instance], waiting.for_a_disk(), "/migrate", body)
     except ApiError as refusal:
         cli.api.fetch_remedies(refusal)
         raise
@@ -414,7 +420,7 @@ def resize(cli: CliContext, instance: Instance, options: ResizeOptions, waiting:
     _warn(cli, answer)
     uuid = answer["operation_id"]
     if waits := waiting.wait or options.reboot:
-        found = wait_for(cli, instance, answer, waiting)
+        found = wait_for(cli, instance, answer, waiting.for_a_disk() if answer["migrates"] else waiting)
         answer["applies"] = "live" if found["state"] == "running" and not found["pending_resize"] else "next_start"
         if options.reboot and found["pending_resize"]:
             rebooting = cli.api.request("POST", f"/instances/{found['uuid']}/reboot")
@@ -448,7 +454,7 @@ def fork(
     _add_namesakes(cli, created, copy)
     _warn(cli, created)
     if waiting.wait:
-        copy = wait_for(cli, instance, created, waiting)
+        copy = wait_for(cli, instance, created, waiting.for_a_disk())
     cli.output.record(created | {"name": copy["name"], "state": copy["state"]})
     print_login(cli, copy, is_booting=True)
 

@@ -87,7 +87,9 @@ class DrainOptions:
     any: Annotated[bool, Option("--any", help="With --to: use other nodes when those have no room")] = False
     parallel: Annotated[int | None, Option(metavar="K", help="Concurrent migrations, 1 to 64; default: 2")] = None
     ignore_pins: Annotated[bool, Option("--ignore-pins", help="Move pinned instances too, with their pins")] = False
-    deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None
+    deadline: Annotated[int | None, duration_option("Start no move later; default: 2h, more while copies advance")] = (
+        None
+    )
     dry_run: Annotated[bool, Option("--dry-run", help="Only show the moves; exit 1 unless all can start")] = False
     exit_code: ExitCode = False
 
@@ -113,7 +115,9 @@ class EvacuateOptions:
     rebuild: Annotated[bool, Option("--rebuild", help="Recreate instances with local disks; their data is lost")] = (
         False
     )
-    deadline: Annotated[int | None, duration_option("Stop waiting for capacity after this time; default: 2h")] = None
+    deadline: Annotated[
+        int | None, duration_option("Give up after this time; default: 2h, more while copies advance")
+    ] = None
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would happen and which data is lost")] = False
     exit_code: ExitCode = False
 

@@ -5,6 +5,7 @@ from typing import Annotated, Final
 from typer import Argument, Option
 
 from fleet.cli.completion import instance_option, node_option
+from fleet.cli.durations import duration_option
 from fleet.cli.flags import CommandGroup
 from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import resolve_instance
@@ -31,7 +32,9 @@ def list_operations(
     operations = cli.api.get_all("/operations", limit=limit, state=state, instance=instance, node=node)
     if cli.output.is_human:  # compat(0.3.0): its API has no `requested_kind`
         operations = [listed | {"kind": listed.get("requested_kind", listed["kind"])} for listed in operations]
-    cli.output.listing(operations, COLUMNS, title="operations")
+    shows_throttle = cli.output.is_human and any(operation.get("throttle_percent") for operation in operations)
+    columns = (*COLUMNS, "throttle_percent") if shows_throttle else COLUMNS
+    cli.output.listing(operations, columns, title="operations")
     if not operations:
         note_unknown_node(cli, node)
 
@@ -57,3 +60,14 @@ def cancel(cli: CliContext, uuid: Uuid) -> None:
         moves = operation["kind"] == "migrate"
         caveat = "The guest still moves if its copy finishes first" if moves else "It may finish before its node reacts"
         cli.output.text(f"{caveat}. See: fleet operation show {uuid}")
+
+
+@app.command()
+def finish(
+    cli: CliContext,
+    uuid: Uuid,
+    max_pause: Annotated[int | None, duration_option("Pause only once the rest should take no longer")] = None,
+) -> None:
+    """Tell a migration to finish now. Once the disks are copied, the guest pauses until its memory has arrived."""
+    operation = cli.api.operations.finish(uuid_segment(uuid, "operation"), max_pause_seconds=max_pause)
+    cli.output.record(operation.raw)

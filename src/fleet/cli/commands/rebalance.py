@@ -37,7 +37,9 @@ def rebalance(
     relieve: Annotated[bool, Option("--relieve", help="Only move instances away from nodes under pressure")] = False,
     max_moves: Annotated[int | None, Option(min=1, help="The maximum number of moves; default: 10000")] = None,
     min_gain: Annotated[float | None, Option(parser=_percent, metavar="PERCENT", help=GAIN_HELP)] = None,
-    deadline: Annotated[int | None, duration_option("Start no move after this time; default: 2h")] = None,
+    deadline: Annotated[
+        int | None, duration_option("Start no move later; default: 2h, more while copies advance")
+    ] = None,
     wait: Wait = False,
 ) -> None:
     """Repair broken rules and even out the load. Without --apply, only show the plan."""

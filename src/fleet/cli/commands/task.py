@@ -98,7 +98,9 @@ def print_task(output: Output, task: Mapping[str, Any]) -> None:
         return
     moves = task["moves"]
     columns = list(dict.fromkeys(name for move in moves for name in move))
-    if output.is_human:
+    if not output.is_human:  # scripts read the columns by position
+        columns = [name for name in columns if name != "throttle_percent"]
+    else:
         columns = [name for name in columns if name not in HIDDEN_COLUMNS]
         columns = [name for name in columns if any(move.get(name) for move in moves)]
     if moves:
@@ -143,5 +145,7 @@ def _move_line(move: Mapping[str, Any]) -> str:
     route = f"{move['from']} -> {move['to']}" if move["to"] else move["from"]
     is_held_up = move["state"] not in {"moving", "done"} or disk_wait(move["why"])
     why = f": {move.get('refusal') or move['why']}" if move["why"] and is_held_up else ""
+    if percent := move.get("throttle_percent"):
+        why = f": guest throttled by {percent} %; to pause it instead: fleet operation finish {move['operation_id']}"
     state = "stays lost" if move.get("action") == "lost" else move["state"]
     return f"{move['name']} ({route}) {state}{why}"

@@ -24,6 +24,7 @@ from typing import IO, Final
 from urllib.error import HTTPError, URLError
 
 from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX, open_url
+from fleet.model.copy_deadline import CopyDeadline
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
 from fleet.model.image import Image, ImageFile, without_queries
 from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
@@ -125,12 +126,14 @@ class ImageCache:
             else:
                 download.waiters += 1
         activity = f"downloading {image.name}"
+        files_left = 1 if image.initrd in (None, file) else 2
         reported_bytes = -1
         try:
             while not download.future.done():
                 have = _size(Path(f"{path}.part"))
                 if have not in {-1, reported_bytes}:
-                    progress(ProgressReport(activity, have * 100 // file.size_bytes))
+                    remainder = (files_left, file.size_bytes - have)
+                    progress(ProgressReport(activity, have * 100 // file.size_bytes, remainder))
                     reported_bytes = have
                 raise_if_cancelled(cancelled)
                 wait([download.future], WAIT_SECONDS)
@@ -216,7 +219,8 @@ class ImageCache:
         digest = hashlib.file_digest(target, "sha256")
         have = target.tell()
         failures = 0
-        deadline = time.monotonic() + SILENCE_SECONDS_MAX * tries + file.size_bytes / SLOWEST_BYTES_PER_SECOND
+        seconds = SILENCE_SECONDS_MAX * tries + file.size_bytes / SLOWEST_BYTES_PER_SECOND
+        deadline = CopyDeadline(time.monotonic(), seconds)
         while have < file.size_bytes:
             raise_if_cancelled(abandoned)
             try:
@@ -233,8 +237,9 @@ class ImageCache:
                         have += len(piece)
                         failures = 0
                         raise_if_cancelled(abandoned)
-                        if time.monotonic() > deadline:
-                            raise _unavailable(Fault.TIMED_OUT, file, f"image {image.name}: its server is too slow")
+                        deadline.observe((file.size_bytes - have,), time.monotonic())
+                        if time.monotonic() > deadline.ends_at:  # a server without ranges can begin again for ever
+                            raise _unavailable(Fault.TIMED_OUT, file, f"image {image.name}: its download has stalled")
                 if have < file.size_bytes:
                     raise ConnectionError(f"the answer ended after {have} of {file.size_bytes} bytes")
             except INTERRUPTIONS as error:

@@ -176,7 +176,7 @@ class LibvirtHypervisor(Hypervisor):
             uefi = firmware.find_firmware(host, self.firmware_descriptors)
             features = [Feature.ADDRESSES, Feature.GATEWAY_ROUTES, Feature.ATTACH, Feature.HARD_REBOOT, Feature.RESTART]
             features += [Feature.CUSTOM_RESOURCES, Feature.HARDWARE, Feature.DATA_DISKS, Feature.DNS_SEARCH]
-            features.append(Feature.SHUTDOWN_TIMEOUT)
+            features += [Feature.SHUTDOWN_TIMEOUT, Feature.MIGRATION_LIMITS]
             features += [Feature.LEFTOVERS, Feature.ROOT_POOL, Feature.MOVE_DISK, Feature.MACHINE_CHANGE]
             if host.has_safe_io_thread:
                 features.append(Feature.IO_THREAD)

@@ -79,8 +79,10 @@ def save(
     while not wait([saving], POLL_SECONDS).done:
         with suppress(HypervisorError):  # the job has not begun, or has just ended
             job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
+            if job.get("operation") != lib.VIR_DOMAIN_JOB_OPERATION_SAVE:  # it may be another program's backup
+                continue
             if total := job.get("data_total"):
-                progress(ProgressReport("saving its memory", (total - job["data_remaining"]) * 100 // total))
+                progress(ProgressReport.of_bytes("saving its memory", total - job["data_remaining"], total))
             if cancelled():
                 link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)
     if not saving.result():

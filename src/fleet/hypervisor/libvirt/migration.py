@@ -22,6 +22,7 @@ from fleet.hypervisor.disk_rules import lacks_disk
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
@@ -38,7 +39,8 @@ from fleet.model.progress import ProgressReport
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import in_thread
 
-SECONDS_PER_GIB: Final = 800  # the time limit, per GiB of memory and disk
+SEND_SECONDS: Final = 365 * 86_400  # a call's limit cannot grow, so `Convergence` ends a migration instead
+UNLIMITED_MB: Final = (2**63 - 1) // 2**20  # libvirt's default bandwidth
 POLL_SECONDS: Final = 0.5
 # The allowed downtime grows in steps, so that a busy guest converges.
 DOWNTIME_MS: Final = 300
@@ -76,39 +78,70 @@ class OutgoingMigration:
         if definition is None:
             return
         copied_gb = sum(disk.size_gb for disk in definition.domain.disks if disk.pool not in self.spec.shared_pools)
-        gib = definition.domain.memory_mb / 1024 + copied_gb
         began = time.monotonic()
-        limit = SECONDS_PER_GIB * max(1.0, gib)
+        convergence = Convergence(began, definition.domain.memory_mb / 1024 + copied_gb, self.spec.throttle_seconds)
         call: Future[None] | None = None
         abort: HypervisorError | None = None
-        send = partial(
-            link.on_domain, uuid, self._migrate, limit + ABORT_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set
-        )
-        while (job := link.on_domain(uuid, self._job, lane=Lane.STEER)) is not None:
-            elapsed = time.monotonic() - began
+        pause_seconds = 0
+        send = partial(link.on_domain, uuid, self._migrate, SEND_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
+        while (job := self._await_job(pause_seconds)) is not None:
+            now = time.monotonic()
+            is_sending = self._is_migration(job)
+            if is_sending:
+                self.spec.progress(convergence.observe(job, now))
+                pause_seconds = self.spec.allowed_pause() or 0
+            elif job:
+                self.spec.progress(ProgressReport(f"waiting for {self._name_of(job)} to end"))
             if abort is None and self.spec.cancelled():
                 abort = HypervisorError(Fault.CANCELLED, "cancelled")
-            elif abort is None and elapsed > limit:
-                cause = "it changes too fast, or the network is too slow"
-                abort = refused(f"the guest was not copied within {limit:.0f} s: {cause}")
+            elif abort is None and (problem := convergence.problem(now, pause_seconds)):
+                abort = refused(f"{self._name_of(job)} has not ended: {problem}" if job and not is_sending else problem)
             if abort is not None:
                 given_up.set()
-            if job:
-                self._steer(job, elapsed, abort=abort is not None)
+            is_call_stuck = abort is not None and now > convergence.deadline.ends_at + pause_seconds + ABORT_SECONDS
+            if is_sending:
+                steer = partial(self._steer, job=job, elapsed=now - began, pause_seconds=pause_seconds)
+                with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
+                    link.on_domain(uuid, steer if abort is None else self._abort, lane=Lane.STEER)
             elif call is None and abort is None:
-                if not link.on_domain(uuid, self._is_leaving, lane=Lane.STEER):
+                if not job and not link.on_domain(uuid, self._is_leaving, lane=Lane.STEER):
                     call = in_thread("migration", send)
-            elif call is None or call.done():
+            elif call is None or call.done() or is_call_stuck:
                 failure = abort or (None if call is None else call.exception())
                 if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
                     return  # it has left since the last poll
                 if isinstance(failure, HypervisorError):  # not transient: the domain is known to be here
                     raise HypervisorError(failure.fault, failure.detail, transient=False)
                 raise failure
-            if call is None:
+            if call is None or (call.done() and job):
                 time.sleep(POLL_SECONDS)
             else:
                 wait([call], POLL_SECONDS)
+
+    def _await_job(self, pause_seconds: int) -> Mapping[str, Any] | None:
+        """QEMU does not answer while it sends the rest of a paused guest. None: the domain has left."""
+        patient_until = time.monotonic() + pause_seconds
+        while True:
+            try:
+                return self.link.on_domain(self.spec.uuid, self._job, lane=Lane.STEER)
+            except HypervisorError as error:
+                if error.fault is not Fault.TIMED_OUT or time.monotonic() >= patient_until:
+                    raise
+            self.spec.progress(ProgressReport("copying the rest, guest paused"))
+
+    def _is_migration(self, job: Mapping[str, Any]) -> bool:
+        return bool(job.get("operation") == self.link.libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT)
+
+    def _name_of(self, job: Mapping[str, Any]) -> str:
+        lib = self.link.libvirt
+        names = {
+            lib.VIR_DOMAIN_JOB_OPERATION_BACKUP: "a backup",
+            lib.VIR_DOMAIN_JOB_OPERATION_DUMP: "a memory dump",
+            lib.VIR_DOMAIN_JOB_OPERATION_SNAPSHOT: "a snapshot",
+            lib.VIR_DOMAIN_JOB_OPERATION_SAVE: "a save",
+            lib.VIR_DOMAIN_JOB_OPERATION_START: "the start",
+        }
+        return f"{names.get(job.get('operation'), 'another job')} of the guest in libvirt"
 
     def _job(self, domain: Any) -> Mapping[str, Any]:
         """Return the statistics of the running job; empty if there is none."""
@@ -130,17 +163,15 @@ class OutgoingMigration:
                 raise
             return True
 
-    def _steer(self, job: Mapping[str, Any], elapsed: float, *, abort: bool) -> None:
-        total = job.get("data_total", 0)
-        copied = total - job.get("data_remaining", total)
-        self.spec.progress(ProgressReport("copying", copied * 100 // total if total else None))
-        downtime = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
-        with suppress(HypervisorError):  # the job may just have ended, which the next poll shows
-            self.link.on_domain(
-                self.spec.uuid,
-                lambda domain: domain.abortJob() if abort else domain.migrateSetMaxDowntime(downtime),
-                lane=Lane.STEER,
-            )
+    def _steer(self, domain: Any, job: Mapping[str, Any], elapsed: float, pause_seconds: int) -> None:
+        if self.spec.bandwidth_mb and job.get("memory_total"):  # until now, it had the share of one disk
+            domain.migrateSetMaxSpeed(UNLIMITED_MB if pause_seconds else self.spec.bandwidth_mb)
+        usual_ms = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
+        domain.migrateSetMaxDowntime(max(usual_ms, pause_seconds * 1000))
+
+    def _abort(self, domain: Any) -> None:
+        if self._is_migration(self._job(domain)):  # another program's job may have followed since the last poll
+            domain.abortJob()
 
     def _migrate(self, domain: Any) -> None:
         lib = self.link.libvirt
@@ -197,6 +228,8 @@ class OutgoingMigration:
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
         }
+        if self.spec.bandwidth_mb:  # libvirt copies the disks side by side, each at this speed
+            parameters[lib.VIR_MIGRATE_PARAM_BANDWIDTH] = max(1, self.spec.bandwidth_mb // max(1, len(copied)))
         if copied:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC
         if copied and self.spec.shared_pools:  # by default, libvirt would also copy each shared disk onto itself
@@ -275,4 +308,7 @@ class OutgoingMigration:
             domain.destroy()
         elif (state, reason) == (lib.VIR_DOMAIN_PAUSED, lib.VIR_DOMAIN_PAUSED_MIGRATION):
             domain.resume()
+        if self.spec.bandwidth_mb and not self._job(domain):
+            with suppress(lib.libvirtError):  # libvirt would apply the limit to the next migration too
+                domain.migrateSetMaxSpeed(UNLIMITED_MB)
         return True

@@ -198,7 +198,7 @@ class SimulatedHypervisor(Hypervisor):
         for poll in range(polls):
             if poll:
                 self.sleep(MIGRATION_POLL_SECONDS)
-            progress(ProgressReport(activity, poll * 100 // polls))
+            progress(ProgressReport(activity, poll * 100 // polls, (polls - poll,)))
             raise_if_cancelled(cancelled)
 
     def _await_shutdown(self, cancelled: Cancelled, grace: Grace) -> None:
@@ -425,9 +425,11 @@ class SimulatedHypervisor(Hypervisor):
             domains = read_state(self.path).domains
             if spec.uuid not in domains:
                 return
-            spec.progress(ProgressReport("copying", poll * 100 // polls))
+            spec.progress(ProgressReport("copying", poll * 100 // polls, (polls - poll,)))
             if spec.cancelled():
                 raise HypervisorError(Fault.CANCELLED, "the migration was cancelled")
+            if spec.allowed_pause():
+                break
         domain = domains[spec.uuid]
         hardware = hardware_rules.hardware_on_arrival(domain, spec, is_saved=domain.stopped_by == StopCause.SAVED)
         # Only one file is locked at a time. A crash in between leaves the domain on both nodes until the next call.

@@ -54,6 +54,25 @@ FEATURES: Final = (
         remedy="run `fleet ctl unset-config MACHINE_TYPE`",
     ),
     _Feature(
+        since="r0024",
+        name="a limit on the bandwidth of migrations",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'MIGRATION_BANDWIDTH_MB' AND value <> '0' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config MIGRATION_BANDWIDTH_MB`",
+    ),
+    _Feature(
+        since="r0024",
+        name="an unfinished migration with a bandwidth limit",
+        users=Sql("""
+            SELECT i.namespace, i.name, i.uuid FROM operations o JOIN instances i ON i.uuid = o.instance_uuid
+            WHERE o.state IN ('pending', 'running') AND CAST(JSON_EXTRACT(o.params, '$.bandwidth_mb') AS INTEGER) > 0
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="wait for its operation, or cancel it",
+    ),
+    _Feature(
         since="r0023",
         name="strict names",
         users=Sql("""

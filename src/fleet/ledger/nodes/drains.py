@@ -108,7 +108,7 @@ def linkable(source: Source, node: str, uuids: Collection[str]) -> dict[str, Lin
 def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     was_enabled = lock_node(conn, task.node)[1] == Scheduling.ENABLED
     samples.write_scheduling(conn, task.node, Scheduling.DRAINING, task.by)
-    return tasks.insert(conn, replace(task, params={"was_enabled": was_enabled}), deadline_seconds)
+    return tasks.insert(conn, replace(task, params={**task.params, "was_enabled": was_enabled}), deadline_seconds)
 
 
 def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:

@@ -1,4 +1,4 @@
-"""Reads for migrations and evacuations. Their charges are handled in `capacity/moves.py`.
+"""The records of migrations and evacuations. Their charges are handled in `capacity/moves.py`.
 
 A separate `clean` operation removes the leftovers, so that the guest never waits for the node that it has left.
 """
@@ -6,12 +6,16 @@ A separate `clean` operation removes the leftovers, so that the guest never wait
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
+from sqlalchemy import Connection
+
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
+from fleet.ledger.records import events
 from fleet.model import storage_pools
 from fleet.model.disks import DEFAULT_POOL
+from fleet.model.migration import MAX_PAUSE_SECONDS, PEAK_THROTTLE_PERCENT
 from fleet.model.operation import LeasedOperation
 from fleet.model.supply import Holding
 
@@ -33,6 +37,15 @@ SENT_BEFORE = Sql("""
     SELECT COUNT(*) FROM operations mine JOIN operations o ON o.node_id = mine.node_id AND o.state = 'running'
     WHERE mine.uuid = :uuid AND o.kind = 'migrate' AND o.step = 'copy'
         AND (o.created_at < mine.created_at OR (o.created_at = mine.created_at AND o.uuid < mine.uuid))
+""")
+REQUEST_FINISH = Sql(f"""
+    UPDATE operations SET params = JSON_SET(COALESCE(params, JSON_OBJECT()), '$.{MAX_PAUSE_SECONDS}', :seconds)
+    WHERE uuid = :uuid AND finished_at IS NULL AND step <> 'cancel'
+""")
+NOTE_THROTTLE = Sql(f"""
+    UPDATE operations SET params = JSON_SET(COALESCE(params, JSON_OBJECT()), '$.{PEAK_THROTTLE_PERCENT}', :percent)
+    WHERE uuid = :uuid AND kind = 'migrate'
+        AND COALESCE(CAST(JSON_EXTRACT(params, '$.{PEAK_THROTTLE_PERCENT}') AS INTEGER), 0) < :percent
 """)
 DURATIONS = Sql("""
     SELECT i.memory_mb, o.finished_at - o.created_at AS took_us
@@ -70,6 +83,24 @@ class Reservation:
 def sent_before(db: Database, leased: LeasedOperation) -> int:
     """Count the older migrations that are copying a guest from the same node."""
     return int(SENT_BEFORE.scalar(db, uuid=leased.uuid))
+
+
+def request_finish(db: Database, uuid: str, max_pause_seconds: int, event: events.Event) -> bool:
+    """False: the migration has ended, or is being cancelled."""
+
+    def write(conn: Connection) -> bool:
+        if not REQUEST_FINISH.run(conn, uuid=uuid, seconds=max_pause_seconds).rowcount:
+            return False
+        events.record(conn, **event._asdict())
+        return True
+
+    return db.unit(write)
+
+
+def note_throttle(db: Database, leased: LeasedOperation, percent: int) -> None:
+    """Keep the highest throttle, because the progress is cleared at the end."""
+    if percent > leased.params.get(PEAK_THROTTLE_PERCENT, 0):
+        db.unit(lambda conn: NOTE_THROTTLE.run(conn, uuid=leased.uuid, percent=percent))
 
 
 def durations(db: Database, node_ids: Collection[int] | None = None) -> list[tuple[int, float]]:

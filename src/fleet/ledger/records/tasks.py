@@ -18,6 +18,7 @@ from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_ro
 from fleet.ledger.records import events
 from fleet.model.errors import Conflict
 from fleet.model.operation import disk_wait
+from fleet.model.progress import ProgressReport
 from fleet.model.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 
 TEXT_MAX = 2000
@@ -35,7 +36,7 @@ LIST = Sql(f"""
     ORDER BY created_at DESC, id DESC LIMIT :limit
 """)
 MOVES = Sql("""
-    SELECT m.*, o.state AS outcome, o.error, o.finished_at,
+    SELECT m.*, o.state AS outcome, o.error, o.progress, o.finished_at,
         COALESCE(o.cancel_requested_at IS NOT NULL OR o.step = 'cancel', 0) AS was_cancel_requested
     FROM task_moves m LEFT JOIN operations o ON m.state = 'moving' AND o.uuid = m.operation_id
     WHERE m.task_id IN :ids ORDER BY m.position
@@ -69,7 +70,7 @@ CHANGE = Sql("""
 """)
 PATCH_PARAMS = Sql("UPDATE tasks SET params = {merge_patch}(params, :patch), updated_at = {now} WHERE id = :id")
 SET_DEADLINE = Sql("""
-    UPDATE tasks SET deadline_at = :deadline_at, params = :params, updated_at = {now}
+    UPDATE tasks SET deadline_at = {greatest}(deadline_at, :deadline_at), params = :params, updated_at = {now}
     WHERE id = :id AND state = 'running' AND lease_number = :lease_number
 """)
 SET_REASON = Sql("""
@@ -245,7 +246,8 @@ def _load(source: Source, statement: Sql, **values: Any) -> list[Task]:
 
 def _move(row: Record) -> Move:
     if row["finished_at"] is None:
-        move = from_row(Move, row, disk_wait=disk_wait(row["error"]))
+        throttle_percent = ProgressReport.parse(row["progress"]).throttle_percent if row["progress"] else 0
+        move = from_row(Move, row, disk_wait=disk_wait(row["error"]), throttle_percent=throttle_percent)
         if SKIPPED_MARK not in move.details:
             return move
         details = {name: value for name, value in move.details.items() if name != SKIPPED_MARK}

@@ -11,6 +11,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, OperationUpdate
 from fleet.model import disk_actions, disk_identity
+from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disk_actions import DiskAction, DiskActions
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, ROOT
@@ -190,7 +191,8 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     ]
     # While this clean-up is open, the domain comparison of the old node ignores the instance.
     clean_up = clean.keeping_disk(operation.ctx.new_uuid(), reservation, reservation.source)
-    payload = {name: value for name, value in leased.params.items() if name not in {KEEPS_PIN, KEEPS_ROOT}}
+    internal = {KEEPS_PIN, KEEPS_ROOT, BINDING_DEADLINE}
+    payload = {name: value for name, value in leased.params.items() if name not in internal}
     events = [operation.event("instance evacuated", "warning", previous_node=instance.node, **payload)]
     events += operation.machine_events(instance, guest)
     if kept_paths:

@@ -15,7 +15,7 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import gpus
 from fleet.ledger.plan import Outdated, Plan, ReleaseCharges
-from fleet.ledger.records import disk_snapshots, events, forks, images, instances, operations
+from fleet.ledger.records import deadlines, disk_snapshots, events, forks, images, instances, migration, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationChange
@@ -43,6 +43,7 @@ from fleet.model.operation import (
     StoredOperation,
     WorkResult,
 )
+from fleet.model.progress import ProgressReport
 from fleet.model.request import fields_with
 from fleet.model.request_traits import Domain
 from fleet.model.stored_request import without_fields
@@ -453,8 +454,14 @@ def renew(operation: HeldOperation, seconds: LeaseSeconds) -> None:
 
 
 @operation_call("operation.progress", *OperationKind, lane=Lane.POLL)
-def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds) -> None:
-    operations.heartbeat(operation.db, operation.leased, seconds, text=text[: operations.PROGRESS_CHARACTERS_MAX])
+def progress(operation: HeldOperation, text: str, seconds: LeaseSeconds, *, has_advanced: bool = False) -> None:
+    """`has_advanced`: the remainder of its copy has reached a new low."""
+    text = text[: operations.PROGRESS_CHARACTERS_MAX]
+    if not operations.heartbeat(operation.db, operation.leased, seconds, text=text):
+        return
+    migration.note_throttle(operation.db, operation.leased, ProgressReport.parse(text).throttle_percent)
+    if has_advanced:
+        deadlines.renew(operation.db, operation.leased)
 
 
 @operation_call("operation.mark_creating", OperationKind.CREATE, OperationKind.EVACUATE)

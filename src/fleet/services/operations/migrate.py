@@ -57,6 +57,7 @@ from fleet.model.errors import Conflict, FencedOff, Forbidden, WorkerUnavailable
 from fleet.model.features import Feature
 from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
+from fleet.model.migration import BANDWIDTH_MB, THROTTLE_SECONDS_DEFAULT
 from fleet.model.operation import (
     KEEPS_PIN,
     Interruption,
@@ -71,6 +72,7 @@ from fleet.model.task import PARALLEL, Move, Task
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.base.context import Context
+from fleet.services.base.features import require_feature
 from fleet.services.operations import addresses, clean, hardware_moves, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
@@ -124,16 +126,33 @@ class TaskMove:
 
 
 def migrate_instance(
-    ctx: Context, instance: InstanceView, node: str | None = None, *, replaces_devices: bool = False, by: str = ""
+    ctx: Context,
+    instance: InstanceView,
+    node: str | None = None,
+    *,
+    replaces_devices: bool = False,
+    bandwidth_mb: int | None = None,
+    by: str = "",
 ) -> Migrating | Refusal:
     """Begin a move to the named node, to its pin, or to the best node. A repeat returns the move in progress.
 
     `replaces_devices`: the operator asks, and so gives up the data on the guest's devices.
+    `bandwidth_mb` replaces the cluster's default; 0: no limit.
     """
     reservation = migration.reservation(ctx.database, instance.uuid)
     if node is None and reservation and reservation.holder and instance.state is not InstanceState.LOST:
+        moving = None if bandwidth_mb is None else operations.get(ctx.database, reservation.holder)
+        if moving is not None and moving.params.get(BANDWIDTH_MB) != bandwidth_mb:
+            raise Conflict(f"the instance is migrating already; to change the bandwidth, cancel {moving.uuid} first")
         return Migrating(instance.uuid, str(instance.state), reservation.holder)
-    return begin_migration(ctx, instance, node, replaces_devices=replaces_devices, by=by)
+    require_bandwidth_limit(ctx.database, instance, bandwidth_mb)
+    return begin_migration(ctx, instance, node, replaces_devices=replaces_devices, bandwidth_mb=bandwidth_mb, by=by)
+
+
+def require_bandwidth_limit(db: Database, instance: InstanceView, bandwidth_mb: int | None) -> None:
+    """compat(0.3.0): its workers ignore a limit. The cluster's default is no obstacle, so their nodes can drain."""
+    if bandwidth_mb:
+        require_feature(db, instance.node, Feature.MIGRATION_LIMITS)
 
 
 def begin_migration(
@@ -143,6 +162,7 @@ def begin_migration(
     *,
     among: Sequence[str] | None = None,
     replaces_devices: bool = False,
+    bandwidth_mb: int | None = None,
     by: str = "",
     task_move: TaskMove | None = None,
 ) -> Migrating | Refusal:
@@ -156,6 +176,8 @@ def begin_migration(
         else:
             plan = reschedule.named_move_plan(ctx, current, Reason.MIGRATE, on)
         operation = new_migration(operation_id, instance, on.node_id)
+        if bandwidth_mb is not None:
+            operation = replace(operation, params={BANDWIDTH_MB: bandwidth_mb})
         if task_move:
             operation = for_task(operation, task_move.task, task_move.parallel)
         plan = with_migration(plan, operation, queue, by=by)
@@ -237,6 +259,8 @@ class MigrationJob(MoveJob):
     machine: str = ""  # for COPY, like the next two; see `MigrationSpec`
     buffered_disks: tuple[str, ...] = ()
     keeps_io_thread: bool = False
+    bandwidth_mb: int = 0  # for COPY: MiB/s; 0: no limit
+    throttle_seconds: int = THROTTLE_SECONDS_DEFAULT  # for COPY
     must_be_off: bool = False  # for COPY: it is carried without its hardware
     equipment: Equipment | None = None  # on this node: to wake the guest for COPY, or for SETTLE if it is stopped
     is_urgent: bool = False  # a cancel, a delete or a forced stop waits for its end, so it must not wait for a storage
@@ -303,8 +327,11 @@ def begin(operation: HeldOperation) -> MigrationJob | WorkResult:
         if leased.step == MigrationStep.COPY and migration.sent_before(db, leased) >= parallel:
             return operation.wait("waits for other migrations from its node", TURN_SECONDS)
         hardware = hardware_moves.assignment_on(db, instance.uuid, reservation.destination)
+        config = operation.ctx.configuration()
         job = replace(
             job,
+            bandwidth_mb=leased.params.get(BANDWIDTH_MB, config.migration_bandwidth_mb),
+            throttle_seconds=config.migration_throttle_seconds,
             hardware=hardware,
             machine=machine_choice.for_migration(operation.ctx, instance, reservation.destination) or "",
             buffered_disks=tuple(leased.params.get("buffered_disks", ())),

@@ -18,6 +18,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.model import custom_resources, hardware, storage_pools
 from fleet.model.admission import Admitted
+from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.features import Feature
@@ -55,6 +56,7 @@ from fleet.services.scheduling.reschedule import SIZE_BOUNDS, Chosen
 
 DEADLINE_SECONDS: Final = 600
 MOVE_DEADLINE_SECONDS: Final = 6 * 3600
+MOVE_SECONDS_PER_GB: Final = 120
 NODE_WAIT_SECONDS: Final = 3
 GUEST_WAIT_SECONDS: Final = 15
 
@@ -333,12 +335,15 @@ class _Request:
             params["custom_resources"] = self.resources
         if self.refit:
             params["hardware_options"] = self.refit.options
+        if self.deadline_seconds:
+            params[BINDING_DEADLINE] = True
         if isinstance(plan.charge, ReserveCharge):
+            size_gb = instance.memory_mb // 1024 + sum(disk.size_gb for disk in instance.disks)
             move = replace(
                 migrate.new_migration(operation_id, instance, node_id),
                 known=(),
                 params=params,
-                deadline_seconds=self.deadline_seconds or MOVE_DEADLINE_SECONDS,
+                deadline_seconds=self.deadline_seconds or MOVE_DEADLINE_SECONDS + MOVE_SECONDS_PER_GB * size_gb,
             )
             return replace(plan, operation=move)
         operation = NewOperation(

@@ -20,7 +20,7 @@ from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import OperationView
 from fleet.model.request import Reason
-from fleet.model.task import DEADLINE_SECONDS, PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
@@ -94,7 +94,7 @@ def foresee(
     return [_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0]]
 
 
-def start(ctx: Context, planned: Task, deadline_seconds: int = DEADLINE_SECONDS, *, by: str = "") -> Task:
+def start(ctx: Context, planned: Task, deadline_seconds: int | None = None, *, by: str = "") -> Task:
     """Store a preview as a task, and close its node to new instances."""
     options = {name: value for name, value in planned.details.items() if name != "go"}
     return steps.start(ctx, replace(planned, by=by, details=options), deadline_seconds)

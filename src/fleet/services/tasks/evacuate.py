@@ -16,6 +16,7 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model import disk_actions
+from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_actions import DiskAction
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
@@ -26,7 +27,7 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import KEEPS_PIN, KEEPS_ROOT, ONLY_DISKS, EvacuationMethod
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import Amounts
-from fleet.model.task import DEADLINE_SECONDS, PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.task import PICK_UP_SECONDS, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.placement.moves.loss import Loss
 from fleet.placement.moves.receivers import Way, receivers
 from fleet.queue.jobs import WakeUp
@@ -90,7 +91,7 @@ def preview(
     return replace(task, params=params, moves=tuple(sorted(foreseen, key=lambda move: move.position)))
 
 
-def start(ctx: Context, planned: Task, caller: Caller, deadline_seconds: int = DEADLINE_SECONDS) -> Task:
+def start(ctx: Context, planned: Task, caller: Caller, deadline_seconds: int | None = None) -> Task:
     """Store a preview as a task. The node stays cordoned, so that an operator can inspect it when it returns."""
     samples.mark_missing(ctx.database, ctx.configuration().node_metrics_max_age_seconds)
     drain.set_scheduling(ctx, planned.node, Scheduling.CORDONED, caller)
@@ -338,6 +339,8 @@ def _plan(task: Task, move: Move, current: ChargedInstance, on: Candidate, opera
         params[ONLY_DISKS] = move.details[ONLY_DISKS]
     if KEEPS_PIN in move.details:
         params[KEEPS_PIN] = True
+    if BINDING_DEADLINE in task.params:
+        params[BINDING_DEADLINE] = True
     reading = None
     if "snapshot" in move.details:
         params["snapshot"] = move.details["snapshot"]

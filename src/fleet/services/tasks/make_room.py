@@ -8,6 +8,7 @@ from dataclasses import replace
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import instances, rebalancing, tasks
 from fleet.ledger.records.idempotency import Keyed
+from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.task import MoveState, Task, TaskKind, TaskState
@@ -68,6 +69,8 @@ def create(
         if task.moves:
             held_for = [new.uuid, *(move.instance_uuid for move in task.moves)]
             params = {**task.params, "wait_seconds": request.wait_for_capacity_seconds, "held_for": held_for}
+            if request.wait_for_capacity_seconds:
+                params[BINDING_DEADLINE] = True
             details = {**task.details, "instance": new.uuid}
             return wait_queue.join(ctx, new, result, replace(task, id=new.uuid, by=by, details=details, params=params))
         if result.transient and result.decision is not None:  # moves might help, once the other task has ended

@@ -15,6 +15,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.tasks import TaskChange
 from fleet.model import storage_pools
+from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
@@ -53,11 +54,13 @@ COPIED_MB_PER_SECOND: Final = 100
 COMPARED_MIGRATIONS: Final = 9
 
 
-def start(ctx: Context, preview: Task, deadline_seconds: int = DEADLINE_SECONDS) -> Task:
+def start(ctx: Context, preview: Task, deadline_seconds: int | None = None) -> Task:
     """Store a task for the reconciler to run. Raises Conflict if one of its kind is running for its node."""
     new = replace(preview, id=ctx.new_uuid())
+    if deadline_seconds is not None:
+        new = replace(new, params={**new.params, BINDING_DEADLINE: True})
     write = drains.begin if new.kind is TaskKind.DRAIN else tasks.insert
-    task = ctx.database.unit(lambda conn: write(conn, new, deadline_seconds))
+    task = ctx.database.unit(lambda conn: write(conn, new, deadline_seconds or DEADLINE_SECONDS))
     ctx.fault("api_after_task_commit")
     return task
 
@@ -211,7 +214,15 @@ def listed(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def expected_seconds(ctx: Context, moves: int, parallel: int = 1, *, memory_mb: int = 2048, source: str = "") -> int:
+def expected_seconds(
+    ctx: Context,
+    moves: int,
+    parallel: int = 1,
+    *,
+    memory_mb: int = 2048,
+    source: str = "",
+    bandwidth_mb: int | None = None,
+) -> int:
     """Estimate a duration from the recent migrations that are closest in size, among nodes like `source`."""
     nodes = abilities.listing(ctx.database) if source else []
     kinds = {node.is_simulated for node in nodes if node.name == source}
@@ -221,7 +232,10 @@ def expected_seconds(ctx: Context, moves: int, parallel: int = 1, *, memory_mb: 
         similar = [(0, SET_UP_SECONDS)]
     estimates = [seconds + max(0, memory_mb - size_mb) / COPIED_MB_PER_SECOND for size_mb, seconds in similar]
     rounds = math.ceil(moves / parallel)
-    return math.ceil(rounds * statistics.median(estimates))
+    if bandwidth_mb is None:
+        bandwidth_mb = ctx.configuration().migration_bandwidth_mb
+    least_seconds = memory_mb / bandwidth_mb if bandwidth_mb else 0
+    return math.ceil(rounds * max(statistics.median(estimates), least_seconds))
 
 
 def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: str | None = None) -> bool:

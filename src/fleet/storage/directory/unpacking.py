@@ -38,7 +38,8 @@ def unpack_disk(packed: Path, pool: str, reserved_bytes: int, progress: Progress
     def watch(percent: int) -> None:
         with file_errors(problem):
             require_room_for_rest()  # guests and other restores write to the pool too
-        progress(ProgressReport("unpacking the snapshot", percent))
+            remainder = (100 - percent, needed_bytes - unpacked.stat().st_size)
+        progress(ProgressReport("unpacking the snapshot", percent, remainder))
         raise_if_cancelled(cancelled)
 
     with file_errors(problem):

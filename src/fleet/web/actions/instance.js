@@ -52,6 +52,13 @@ const migrate = ({ uuid, node, state, placement }) => ({
       suggest: "/nodes",
       hint: "A named node overrides labels, rules and affinity.",
     },
+    session.admin && {
+      name: "bandwidth_mb",
+      label: "Bandwidth",
+      type: INTEGER,
+      placeholder: "the cluster's default",
+      hint: "In MiB/s; 0 means no limit.",
+    },
   ],
   async preview(body) {
     const plan = await post(`/instances/${uuid}/migrate`, { ...body, dry_run: true });

@@ -16,7 +16,7 @@ const DEADLINE = {
   label: "Deadline",
   type: TIME,
   placeholder: "2h",
-  hint: "No move starts later.",
+  hint: "No move starts later. The default grows while a copy advances.",
 };
 
 function planPreview(plan) {

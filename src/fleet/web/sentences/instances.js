@@ -113,6 +113,7 @@ export const INSTANCES = {
 
   "instance migrate requested": () => "A migration was requested",
   "migration cancel requested": () => "A request was made to cancel the migration",
+  "migration finish requested": () => "The migration was told to finish now, with a longer pause",
   "instance migrated": ({ node, previous_node: source }) => `The instance moved${from(source)}${to(node)}`,
   "machine type changed": ({ old, new: now }) =>
     `The machine type changed${phrase(" from ")(old)}${phrase(" to ")(now)}`,

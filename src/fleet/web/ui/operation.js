@@ -4,6 +4,7 @@ import { get, may, post } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { heading, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { TIME } from "../lib/types.js";
 import { openAction } from "./dialog.js";
 import { badge, button, instanceLink, nodeLink, notice, table, when } from "./widgets.js";
 
@@ -16,15 +17,28 @@ function status(operation) {
     progress || (state === "pending" ? "waiting for the node" : step),
     attempts > 1 && `attempt ${attempts} of ${operation.attempts_max}`,
     operation.cancel_requested_at && "cancelling",
+    operation.max_pause_seconds && "told to finish",
   ];
   return [
-    !finished && el("small", notes.filter(Boolean).join(" · ")),
+    !finished && el(operation.throttle_percent ? "small.warn" : "small", notes.filter(Boolean).join(" · ")),
     state !== "done" && error && el("small.bad", error),
     operation.power_cut && el("small.warn", "the power was cut"),
   ];
 }
 
-function control({ uuid, kind, state, finished_at: finished, deadline_at: deadline }) {
+function finishButton(uuid) {
+  const open = () =>
+    openAction({
+      title: "Finish the migration now",
+      confirm: "Finish now",
+      fields: [{ name: "max_pause_seconds", label: "Longest pause", type: TIME, placeholder: "as long as it takes" }],
+      preview: () => el("p", "Once the disks are copied, the guest pauses until the rest of its memory has arrived."),
+      run: (body) => post(`/operations/${uuid}/finish`, body),
+    });
+  return may("POST /operations/{uuid}/finish") && button("Finish now", open);
+}
+
+function control({ uuid, kind, state, step, finished_at: finished, deadline_at: deadline }) {
   const offer = (verb, effect) => {
     const confirm = `${heading(verb)} ${kind.replaceAll("_", " ")}`;
     const run = () => post(`/operations/${uuid}/${verb}`);
@@ -39,7 +53,8 @@ function control({ uuid, kind, state, finished_at: finished, deadline_at: deadli
     kind === "create"
       ? "The instance ends in error, unless the create finishes first."
       : "The instance stays as it was, unless the operation finishes first.";
-  return cancellable && offer("cancel", effect);
+  const cancel = cancellable && offer("cancel", effect);
+  return cancel && kind === "migrate" && step === "copy" ? el("div.row", finishButton(uuid), cancel) : cancel;
 }
 
 export const operationTable = (operations, { withInstance = false } = {}) =>
@@ -62,7 +77,8 @@ function progress(operation, { inDialog = true, kind = operation.requested_kind 
   if (state === "done" && operation.step === "next_start")
     return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
   if (state === "done" && operation.power_cut) return notice("warn", operation.warnings.map(sentence).join(" "));
-  if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".");
+  const warnings = operation.warnings.map((warning) => ` ${sentence(warning)}`);
+  if (state === "done") return notice("good", `${heading(kind)} is done`, node && ` on ${node}`, ".", ...warnings);
   if (state === "cancelled") return notice("warn", `${heading(kind)} was cancelled.`);
   if (state === "failed") return notice("bad", sentence(`${heading(kind)} failed: ${error}`));
   return el(

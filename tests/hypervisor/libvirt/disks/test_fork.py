@@ -13,7 +13,7 @@ from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.domain import DomainState, StopCause
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Image, ImageFile, ImageFormat
-from fleet.model.progress import no_progress
+from fleet.model.progress import ProgressReport, no_progress
 from tests.hypervisor.conftest import LibvirtHost, TinyImage
 from tests.hypervisor.image_files import digest
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, put_tiny, remove_domains
@@ -78,7 +78,7 @@ def test_source_is_unchanged_after_a_crash_a_cancel_and_a_full_disk(
     driver.create(SOURCE)
     for crashes, then_deleted in ((False, False), (True, True), (True, False)):
         with monkeypatch.context() as patch:
-            patch.setattr(DiskCopy, "_advance", lambda *_, **__: 0)
+            patch.setattr(DiskCopy, "_advance", lambda *_, **__: ProgressReport("copying the disk", 0))
             if crashes:
                 patch.setattr(DiskCopy, "_discard", lambda *_: None)
             with pytest.raises(HypervisorError, match="cancelled"):

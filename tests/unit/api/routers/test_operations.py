@@ -15,6 +15,8 @@ from fleet.model.progress import ProgressReport
         ("", None),
         ("copying", None),
         ("copying: 0 %", 0),
+        ("copying, guest throttled by 40 %", None),
+        ("copying, guest throttled by 40 %: 93 %", 93),
         ("downloading debian-12: 43 %", 43),
         ("downloading 5%: 100 %", 100),
     ],

@@ -92,7 +92,6 @@ sf_canary: ""
 sf_settle_seconds: "{{ 15 if sf_rolling is defined else 0 }}"
 # The time limit of a restart, and of each step of the health check.
 sf_health_seconds: 180
-sf_drain_deadline: 2h
 # drain.yml and patch.yml move pinned guests too, with their pins.
 sf_ignore_pins: false
 sf_reboot_seconds: 1200

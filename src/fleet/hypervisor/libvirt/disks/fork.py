@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
-from fleet.hypervisor.libvirt.disks.mirrors import Mirror, begin_mirror, ended_early, mirrors_of
+from fleet.hypervisor.libvirt.disks.mirrors import Mirror, begin_mirror, ended_early, mirror_progress, mirrors_of
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, title_of
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, volume_element
@@ -79,8 +79,8 @@ class DiskCopy:
                     for disk, original in zip(disks, originals, strict=True)
                 }
                 jobs = self._ask_qemu(source, partial(self._begin, attempt=attempt, disks=originals, copies=copies))
-                while (percent := self._ask_qemu(source, partial(self._advance, jobs=jobs))) is not None:
-                    progress(ProgressReport("copying the disk", percent))
+                while (report := self._ask_qemu(source, partial(self._advance, jobs=jobs))) is not None:
+                    progress(report)
                     raise_if_cancelled(cancelled)
                     time.sleep(POLL_SECONDS)
                 self._release(attempt)
@@ -130,16 +130,13 @@ class DiskCopy:
             jobs[domain.UUIDString()] = [copies[disk.name].temporary.location for disk in held]
         return jobs
 
-    def _advance(self, connection: Any, jobs: _Jobs) -> int | None:
-        """Return the percentage that is copied, or end the mirrors and return None if all have caught up."""
+    def _advance(self, connection: Any, jobs: _Jobs) -> ProgressReport | None:
+        """Return the progress, or end the mirrors and return None if all have caught up."""
         try:
             domains = {connection.lookupByUUIDString(uuid): copies for uuid, copies in jobs.items()}
             mirrors = [(domain, mirror) for domain, copies in domains.items() for mirror in _mirrors_to(domain, copies)]
             if not all(mirror.is_ready for _, mirror in mirrors):
-                figures = [domain.blockJobInfo(mirror.target) for domain, mirror in mirrors]
-                copied_bytes = sum(job.get("cur", 0) for job in figures)
-                total_bytes = sum(job.get("end", 0) for job in figures)
-                return int(copied_bytes * 99 // max(1, total_bytes))
+                return mirror_progress([domain.blockJobInfo(mirror.target) for domain, mirror in mirrors])
             for domain, copies in domains.items():
                 with paused(self.link.libvirt, domain) if len(copies) > 1 else nullcontext():
                     for mirror in _mirrors_to(domain, copies):

@@ -1,11 +1,15 @@
 """libvirt's block copies. These functions block, so use them only inside `LibvirtConnection.call`."""
 
-from typing import Any, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.xml.disks import location_in
 from fleet.model.driver_errors import Fault, HypervisorError
+from fleet.model.progress import ProgressReport
+
+CAUGHT_UP: Final = ProgressReport("copying the disk", 100)
 
 
 class Mirror(NamedTuple):
@@ -34,6 +38,16 @@ def mirrors_of(domain: Any) -> dict[str, Mirror]:
         [target] = disk.findall("target")
         found[location_in(mirror)] = Mirror(target.attrib["dev"], mirror.get("ready") == "yes")
     return found
+
+
+def mirror_progress(jobs: Sequence[Mapping[str, int]]) -> ProgressReport:
+    """Add up the `blockJobInfo` of mirrors that have not all caught up."""
+    copied_bytes = sum(job.get("cur", 0) for job in jobs)
+    total_bytes = sum(job.get("end", 0) for job in jobs)
+    # While QEMU still looks for the allocated blocks, libvirt reports a total of 0 or 1.
+    is_measured = all(job.get("cur") or job.get("end", 0) > 1 for job in jobs)
+    remainder = (total_bytes - copied_bytes,) if is_measured else ()
+    return ProgressReport(CAUGHT_UP.activity, copied_bytes * 99 // max(1, total_bytes), remainder)
 
 
 def ended_early(cause: str) -> HypervisorError:

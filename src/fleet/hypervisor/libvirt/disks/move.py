@@ -35,7 +35,7 @@ from fleet.hypervisor.libvirt.boot import moved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
-from fleet.hypervisor.libvirt.disks.mirrors import begin_mirror, ended_early, mirrors_of
+from fleet.hypervisor.libvirt.disks.mirrors import CAUGHT_UP, begin_mirror, ended_early, mirror_progress, mirrors_of
 from fleet.hypervisor.libvirt.disks.reader import READER_PREFIX, defined_disks, open_disks, start_reader
 from fleet.hypervisor.libvirt.guest.pause import end_pause, paused
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -212,21 +212,20 @@ class DiskMoves:
         return volume
 
     def _await_mirror(self, spec: DiskMoveSpec, job: _Job) -> None:
-        def percent_copied(guest: Any) -> int:
+        def read_progress(guest: Any) -> ProgressReport:
             holder = _holder_of(guest, job)
             mirror = mirrors_of(holder).get(job.copy.volume.location)
             if mirror is None:
                 raise ended_early(f"pool {job.copy.pool} is full or has failed")
             if mirror.is_ready:
-                return 100
-            figures = holder.blockJobInfo(mirror.target)
-            return int(figures.get("cur", 0) * 99 // max(1, figures.get("end", 0)))
+                return CAUGHT_UP
+            return mirror_progress([holder.blockJobInfo(mirror.target)])
 
         while True:
             seen = self.link.events[job.holder]
-            percent = self._call(spec.uuid, percent_copied, Lane.STEER)
-            spec.progress(ProgressReport("copying the disk", percent))
-            if percent == 100:
+            report = self._call(spec.uuid, read_progress, Lane.STEER)
+            spec.progress(report)
+            if report == CAUGHT_UP:
                 return
             raise_if_cancelled(spec.cancelled)
             self.link.wait_for_event(job.holder, seen, POLL_SECONDS)

@@ -118,7 +118,8 @@ class DiskInstall:
         def report(finished_steps: int, of_step: ProgressReport) -> None:
             """Each disk has two steps: its download and its unpacking."""
             percent = (finished_steps * 100 + (of_step.percent or 0)) // (2 * len(self._disks))
-            progress(replace(of_step, percent=percent))
+            steps_left = 2 * len(self._disks) - finished_steps
+            progress(replace(of_step, percent=percent, remainder=(steps_left, *of_step.remainder)))
 
         pending = {}
         for number, disk in enumerate(self._disks):

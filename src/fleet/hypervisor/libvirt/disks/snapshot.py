@@ -83,16 +83,18 @@ class DiskExport:
         self.discard()
         copies: dict[str, Path] = {}
 
-        def check_sizes() -> None:
-            check_size(sum(copy.stat().st_size for copy in copies.values()))
+        def written_bytes() -> int:
+            return sum(copy.stat().st_size for copy in copies.values())
 
         def watch(finished_disks: int, percent: int) -> None:
-            progress(ProgressReport("copying the disk", (finished_disks * 100 + percent) // len(disks)))
+            # qemu-img reports whole percents. Between them, the growth of the files shows that less is left.
+            remainder = (len(disks) - finished_disks, 100 - percent, -written_bytes())
+            progress(ProgressReport("copying the disk", (finished_disks * 100 + percent) // len(disks), remainder))
             raise_if_cancelled(cancelled)
             for pool in pools:  # the scratch files of all disks grow until the job ends
                 content = f"more of the snapshot in pool {pool}"
                 require_room(self.transit.folder(pool), HEADROOM_BYTES, reserved_bytes, content)
-            check_sizes()
+            check_size(written_bytes())
 
         try:
             with file_errors("the disk cannot be copied"):
@@ -107,7 +109,7 @@ class DiskExport:
                 for number, name in enumerate(names):
                     self._compress(moment.exports[name], copies[name], partial(watch, number))
                 self._end_job()
-                check_sizes()
+                check_size(written_bytes())
                 copied = {name: _described(copy) for name, copy in copies.items()}
         except BaseException:
             with suppress(HypervisorError):  # the folders stay, so the next attempt or worker tries again

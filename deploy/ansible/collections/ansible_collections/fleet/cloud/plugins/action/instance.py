@@ -187,6 +187,7 @@ class _Steps:
             result = self._operation.operation
             if result is not None and result.power_cut:
                 self._run.result["power_cut"] = True
+            if result is not None:
                 self._run.warn(*(f"instance {self._instance.name}: {warning}" for warning in result.warnings))
             if isinstance(self._operation, DiskChange) and self._operation.needs_restart():
                 name = self._instance.name
@@ -215,7 +216,8 @@ class _Steps:
             self._run.client.request("POST", f"/instances/{instance.uuid}/migrate", {"node": node, "dry_run": True})
         else:
             self._await_operation()
-            self.started(self._instances.migrate(instance, node=node))
+            bandwidth_mb = self._options["migration_bandwidth_mb"]
+            self.started(self._instances.migrate(instance, node=node, bandwidth_mb=bandwidth_mb))
         self._run.record({"node": instance.node}, {"node": node})
         return True
 

@@ -88,6 +88,9 @@ options:
     description: Whether to migrate an instance that is on another node than O(node). Admin only.
     type: bool
     default: false
+  migration_bandwidth_mb:
+    description: The MiB/s of that migration; 0 means no limit. The default is the cluster's C(MIGRATION_BANDWIDTH_MB).
+    type: int
   node_labels:
     description: The labels that its node must have. They replace the former ones.
     type: dict

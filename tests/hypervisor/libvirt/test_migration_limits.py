@@ -1,0 +1,109 @@
+"""A real guest that changes its memory faster than it is copied, and jobs of other programs."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from fleet.hypervisor.contract import MigrationSpec
+from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.hypervisor.libvirt.migration import UNLIMITED_MB
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.domain import DomainState
+from fleet.model.driver_errors import HypervisorError
+from tests.hypervisor import host_pair
+from tests.hypervisor.host_pair import GUEST, SECONDS_MAX, UUID, page_of
+from tests.hypervisor.libvirt_driver import open_driver, put_tiny
+from tests.servers import wait_until
+
+pytestmark = pytest.mark.system
+nodes = host_pair.nodes
+
+DIRTY_MEMORY = """#!/bin/sh
+head -c 1048576 /dev/urandom >/tmp/seed
+for copy in $(seq 12); do cat /tmp/seed; done >/tmp/source
+echo DIRTYING
+while true; do dd if=/tmp/source of=/tmp/target bs=1M conv=notrunc 2>/dev/null; done
+"""
+
+
+def domain_on(node):
+    return import_libvirt()[0].open(node.host.uri).lookupByUUIDString(UUID)
+
+
+@pytest.mark.soak
+def test_bandwidth_limits_the_copy_of_a_disk(nodes):
+    a, b = nodes
+    a.driver.create(replace(GUEST, starts=False))
+    with (a.driver.folder / UUID / "disk.raw").open("r+b") as disk:
+        disk.write(b"\1" * 96 * 2**20)
+    b.driver.receive(GUEST)
+    speeds = set()
+
+    def read_speed(report):
+        if report.remainder:
+            answer = import_libvirt()[1].qemuMonitorCommand(domain_on(a), '{"execute": "query-block-jobs"}', 0)
+            speeds.update(job["speed"] for job in json.loads(answer)["return"])
+
+    spec = MigrationSpec(UUID, b.endpoint, running=False, bandwidth_mb=2, progress=read_speed)
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(replace(spec, cancelled=lambda: bool(speeds)))
+
+    assert speeds == {2 * 2**20}
+
+
+def test_migration_waits_for_the_backup_of_another_program_and_never_aborts_it(nodes):
+    a, b = nodes
+    a.driver.create(GUEST)
+    b.driver.receive(GUEST)
+    domain = domain_on(a)
+    socket = a.host.uri.partition("socket=")[2] + ".b"
+    domain.backupBegin(
+        f"<domainbackup mode='pull'><server transport='unix' socket='{socket}'/><disks>"
+        f"<disk name='vda' type='file'><scratch file='{a.folder}/scratch'/></disk></disks></domainbackup>",
+        None,
+    )
+    reports = []
+
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint, progress=reports.append, cancelled=lambda: len(reports) > 1))
+
+    assert set(map(str, reports)) == {"waiting for a backup of the guest in libvirt to end"}
+    assert socket in domain.backupGetXMLDesc()
+    backups = [domain]
+
+    def end_backup(_report):
+        if backups:
+            backups.pop().abortJob()
+
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, progress=end_backup, bandwidth_mb=100, allowed_pause=lambda: 5))
+    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+
+
+@pytest.mark.soak
+def test_busy_guest_is_throttled_and_stays_until_it_is_told_to_finish(nodes, tiny_image):
+    a, b = nodes
+    guest = replace(GUEST, memory_mb=160, boot=put_tiny(tiny_image, a.folder), user_data=DIRTY_MEMORY)
+    put_tiny(tiny_image, b.folder)
+    a.driver.create(guest)
+    wait_until(lambda: b"DIRTYING" in a.driver.console(UUID, 0, 100_000).content, seconds=SECONDS_MAX, what="the load")
+    b = replace(b, driver=open_driver(b.host.uri, b.folder, migration_uri=b.host.uri, shared=a.folder))
+    shared_pools = frozenset([DEFAULT_POOL])
+    b.driver.receive(guest, shared_pools=shared_pools)
+    reports = []
+    spec = MigrationSpec(UUID, b.endpoint, shared_pools=shared_pools, bandwidth_mb=8, progress=reports.append)
+
+    with pytest.raises(HypervisorError, match="faster than it is copied"):
+        a.driver.migrate(replace(spec, throttle_seconds=2))
+
+    assert reports[-1].throttle_percent >= 20
+    assert a.states() == {UUID: DomainState.RUNNING}
+    assert UUID in page_of(a.driver)
+    assert domain_on(a).migrateGetMaxSpeed() == UNLIMITED_MB
+
+    reports.clear()
+    a.driver.migrate(replace(spec, allowed_pause=lambda: 60 if reports[-1].throttle_percent else None))
+
+    assert 0 < max(report.throttle_percent for report in reports) < 50
+    assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+    assert UUID in page_of(b.driver)
