@@ -26,6 +26,7 @@ from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.wave_reserve import WaveReserve
 from fleet.placement.pipeline import decide_on, walk_stages
 from fleet.placement.stage import all_stages
+from fleet.placement.stages import sufficient_idle_disk
 from fleet.placement.trace import DecisionTrace
 
 REFUSALS_MAX: Final = 20  # a wave that has a node stops growing after so many others could not join
@@ -46,7 +47,7 @@ class Tier(IntEnum):
     FINISHED = auto()  # the guest need not leave again
     LATER = auto()  # it waits for a later wave
     CANDIDATE = auto()  # it could join this wave, unless it receives a guest
-    BUSY = auto()  # the guest's measured demand would bring it close to pressure
+    BUSY = auto()  # the guest's measured demand would bring it close to pressure, or its disks are saturated
     CLOSED = auto()  # it is in this wave, and takes no guest
 
 
@@ -234,6 +235,7 @@ class Waves:
     def _tiers_for(self, unit: Unit, tiers: Ints, fit: Fit) -> Ints:
         self._cpu_demand.recount()
         is_clear = np.logical_and.reduce([self._cpu_demand.clear_with(guest) for guest in unit])
+        is_clear &= ~sufficient_idle_disk.saturated(self._layout.frame)
         tiers = np.where(is_clear, tiers, Tier.BUSY)
         for guest in unit:
             pin = self._layout.residents[guest].broken_pin

@@ -10,8 +10,10 @@ import pytest
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import GuestLoad, NodeLoad
+from fleet.model.sample import SPINDLES_BUSY
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.loss import foresee
+from fleet.placement.moves.rebalance import plan_rebalance
 from fleet.placement.moves.waves import Waves
 from tests.support.move_planning import World, pools, random_disks, random_pools, request_for
 from tests.support.rule_setup import apart
@@ -61,6 +63,17 @@ def test_lack_of_room_blocks_nodes_but_makes_no_guest_unmovable(guests: int, sur
     (wave,) = waves.all(names(world), 1)
     assert (wave.nodes, waves.unmovable("n0")) == ([], {})
     assert why in wave.blocked["n0"]
+
+
+def test_saturated_disks_stop_a_rebalance_but_are_the_last_resort_of_a_wave() -> None:
+    world = fleet_of(1, 4)
+    world.add_node(4, 65536, metrics={SPINDLES_BUSY: 1400})
+    assert plan_rebalance(world.layout(), min_gain_percent=0, max_moves=10).moves == []
+    world.add_node(3, 65536)
+
+    wave = planner(world).next(["n0", "n2"], 1)
+
+    assert sorted(wave.destinations.values()) == ["n1", "n2", "n2", "n2"]
 
 
 def test_wave_leaves_a_spare_node_for_guests_that_avoid_each_other() -> None:
