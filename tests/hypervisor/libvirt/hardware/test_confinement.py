@@ -197,7 +197,8 @@ def test_guest_with_a_long_job_is_pinned_after_it(node, tmp_path):
     with TemporaryDirectory() as folder:  # the path of a socket must be short
         domain.backupBegin(
             f"<domainbackup mode='pull'><server transport='unix' socket='{folder}/nbd'/><disks>"
-            f"<disk name='vda' type='file'><scratch file='{tmp_path}/scratch'/></disk></disks></domainbackup>"
+            f"<disk name='vda' type='file'><scratch file='{tmp_path}/scratch'/></disk></disks></domainbackup>",
+            None,
         )
         driver.confine_guests()
         assert cpu_lists(guest.uuid) != {"0"}

@@ -69,7 +69,9 @@ def test_saturated_disks_stop_a_rebalance_but_are_the_last_resort_of_a_wave() ->
     world = fleet_of(1, 4)
     world.add_node(4, 65536, metrics={SPINDLES_BUSY: 1400})
     assert plan_rebalance(world.layout(), min_gain_percent=0, max_moves=10).moves == []
-    world.add_node(3, 65536)
+    world.add_node(8, 65536)
+    for _ in range(5):
+        world.add("n2", request_for(1, 1024))
 
     wave = planner(world).next(["n0", "n2"], 1)
 
