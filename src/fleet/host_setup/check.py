@@ -17,7 +17,7 @@ from fleet.model.page_reservation import parse_reservation
 
 
 def check(root: Path, values: Mapping[str, Any]) -> list[str]:
-    """Return the problems. `values` is the role's `sf_hardware_values`."""
+    """Return the problems. `values` is the role's `sf_hardware_values`, and the API's answer as `node`."""
     record = SetupRecord.read(root)
     entries = parse_device_file(values["devices"])
     if not entries and values["devices_file"]:
@@ -30,9 +30,18 @@ def check(root: Path, values: Mapping[str, Any]) -> list[str]:
         gpus={pci_address(card["pci_bus_id"]) for card in values["gpus"] if card.get("pci_bus_id")},
     )
     pages = with_removed_sizes(parse_reservation(values["huge_pages"]), record)
-    problems += [f"sf_node_huge_pages: {text}" for text in huge_pages.refusals(root, pages, values["host_memory_mb"])]
+    refusals = huge_pages.refusals(root, pages, values["host_memory_mb"])
+    refusals += huge_pages.broken_promises(root, pages, _held_pages_mb(values.get("node", {})))
+    problems += [f"sf_node_huge_pages: {text}" for text in refusals]
     for entry in with_removed_cards(entries, record):
         functions = virtual_functions.existing(root, entry.card) or record.functions.get(entry.card, ())
         if refusal := virtual_functions.refusal(root, entry.card, entry.count, functions):
             problems.append(f"{entry.name}: {refusal}")
     return problems
+
+
+def _held_pages_mb(node: Mapping[str, Any] | None) -> dict[tuple[int, int], int] | None:
+    if node is None:
+        return None
+    cells = node["hardware"]["cells"] if node.get("hardware") else []
+    return {(cell["number"], pool["size_mb"] * 1024): pool["used"] for cell in cells for pool in cell["huge_pages"]}

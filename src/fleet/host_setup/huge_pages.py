@@ -1,14 +1,18 @@
 """Reserves huge pages by size and cell. A size that the reservation does not name is left alone."""
 
+import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from fleet.host_setup.kernel import Kernel
 from fleet.model.page_reservation import SIZE_NAMES, Reservation
 from fleet.sysfs.files import text_of
 from fleet.sysfs.topology import CellPages, pool_folder, read_cells, read_pages
+
+MIGRATION_SECONDS: Final = 200  # within the time limit of the unit
 
 
 def refusals(root: Path, reservation: Reservation, host_memory_mb: int) -> list[str]:
@@ -20,6 +24,21 @@ def refusals(root: Path, reservation: Reservation, host_memory_mb: int) -> list[
                 f"{_name_of(pool)}: {pool.used} are in use, so {pages} are too few; move their guests first"
             )
     return problems
+
+
+def broken_promises(
+    root: Path, reservation: Reservation, held_mb: Mapping[tuple[int, int], int] | None
+) -> Iterator[str]:
+    """Name each pool that would shrink below what instances hold, by cell and page size in KiB. None: unknown."""
+    for pool, pages in _targets(root, reservation).items():
+        if not pool.used <= pages < pool.total:  # `refusals` names the pools that running guests outgrow
+            continue
+        if held_mb is None:
+            yield f"{_name_of(pool)}: the API did not say how many instances hold; keep {pool.total} until it answers"
+            continue
+        held = held_mb.get((pool.cell, pool.size_kb), 0) * 1024 // pool.size_kb
+        if pages < held:
+            yield f"{_name_of(pool)}: instances hold {held}, even if stopped, so {pages} are too few; move them first"
 
 
 def reserve(kernel: Kernel, reservation: Reservation, host_memory_mb: int) -> list[str]:
@@ -106,6 +125,13 @@ def _mount(kernel: Kernel, size_kb: int) -> None:
     mounts = (line.split() for line in text_of(kernel.root / "proc/mounts").splitlines())
     if any(kind == "hugetlbfs" and option in options.split(",") for *_, kind, options, _dump, _pass in mounts):
         return
+    # Wait before the mount: the next run would find the mount, and not restart libvirtd.
+    is_libvirt_running = (kernel.root / "run/libvirtd.pid").exists()
+    deadline = time.monotonic() + MIGRATION_SECONDS
+    while is_libvirt_running and _is_migrating(kernel.root):
+        if time.monotonic() >= deadline:
+            raise TimeoutError("its restart would fail a migration; run again when that has ended")
+        time.sleep(1)
     folder = kernel.root / f"dev/hugepages{SIZE_NAMES[size_kb]}"
     folder.mkdir(parents=True, exist_ok=True)
     kernel.run("mount", "-t", "hugetlbfs", "-o", f"nosuid,nodev,{option}", "hugetlbfs", str(folder))
@@ -113,6 +139,10 @@ def _mount(kernel: Kernel, size_kb: int) -> None:
     # libvirtd looks for mounts only when it starts. It is ordered after this unit, so waiting for it would never end.
     if (kernel.root / "run/libvirtd.pid").exists():
         kernel.run("systemctl", "try-restart", "--no-block", "libvirtd.service")
+
+
+def _is_migrating(root: Path) -> bool:
+    return any("async='migration" in text_of(status) for status in (root / "run/libvirt/qemu").glob("*.xml"))
 
 
 def _name_of(pool: CellPages) -> str:

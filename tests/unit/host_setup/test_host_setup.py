@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from fleet.host_setup import huge_pages, virtual_functions
 from fleet.host_setup.apply import SETTINGS, apply
 from fleet.host_setup.check import check
 from fleet.host_setup.kernel import Kernel
@@ -25,6 +26,7 @@ class Host(Kernel):
     def __init__(self, root: Path) -> None:
         super().__init__(root)
         self.pages_max = 10_000
+        self.resets = 0
         self.commands: list[str] = []
         self.boot()
 
@@ -37,7 +39,12 @@ class Host(Kernel):
         if file.name == "sriov_numvfs":
             if value and existing(self.root, CARD):
                 raise OSError(errno.EBUSY, "busy")
-            self.tree.card(CARD, value)
+            if self.resets:
+                self.resets -= 1
+            elif all(int(flags.read_text(), 16) & 1 for flags in file.parent.glob("net/*/flags")):
+                self.tree.card(CARD, value)
+        elif file.name == "flags":
+            file.write_text(hex(value))
         elif file.name == "nr_hugepages":
             for name in ("nr_hugepages", "free_hugepages"):
                 super().write(file.with_name(name), min(value, self.pages_max))
@@ -45,7 +52,8 @@ class Host(Kernel):
             super().write(file, value)
 
     def run(self, *command: str) -> None:
-        self.commands.append(command[0])
+        if command[0] != "udevadm":
+            self.commands.append(command[0])
         if command[0] == "mount":
             self.tree.write("proc/mounts", f"hugetlbfs {command[-1]} hugetlbfs {command[4]} 0 0", "a")
 
@@ -87,6 +95,41 @@ def test_pages_and_functions_are_set_up_once(host: Host) -> None:
     assert host.roll_out(pages, 4) == []
     assert host.changes == []
     assert host.commands == ["mount", "systemctl"]
+
+
+def test_card_is_brought_up_first_and_tried_again(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(virtual_functions, "RETRY_SECONDS", 0)
+    host.tree.interface(CARD, "eth2")
+    host.tree.write("proc/sys/net/ipv6/conf/eth2/disable_ipv6", 0)
+    host.resets = 2
+
+    assert host.roll_out(functions=4) == []
+    assert host.changes == ["brought up eth2", f"virtual functions of {CARD}: 0 -> 4"]
+    assert (host.root / "proc/sys/net/ipv6/conf/eth2/disable_ipv6").read_text() == "1\n"
+
+
+def test_new_mount_restarts_libvirt_only_after_a_migration(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(huge_pages, "MIGRATION_SECONDS", 0)
+    host.tree.write("run/libvirtd.pid", 1)
+    host.tree.write("run/libvirt/qemu/db.xml", "<domstatus><job type='none' async='migration in'/></domstatus>")
+    assert "would fail a migration" in host.roll_out({"1G": 1})[0]
+    assert host.commands == []
+
+    host.tree.write("run/libvirt/qemu/db.xml", "<domstatus/>")
+    assert host.roll_out({"1G": 1}) == []
+    assert host.commands == ["mount", "systemctl"]
+
+
+def test_pages_of_stopped_guests_stay(host: Host) -> None:
+    host.roll_out({"2M": 100})
+    node = {"hardware": {"cells": [{"number": 1, "huge_pages": [{"size_mb": 2, "used": 128}]}]}}
+
+    assert host.check(huge_pages={"2M": 64}, node=node) == []
+    for fewer in ({"2M": 63}, {}):
+        (refusal,) = host.check(huge_pages=fewer, node=node)
+        assert "2M pages of cell 1: instances hold 64" in refusal
+    assert host.check(huge_pages={"2M": 100}, node=None) == []
+    assert "the API did not say" in host.check(huge_pages={"2M": 99}, node=None)[0]
 
 
 def test_lowering_and_removing_take_back_only_what_fleet_set_up(host: Host) -> None:

@@ -160,10 +160,23 @@
     creates: /opt/sf/venvs/{{ sf_release }}/installed
   environment: "{{ {'PIP_NO_INDEX': '1', 'PIP_FIND_LINKS': sf_fleet_find_links} if sf_fleet_find_links else {} }}"
 
+# The kernel does not count the pages of stopped guests. Without an answer, the check refuses only to lower a number.
+- name: Ask the ledger for the huge pages that instances hold
+  ansible.builtin.command:
+    argv: "{{ sf_fleet + ['--json', 'node', 'show', sf_node_name] }}"
+  delegate_to: "{{ sf_control_host }}"
+  register: sf_ledger_node
+  when:
+    - "'hypervisors' in group_names and sf_manage_services | bool and sf_control_host != 'none'"
+    - sf_needs_setup and '/etc/sf/config' in sf_found.stdout_lines
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
 - name: Check the dedicated CPUs, huge pages and devices against the host
   ansible.builtin.command:
     cmd: "{{ sf_host_setup }} check"
-    stdin: "{{ sf_hardware_values | to_json }}"
+    stdin: "{{ sf_hardware_values | combine({'node': sf_ledger_node | sf_shown_node}) | to_json }}"
     # With --check, a new release is not installed.
     removes: /opt/sf/venvs/{{ sf_release }}/installed
   when:

@@ -1,6 +1,7 @@
 """Filters for fleet's playbooks. Those that check the inventory are in sf_inventory.py."""
 
 import hashlib
+import json
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,16 @@ def rollback_plan(histories: Mapping[str, Mapping[str, Any]], control: Iterable[
 def ledger_format(revision_files: Iterable[Mapping[str, Any]]) -> str:
     """Return the newest revision among the files that `find` has listed, such as `r0017`; empty without any."""
     return max((Path(file["path"]).name.partition("_")[0] for file in revision_files), default="")
+
+
+def shown_node(result: Mapping[str, Any]) -> Any:
+    """Return the answer of a task with `fleet --json node show`. Empty: the node is new. None: the API is down."""
+    if result.get("skipped"):
+        return {}
+    answer = json.loads(result.get("stdout") or "{}")
+    if result.get("rc") == 0:
+        return answer
+    return {} if answer.get("status") == 404 else None
 
 
 def addresses(hostvars: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
@@ -40,5 +51,5 @@ def digest(paths: Iterable[str], extra_packages: Iterable[str] = ()) -> str:
 
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        functions = (rollback_plan, ledger_format, addresses, url_host, digest)
+        functions = (rollback_plan, ledger_format, shown_node, addresses, url_host, digest)
         return {f"sf_{function.__name__}": function for function in functions}

@@ -5,5 +5,7 @@ sf_bridges: {}
 sf_qemu_conf: {}
 # How long a host that shuts down waits for its guests to power off.
 sf_guest_shutdown_seconds: 120
+# How long a restart of libvirtd waits for the host's migrations, before the run fails.
+sf_migration_wait_seconds: 3600
 # Merge identical pages of guests while memory is short (KSM). This lets one guest learn about another's memory.
 sf_ksm: false

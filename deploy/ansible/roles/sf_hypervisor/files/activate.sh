@@ -24,6 +24,25 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
+# libvirtd ends these jobs when it stops. Its status files name them, and can be read even if a guest hangs.
+wait_for_migrations() {
+    deadline=$(($(date +%s) + MIGRATION_SECONDS))
+    quiet_at=0
+    while systemctl --quiet is-active libvirtd.service; do
+        now=$(date +%s)
+        if grep -qsE "async='(migration|save)" /run/libvirt/qemu/*.xml; then
+            if [ "$now" -ge $deadline ]; then
+                echo "libvirtd must restart, but guests still migrate after $MIGRATION_SECONDS s; run again later" >&2
+                exit 1
+            fi
+            quiet_at=$((now + 15)) # a drain begins its next move in this time
+        elif [ "$now" -ge $quiet_at ]; then
+            break
+        fi
+        sleep 1
+    done
+}
+
 digests=/var/lib/libvirt/fleet.sha256
 if ! sha256sum --check --status $digests || ! systemctl --quiet is-active libvirtd-tls.socket; then
     systemctl enable libvirtd.service libvirtd-tls.socket libvirt-guests.service
@@ -31,6 +50,7 @@ if ! sha256sum --check --status $digests || ! systemctl --quiet is-active libvir
     if systemctl --quiet is-active virtlogd.service; then
         systemctl reload virtlogd.service
     fi
+    wait_for_migrations
     # A socket cannot start while its service runs, and any client would start the service again.
     systemctl stop libvirtd.service libvirtd.socket libvirtd-ro.socket libvirtd-admin.socket libvirtd-tls.socket
     systemctl start libvirtd-tls.socket libvirtd.service libvirt-guests.service

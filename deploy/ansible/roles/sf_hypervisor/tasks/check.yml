@@ -9,10 +9,12 @@
       - sf_qemu_conf is mapping
       - sf_qemu_conf | reject('match', '[a-z0-9_]+$') | list == []
       - sf_guest_shutdown_seconds | int > 0
+      - sf_migration_wait_seconds | int > 0
       - sf_ksm | string | lower in ['true', 'false', 'yes', 'no', 'on', 'off', '1', '0']
     fail_msg: >-
       {{ inventory_hostname }}: sf_bridges must map each bridge to an interface of its own, sf_qemu_conf must map keys
-      to values, sf_guest_shutdown_seconds must be positive, and sf_ksm must be true or false
+      to values, sf_guest_shutdown_seconds and sf_migration_wait_seconds must be positive,
+      and sf_ksm must be true or false
     quiet: true
   vars:
     sf_hypervisor_interface: '[A-Za-z0-9][A-Za-z0-9_.-]{0,14}\Z'

@@ -44,6 +44,7 @@
     stdin: "{{ lookup('ansible.builtin.file', 'activate.sh') }}"
   environment:
     NAT: "{{ sf_hypervisor_nat | lower }}"
+    MIGRATION_SECONDS: "{{ sf_migration_wait_seconds | int }}"
   register: sf_hypervisor_activated
   changed_when: sf_hypervisor_activated.stdout != ''
 
