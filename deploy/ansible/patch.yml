@@ -22,7 +22,7 @@
 
 # These come first, so that a run that fails on one of them has not moved any guest.
 - name: Patch the hosts without guests
-  hosts: sf_to_patch:!hypervisors
+  hosts: sf_with_work:!hypervisors
   gather_facts: false
   serial: 1
   any_errors_fatal: true
@@ -40,6 +40,7 @@
         tasks_from: host
       when: not ansible_check_mode
 
+# A maintenance that is continued can also wait for a host that has no work left.
 - name: Patch the hypervisors
   hosts: sf_to_patch:&hypervisors
   gather_facts: false

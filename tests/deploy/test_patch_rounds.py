@@ -56,3 +56,52 @@ def test_only_a_primary_with_replicas_is_left_out(servers, replicas, source, ans
     script = stubs + (ROLE / "files/is-primary.sh").read_text()
 
     assert subprocess.check_output(["bash", "-s", str(servers)], input=script, text=True).strip() == answer
+
+
+def test_pause_asks_for_the_health_check():
+    assert FILTERS["next_step"](maintenance("running", "finished waiting") | {"paused": True}) == "check"
+
+
+@pytest.mark.parametrize(
+    ("answer", "waited_seconds", "ends"),
+    [
+        ({"idle_seconds": 0}, 9000, False),
+        ({"idle_seconds": 101}, 9000, True),
+        ({"idle_seconds": 9000}, 5, False),
+        ({}, 101, True),
+    ],
+)
+def test_wait_ends_only_without_progress(answer, waited_seconds, ends):
+    assert FILTERS["ends_wait"](maintenance("running", "draining") | answer, waited_seconds, 100) == ends
+
+
+def run_script(name: str, stubs: str, *arguments: object) -> tuple[int, str]:
+    script = f"{stubs}\n{(ROLE / 'files' / name).read_text()}"
+    done = subprocess.run(
+        ["bash", "-s", *map(str, arguments)], input=script, text=True, capture_output=True, check=False
+    )
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_new_kernel_needs_room_for_itself_and_two_initrds(tmp_path):
+    for name, size_mb in {"vmlinuz-1": 1, "initrd.img-1": 1, "initrd.img-2": 2}.items():
+        (tmp_path / name).write_bytes(bytes(size_mb << 20))
+
+    assert run_script("boot-room.sh", "df() { echo 5120; }", 1, tmp_path) == (0, "")
+    code, output = run_script("boot-room.sh", "df() { echo 5119; }", 1, tmp_path)
+    assert code == 1
+    assert "has 4 MiB free, and the upgrade needs about 5 MiB" in output
+
+
+def test_old_kernel_is_named(tmp_path):
+    for version in ("6.1.0-9-amd64", "6.1.0-10-amd64"):
+        (tmp_path / f"vmlinuz-{version}").touch()
+
+    assert run_script("old-kernel.sh", "uname() { echo 6.1.0-10-amd64; }", tmp_path) == (0, "")
+    assert "although 6.1.0-10-amd64" in run_script("old-kernel.sh", "uname() { echo 6.1.0-9-amd64; }", tmp_path)[1]
+
+
+def test_needrestart_gives_a_reason_to_reboot():
+    stubs = "systemctl() { :; }; find() { :; }; grep() { false; }; needrestart() { echo NEEDRESTART-SVC: a.service; }"
+
+    assert "needrestart finds outdated code in a.service" in run_script("reboot-reasons.sh", stubs)[1]

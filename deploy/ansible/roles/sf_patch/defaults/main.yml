@@ -5,14 +5,21 @@ sf_patch_labels: {}
 sf_patch_stop_unmovable: false
 # The time that the stopped guests get to shut down. 0: each has its own timeout.
 sf_patch_shutdown_seconds: 0
+# How long a restarted guest runs before one of its siblings is stopped. "": fleet's default.
+sf_patch_settle_seconds: ""
+sf_patch_ignore_reserve: false
+sf_patch_ignore_down_siblings: false
 
 # apt-get's command: upgrade, or dist-upgrade, which may also remove packages.
 sf_patch_upgrade: upgrade
 # A file with your own tasks, which run between the upgrade and the reboot. A relative path starts at the inventory.
 sf_patch_tasks: ""
+# A file like that, which runs once after each wave, on a control host. The next wave begins only if it succeeds.
+sf_patch_health_check: ""
 # if_needed or always.
 sf_patch_reboot: if_needed
 
 sf_patch_lock_seconds: 600
 sf_patch_upgrade_seconds: 3600
+# How long the maintenance may make no progress.
 sf_patch_wave_seconds: 7200

@@ -11,3 +11,8 @@ find /boot -maxdepth 1 \( -name 'vmlinu[xz]-*' -o -name 'initrd.img-*' \) -newer
 if grep -qsE ' r-xp .* /(usr|lib|s?bin)/.* \(deleted\)$' /proc/[0-9]*/maps; then
   echo 'a process runs a program or library that has been replaced'
 fi
+
+# needrestart also knows the modules of Python and Perl. These options only list.
+if command -v needrestart >/dev/null; then
+  needrestart -b -l -r l </dev/null | sed -n 's/^NEEDRESTART-SVC: \(.*\)/needrestart finds outdated code in \1/p'
+fi

@@ -7,6 +7,8 @@
       - sf_patch_nodes_at_once | string is match('([1-9][0-9]*|[1-9][0-9]?%|100%)$')
       - sf_patch_labels is mapping
       - sf_patch_tasks == '' or sf_patch_tasks_file is file
+      - sf_patch_health_check == '' or sf_patch_health_check_file is file
+      - sf_patch_settle_seconds | string is match('[0-9]*$')
     fail_msg: a variable does not meet the condition shown; see docs/operator/patching.md
     quiet: true
 
@@ -27,16 +29,6 @@
   changed_when: false
   when: not sf_patch_is_primary
 
-- name: Preview the upgrade
-  when: ansible_check_mode and not sf_patch_is_primary
-  block:
-    - name: Simulate the upgrade with the host's present package lists
-      ansible.builtin.command:
-        argv: "{{ sf_patch_apt + ['--simulate', sf_patch_upgrade] }}"
-      register: sf_patch_simulated
-      changed_when: false
-      check_mode: false
-
-    - name: Show the packages that would change
-      ansible.builtin.debug:
-        msg: "{{ sf_patch_simulated.stdout_lines | select('match', 'Inst |Remv ') }}"
+- name: Find out what each host needs
+  ansible.builtin.import_tasks: survey.yml
+  when: not sf_patch_is_primary

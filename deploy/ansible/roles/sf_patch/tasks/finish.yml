@@ -4,6 +4,25 @@
     path: "{{ sf_patch_note }}"
     state: absent
 
+- name: Compare the running kernel with the installed kernels
+  ansible.builtin.command:
+    argv: [bash, -s, /boot]
+    stdin: "{{ lookup('ansible.builtin.file', 'old-kernel.sh') }}"
+  register: sf_patch_kernel
+  changed_when: false
+  check_mode: false
+
+# This is no reason to reboot: the boot loader would choose the same kernel again.
+- name: Warn of an old kernel
+  ansible.builtin.debug:
+    msg: "WARNING: {{ inventory_hostname }} {{ sf_patch_kernel.stdout }}; if it has rebooted, check its boot loader"
+  when: sf_patch_kernel.stdout != ''
+
+- name: Name the hosts that had nothing to do
+  ansible.builtin.debug:
+    msg: "{{ inventory_hostname }} had nothing to install, run or reboot for"
+  when: not sf_patch_is_primary and 'sf_with_work' not in group_names
+
 - name: Name the primary that was left out
   ansible.builtin.debug:
     msg: >-
@@ -25,3 +44,8 @@
       ansible.builtin.debug:
         msg: "{{ sf_patch_result.stdout_lines + sf_patch_result.stderr_lines }}"
       failed_when: (sf_patch_shown.stdout | from_json).state != 'done'
+
+    - name: Fail if it finished no node
+      ansible.builtin.fail:
+        msg: the maintenance finished no node; see docs/operator/patching.md#patch-the-hosts-that-were-left-out
+      when: sf_patch_shown.stdout | from_json | sf_nodes_in('finished') == []

@@ -8,7 +8,7 @@
     UCF_FORCE_CONFFOLD: "1"
     LC_ALL: C.UTF-8
   block:
-    # Neither this command nor the next can wait for a lock, and only their messages tell of one.
+    # This command cannot wait for a lock, and only its message tells of one.
     - name: Finish an interrupted upgrade
       ansible.builtin.command: dpkg --force-confdef --force-confold --configure --pending
       async: "{{ sf_patch_upgrade_seconds | int }}"
@@ -19,15 +19,9 @@
       retries: "{{ sf_patch_lock_seconds | int // 5 }}"
       delay: 4
 
-    # By default, apt only warns of a mirror that is down, and the host would seem to be up to date.
-    - name: Update the package lists
-      ansible.builtin.command:
-        argv: "{{ sf_patch_apt + ['--error-on=any', 'update'] }}"
-      register: sf_patch_updated
-      changed_when: false
-      until: sf_patch_updated.stderr | default('') is not search('Could not get lock')
-      retries: "{{ sf_patch_lock_seconds | int // 5 }}"
-      delay: 5
+    # The lists of the survey can be hours old, and name files that the mirror has dropped.
+    - name: Look for upgrades again
+      ansible.builtin.import_tasks: lists.yml
 
     - name: Install the upgrades
       ansible.builtin.command:
