@@ -32,6 +32,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'node_oom_kills{node="n1"}', values: '2x120'}
+      - {series: 'scheduler_guests_halted{namespace="a"}', values: '1 stale'}
+      - {series: 'scheduler_maintenance_trouble{cause="stalled"}', values: '1 stale'}
       - {series: 'up{job="fleet", instance="a"}', values: '1x120'}
       - {series: 'up{job="fleet", instance="b"}', values: '1x120'}
       - {series: 'fleet_ledger_up{instance="a"}', values: '1x120'}
@@ -554,3 +556,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="FleetClaimExceeded", namespace="a"}', value: 1}
           - {labels: '{alertname="FleetClaimEnds", namespace="b"}', value: 1}
+
+  - name: one guest stays halted and another recovers; a maintenance stalls, and then ends without a node
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x20'}
+      - {series: 'scheduler_guests_halted{namespace="a"}', values: '1x9 stale'}
+      - {series: 'scheduler_guests_halted{namespace="b"}', values: '_x4 1x3 stale'}
+      - {series: 'scheduler_maintenance_trouble{cause="stalled"}', values: '1x9 stale'}
+      - {series: 'scheduler_maintenance_trouble{cause="no_node_finished"}', values: '_x10 1x10'}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 1m, exp_samples: []}
+      - expr: 'count by (alertname, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="FleetGuestsHalted", namespace="a"}', value: 1}
+          - {labels: '{alertname="FleetMaintenanceStalled"}', value: 1}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="FleetMaintenanceFinishedNoNode"}', value: 1}

@@ -291,6 +291,27 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} creates failed on their nodes in 15 minutes."
           runbook: docs/reference/alerts.md#fleetcreatesfailing
+      - alert: FleetGuestsHalted
+        expr: max by (namespace) (scheduler_guests_halted) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} guests of {{ $labels.namespace }} have panicked, crashed or been paused."
+          runbook: docs/reference/alerts.md#fleetguestshalted
+      - alert: FleetMaintenanceStalled
+        expr: max(scheduler_maintenance_trouble{cause="stalled"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The maintenance makes no progress: its nodes may stay closed, and their guests off."
+          runbook: docs/reference/alerts.md#fleetmaintenancestalled
+      - alert: FleetMaintenanceFinishedNoNode
+        expr: max(scheduler_maintenance_trouble{cause="no_node_finished"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The latest maintenance has ended without finishing a node."
+          runbook: docs/reference/alerts.md#fleetmaintenancefinishednonode
 
   - name: fleet-capacity
     rules:

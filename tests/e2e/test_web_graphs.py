@@ -103,3 +103,8 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
     assert "<b>no</b>" in failed
     assert "fleet operation retry op" in failed
     assert "4 more" in failed
+    for cause, command in {"panicked": "reboot --hard", "paused": "start", "failed": "stop"}.items():
+        guest = {"uuid": "i", "name": "db", "namespace": "shop", "cause": cause, "detail": "user"}
+        assert f"fleet instance {command} i" in text_of(halted_guests={"items": [guest], "total": 1})
+    stall = {"cause": "stalled", "since": "2026-01-01T00:00:00Z", "why": "no node can go"}
+    assert "no node can go" in text_of(maintenance=stall)

@@ -12,7 +12,9 @@ from fleet.ledger.records import namespaces, snapshot_schedules, summaries
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
 from fleet.services.access.authentication import Caller
-from fleet.services.monitoring import attention, node_troubles, overview, rule_check
+from fleet.services.monitoring import attention, guest_troubles, node_troubles, overview, rule_check
+from fleet.services.monitoring.metrics import Gauges
+from fleet.services.operations.power import change_power
 from tests.support import fleet_setup, placement_setup, time_travel
 from tests.support.api_client import client_for
 from tests.support.fleet_setup import admitted, ask, execute
@@ -24,6 +26,8 @@ CALM = {
     "broken_nodes": NONE,
     "pressed_nodes": NONE,
     "instances_on_missing_nodes": NONE,
+    "halted_guests": NONE,
+    "maintenance": None,
     "failed_operations": NONE,
     "broken_rules": 0,
     "overdue_snapshots": NONE,
@@ -41,6 +45,7 @@ def node(db, lease):
         namespaces.ensure(db, namespace)
     overview.store_sums(db, lease)
     rule_check.store_count(db, lease, ClusterConfig())
+    guest_troubles.store(db, lease)
     return node_id
 
 
@@ -129,6 +134,35 @@ def test_node_in_maintenance_is_missing_only_while_it_still_drains(db, node):
         assert attention.read(db, "shop").instances_on_missing_nodes.total == expected, state
 
 
+def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
+    ctx = placement_setup.context(db)
+
+    def changed(state, columns):
+        uuid = guest(db, node, state)
+        execute(db, f"UPDATE instances SET {columns} WHERE uuid = :uuid", uuid=uuid)
+        return uuid
+
+    def listed(namespace):
+        guest_troubles.store(db, lease)
+        found = client_for(ctx, lambda: Caller(namespace=namespace, key="test")).get("/attention").json()
+        return {one["uuid"]: (one["cause"], one["detail"]) for one in found["halted_guests"]["items"]}
+
+    panicked = changed("running", "panicked = 1")
+    paused = changed("running", "pause_reason = 'io_error'")
+    crashed = changed("stopped", "error = 'guest crashed'")
+    guest(db, node, "stopped")
+    changed("running", "error = 'its stop failed'")
+    operation(db, node, changed("stopped", "error = 'guest crashed'"), "start", "pending")
+
+    expected = {panicked: ("panicked", None), paused: ("paused", "io_error"), crashed: ("failed", "guest crashed")}
+    assert listed("system") == listed("shop") == expected
+    assert listed("other") == {}
+    assert b'scheduler_guests_halted{namespace="shop"} 3.0' in b"".join(Gauges(db).exposition())
+
+    change_power(ctx, crashed, "shop", OperationKind.STOP)
+    assert listed("shop").keys() == {panicked, paused}
+
+
 def test_failure_goes_once_it_is_dealt_with(db, node):
     cases = [  # the state of the instance, what failed, its age, a later operation, whether it is shown
         ("running", "snapshot", HOUR, None, True),
@@ -178,7 +212,7 @@ def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
     with time_travel.ago(db, -HOUR):
         found = attention.read(db, None)
 
-    assert (found.is_reconciler_silent, found.unknown) == (True, ["missing_nodes", "broken_rules"])
+    assert (found.is_reconciler_silent, found.unknown) == (True, ["missing_nodes", "broken_rules", "halted_guests"])
 
 
 def test_backup_is_overdue_when_the_alert_says_so():

@@ -31,6 +31,20 @@ class StrandedInstanceAnswer(ResponseModel):
     name: str
 
 
+class HaltedGuestAnswer(ResponseModel):
+    uuid: str
+    name: str
+    namespace: str
+    cause: Literal["panicked", "paused", "failed"] = Field(description="`failed`: stopped with an error, as by a crash")
+    detail: str | None = Field(description="The reason for the pause, or the start of the error")
+
+
+class MaintenanceTroubleAnswer(ResponseModel):
+    cause: Literal["stalled", "no_node_finished"]
+    since: Timestamp = Field(description="Its last progress, or its end")
+    why: str
+
+
 class FailureAnswer(ResponseModel):
     uuid: str
     kind: OperationKind
@@ -64,6 +78,11 @@ class StrandedInstances(ResponseModel):
     total: int
 
 
+class HaltedGuests(ResponseModel):
+    items: list[HaltedGuestAnswer]
+    total: int
+
+
 class Failures(ResponseModel):
     items: list[FailureAnswer]
     total: int
@@ -78,6 +97,8 @@ class AttentionAnswer(ResponseModel):
     broken_nodes: BrokenNodes = Field(description="Missing outside a maintenance, or in error; empty for a tenant")
     pressed_nodes: PressedNodes = Field(description="Empty for a tenant")
     instances_on_missing_nodes: StrandedInstances = Field(description="Empty for the admin, who sees the nodes")
+    halted_guests: HaltedGuests = Field(description="As the reconciler has last found them")
+    maintenance: MaintenanceTroubleAnswer | None = Field(description="null if all is well, and for a tenant")
     failed_operations: Failures = Field(
         description="Those of the last day, and older ones whose instance is still in error or being deleted. "
         "One is left out once it is retried or requested again, or its instance is deleted."

@@ -20,6 +20,7 @@ class Subject(StrEnum):
     NODES = "nodes"  # the sums of the overview
     CUSTOM_RESOURCES = "custom_resources"  # compat(0.2.0): it cannot read NODES with a further field
     NODE_TROUBLES = "node_troubles"
+    GUEST_TROUBLES = "guest_troubles"
     NAMESPACE_USE = "namespace_use"
     BACKUP = "backup"  # the last one that succeeded; `fleet ctl backup` stores it
     VERIFICATION = "verification"

@@ -6,6 +6,7 @@ from typing import Final, Literal
 
 from fleet.ledger.backup import history as backup_history
 from fleet.ledger.checks import troubles
+from fleet.ledger.checks.halted_guests import HaltedGuest
 from fleet.ledger.checks.troubles import BrokenNode, NamedInstance
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
@@ -13,14 +14,15 @@ from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
 from fleet.ledger.records.snapshot_schedules import LateInstance
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import node_troubles, rule_check
+from fleet.services.monitoring import guest_troubles, maintenance_troubles, node_troubles, rule_check
+from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
 from fleet.services.monitoring.node_troubles import SHOWN_MAX, NodeTroubles
 from fleet.services.operations.kinds import KINDS
 
 BACKUP_OVERDUE_SECONDS: Final = 2 * 86_400  # as in the alert FleetBackupOverdue
 RECONCILER_SILENT_SECONDS: Final = 120  # it stores the sums of the nodes every few seconds
 
-Unknown = Literal["missing_nodes", "failed_operations", "broken_rules"]
+Unknown = Literal["missing_nodes", "failed_operations", "broken_rules", "halted_guests"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +42,8 @@ class Attention:
     broken_nodes: Excerpt[BrokenNode]
     pressed_nodes: Excerpt[PressedNode]
     instances_on_missing_nodes: Excerpt[NamedInstance]
+    halted_guests: Excerpt[HaltedGuest]
+    maintenance: MaintenanceTrouble | None
     failed_operations: Excerpt[Failure]
     broken_rules: int | None
     overdue_snapshots: Excerpt[LateInstance]
@@ -54,6 +58,7 @@ def read(db: Database, namespace: str | None) -> Attention:
     sums = summaries.get(db, summaries.Subject.NODES)
     is_reconciler_silent = sums is None or sums.age_seconds > RECONCILER_SILENT_SECONDS
     broken_rules = None if is_reconciler_silent else rule_check.last_count(db, namespace)
+    guests = None if is_reconciler_silent else guest_troubles.stored(db)
     failures = troubles.failures(db, namespace, SHOWN_MAX)
     unknown: list[Unknown] = []
     if is_reconciler_silent:  # only the reconciler marks a node as missing
@@ -62,6 +67,8 @@ def read(db: Database, namespace: str | None) -> Attention:
         unknown.append("failed_operations")
     if broken_rules is None:
         unknown.append("broken_rules")
+    if guests is None:
+        unknown.append("halted_guests")
     nodes = NodeTroubles(Excerpt(), Excerpt())
     stranded: Excerpt[NamedInstance] = Excerpt()
     stored_nodes = node_troubles.stored(db)
@@ -73,6 +80,8 @@ def read(db: Database, namespace: str | None) -> Attention:
         broken_nodes=nodes.broken,
         pressed_nodes=nodes.pressed,
         instances_on_missing_nodes=stranded,
+        halted_guests=guests.seen_by(namespace) if guests else Excerpt(),
+        maintenance=maintenance_troubles.find(db) if is_admin else None,
         failed_operations=Excerpt(_described(db, failures.uuids), failures.total),
         broken_rules=broken_rules,
         overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),

@@ -102,6 +102,18 @@ GAUGES = (
         "constraints",
     ),
     GaugeSpec(
+        "scheduler_guests_halted",
+        "Guests that have panicked, are paused, or are stopped with an error.",
+        "instances",
+        ("namespace",),
+    ),
+    GaugeSpec(
+        "scheduler_maintenance_trouble",
+        "1 while the latest maintenance needs attention: `stalled` or `no_node_finished`.",
+        YES,
+        ("cause",),
+    ),
+    GaugeSpec(
         "scheduler_snapshots_overdue",
         "Instances whose scheduled snapshot is over an hour late.",
         "instances",

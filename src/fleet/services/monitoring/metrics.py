@@ -19,7 +19,7 @@ from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_hosts,
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
 from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
-from fleet.services.monitoring import node_metrics, rule_check
+from fleet.services.monitoring import guest_troubles, maintenance_troubles, node_metrics, rule_check
 from fleet.services.monitoring.metric_catalogue import CAPACITY, COUNTERS, GAUGES
 
 TASKS_MAX = 1000
@@ -79,10 +79,7 @@ def _series(db: Database) -> Iterator[Series]:
             yield CAPACITY + "claim_used", [claim.namespace, dimension], claim.used[dimension]
     for state, count in fleet.instances.items():
         yield "scheduler_instances", [state], count
-    yield "scheduler_broken_constraints", [], rule_check.last_count(db)
-    for namespace, count in snapshot_schedules.overdue(db).items():
-        yield "scheduler_snapshots_overdue", [namespace], count
-    yield "fleet_backup_age_seconds", [], backup_history.seconds_without_backup(db)
+    yield from _troubles(db)
     snapshot_bytes = disk_snapshots.bytes_by_namespace(db)
     for namespace, size_bytes in snapshot_bytes.items():
         yield "scheduler_snapshot_bytes", [namespace], size_bytes
@@ -107,3 +104,15 @@ def _series(db: Database) -> Iterator[Series]:
             yield "scheduler_operations_overdue_seconds", [group.kind], max(0, group.overdue_seconds)
     for kind, seconds in oldest.items():
         yield "scheduler_operations_oldest_pending_age_seconds", [kind], seconds
+
+
+def _troubles(db: Database) -> Iterator[Series]:
+    yield "scheduler_broken_constraints", [], rule_check.last_count(db)
+    if guests := guest_troubles.stored(db):
+        for namespace, count in guests.by_namespace.items():
+            yield "scheduler_guests_halted", [namespace], count
+    if trouble := maintenance_troubles.find(db):
+        yield "scheduler_maintenance_trouble", [trouble.cause], 1
+    for namespace, count in snapshot_schedules.overdue(db).items():
+        yield "scheduler_snapshots_overdue", [namespace], count
+    yield "fleet_backup_age_seconds", [], backup_history.seconds_without_backup(db)

@@ -74,7 +74,20 @@ def change_power(
     accepted = queue_power_change(ctx, uuid, namespace, kind, force=force, shutdown_seconds=shutdown_seconds, by=by)
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
+        if accepted.operation_id is None:
+            _acknowledge_error(ctx, uuid, by)
     return accepted
+
+
+def _acknowledge_error(ctx: Context, uuid: str, by: str) -> None:
+    """The stop of a guest that has crashed says that it may stay off, so it no longer needs attention."""
+    instance = own_instance(ctx.database, uuid, None)
+    if instance.error is None or instance.shown_state != InstanceState.STOPPED:
+        return
+    state, message = RESULTS[OperationKind.STOP]
+    change = InstanceChange(uuid=uuid, states={state}, as_of_us=instance.updated_at_us, to_state=state)
+    event = Event("instance", uuid, message, {"node": instance.node}, by=by)
+    submit(ctx, Plan(changes=(change,), events=(event,)))
 
 
 def queue_power_change(

@@ -22,7 +22,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
-from fleet.services.monitoring import node_troubles, overview, rule_check, verification
+from fleet.services.monitoring import guest_troubles, node_troubles, overview, rule_check, verification
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
@@ -33,7 +33,7 @@ BACKLOG_SECONDS: Final = 5.0
 RETENTION_BACKLOG_SECONDS: Final = 1.0
 EVENT_COUNTS_SECONDS: Final = 60.0
 RULES_SECONDS_MIN: Final = 30.0
-RULES_TIME_SHARE: Final = 0.01  # a slow check of all rules is repeated so rarely that it takes this share of the time
+SCAN_TIME_SHARE: Final = 0.01  # a slow scan of all instances is repeated so rarely that it takes this share of the time
 WATCHES_SECONDS: Final = 60.0
 ADDRESSES_SECONDS: Final = 60.0
 ADDRESS_TRANSACTIONS_MAX: Final = 20  # in one turn
@@ -107,6 +107,7 @@ class Reconciler:
         self._addresses = PeriodicTask(self.tidy_addresses, ADDRESSES_SECONDS)
         self._event_counts = PeriodicTask(self.count_events, EVENT_COUNTS_SECONDS)
         self._rules = PeriodicTask(self.count_broken_rules, RULES_SECONDS_MIN)
+        self._halted = PeriodicTask(self.find_halted_guests, guest_troubles.RENEW_SECONDS_MIN)
         self._renewal = PeriodicTask(self.leadership.acquire, seconds=5)
         self._tasks = (PeriodicTask(self.at_start, float("inf")), self._renewal)
         self._leader_tasks = (
@@ -119,6 +120,7 @@ class Reconciler:
             PeriodicTask(self.sum_namespaces, namespace_use.RENEW_SECONDS),
             PeriodicTask(self.verify_if_due, seconds=2),
             self._rules,
+            self._halted,
             self._event_counts,
             self._retention,
             self._watches,
@@ -180,7 +182,14 @@ class Reconciler:
         assert self.leadership.lease
         began = self.monotonic()
         rule_check.store_count(self.database, self.leadership.lease, self.config())
-        self._rules.seconds = max(RULES_SECONDS_MIN, (self.monotonic() - began) / RULES_TIME_SHARE)
+        self._rules.seconds = max(RULES_SECONDS_MIN, (self.monotonic() - began) / SCAN_TIME_SHARE)
+
+    def find_halted_guests(self) -> None:
+        assert self.leadership.lease
+        began = self.monotonic()
+        guest_troubles.store(self.database, self.leadership.lease)
+        seconds = max(guest_troubles.RENEW_SECONDS_MIN, (self.monotonic() - began) / SCAN_TIME_SHARE)
+        self._halted.seconds = min(guest_troubles.RENEW_SECONDS_MAX, seconds)
 
     def count_events(self) -> None:
         assert self.leadership.lease

@@ -4,6 +4,7 @@ import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { counted, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { pauseText } from "./state.js";
 import { badge, copyable, instanceLink, link, nodeLink, notice, section, when } from "./widgets.js";
 
 const POLL_SECONDS = 10;
@@ -12,7 +13,9 @@ const SUBJECTS = {
   missing_nodes: "missing nodes",
   failed_operations: "failed operations",
   broken_rules: "broken rules",
+  halted_guests: "halted guests",
 };
+const NO_CASES = { items: [], total: 0 }; // during an upgrade, an older API may answer without a subject
 const CAUSES = { cpu: "CPU", memory: "memory" };
 
 const listed = (words) => new Intl.ListFormat("en-GB").format(words);
@@ -22,7 +25,7 @@ const row = ({ key, label, tone, what, next }) =>
   el("li", { key }, el("div", badge(label, tone)), el("div", el("p", what), next && el("p.soft", "Next: ", next)));
 
 /** The rows of the cases that the API has named, and one for the others. */
-function rows({ items, total }, { label, tone, describe, rest }) {
+function rows({ items, total } = NO_CASES, { label, tone, describe, rest }) {
   const named = items.map((item) => row({ key: `${label} ${item.uuid ?? item.name}`, label, tone, ...describe(item) }));
   const what = [`${total - items.length} more. `, rest];
   return [named, total > items.length && row({ key: label, label, tone, what })];
@@ -59,6 +62,37 @@ const strandedInstance = ({ uuid, name }) => ({
   what: ["The node of ", instanceLink(uuid, name), " has stopped reporting, so the guest may be down."],
   next: "ask the admin to bring the node back or to evacuate it.",
 });
+
+function haltedGuest({ uuid, name, namespace, cause, detail }) {
+  const guest = owned(uuid, name, namespace);
+  const command = (verb) => copyable(`fleet instance ${verb} ${uuid}`);
+  if (cause === "panicked")
+    return {
+      what: ["The kernel of ", guest, " has panicked."],
+      next: ["read its serial console, then run ", command("reboot --hard"), "."],
+    };
+  if (cause === "paused")
+    return { what: [guest, " is paused. ", pauseText(detail)], next: ["run ", command("start"), "."] };
+  return {
+    what: [guest, " is off", sentence(`: ${detail}`)],
+    next: ["run ", command("start"), ", or ", command("stop"), " if it may stay off."],
+  };
+}
+
+function maintenanceTrouble({ cause, since, why }) {
+  const isStalled = cause === "stalled";
+  const what = isStalled ? "The maintenance last made progress " : "The maintenance ended ";
+  return row({
+    key: "maintenance",
+    label: "maintenance",
+    tone: "warn",
+    what: [what, when(since), sentence(`: ${why}`)],
+    next: [
+      link("read what holds up each node", "maintenance"),
+      isStalled ? ", then remove the cause or skip the node." : ", then remove the cause and start again.",
+    ],
+  });
+}
 
 function failure(operation) {
   const { uuid, kind, instance_uuid: instance, instead_of_retry: instead, error } = operation;
@@ -122,6 +156,7 @@ function cases(found) {
       describe: strandedInstance,
       rest: link("Show the instances", "instances"),
     },
+    halted_guests: { label: "guest", tone: "bad", describe: haltedGuest, rest: link("Show all", "instances") },
     pressed_nodes: { label: "pressure", tone: "warn", describe: pressedNode, rest: nodes("Show all", "pressure") },
     failed_operations: {
       label: "failed",
@@ -133,6 +168,7 @@ function cases(found) {
   };
   return [
     Object.entries(kinds).map(([field, kind]) => rows(found[field], kind)),
+    found.maintenance && maintenanceTrouble(found.maintenance),
     found.broken_rules > 0 && brokenRules(found.broken_rules),
     found.seconds_without_backup && overdueBackup(found.seconds_without_backup),
   ]

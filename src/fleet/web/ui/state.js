@@ -10,6 +10,8 @@ const PAUSES = {
   shutting_down: "The guest has powered off, but its process does not end.",
 };
 
+export const pauseText = (reason) => PAUSES[reason] ?? `libvirt has paused the guest, with the reason ${reason}.`;
+
 export function stateBadges({ state, panicked, node_missing: isMissing }) {
   const isInDoubt = state === "running" && (panicked || isMissing);
   return [
@@ -21,6 +23,6 @@ export function stateBadges({ state, panicked, node_missing: isMissing }) {
 
 export function stateNotice({ pause_reason: reason, panicked, node_missing: isMissing }) {
   if (isMissing) return notice("bad", "Its node has stopped reporting. The state is the last known one.");
-  if (reason) return notice("warn", PAUSES[reason] ?? `libvirt has paused the guest, with the reason ${reason}.`);
+  if (reason) return notice("warn", pauseText(reason));
   return panicked && notice("bad", "Its kernel has panicked. Unless it reboots by itself, it needs a hard reboot.");
 }
