@@ -24,6 +24,15 @@ if [ ! -s $order ]; then
     systemctl daemon-reload
 fi
 
+# Native disk I/O takes 2,048 of the default 65,536 for each guest. A container cannot change the limit.
+aio_max=1048576
+sysctl=/etc/sysctl.d/10-fleet.conf
+[ -s $sysctl ] || echo "-fs.aio-max-nr = $aio_max" | install -Dv -m 0644 /dev/stdin $sysctl
+if [ -w /proc/sys/fs/aio-max-nr ] && [ "$(cat /proc/sys/fs/aio-max-nr)" -lt $aio_max ]; then
+    echo $aio_max >/proc/sys/fs/aio-max-nr
+    echo raised fs.aio-max-nr
+fi
+
 # libvirtd ends these jobs when it stops. Its status files name them, and can be read even if a guest hangs.
 wait_for_migrations() {
     deadline=$(($(date +%s) + MIGRATION_SECONDS))
