@@ -364,6 +364,7 @@ class Maintenance(Record):
     warnings: list[str] = field(default_factory=list)
     expected_moves: int | None
     nodes: list[MaintenanceNode]
+    idle_seconds: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -89,6 +89,7 @@ class Maintenance:
     members: Sequence[Member]
     expected_moves: int | None = None  # only in a dry run
     warnings: Sequence[str] = ()  # a sentence for each power cut
+    idle_seconds: int = 0
 
     @property
     def wave_to_resume(self) -> int | None:

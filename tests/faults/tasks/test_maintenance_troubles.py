@@ -7,12 +7,12 @@ from fleet.services.monitoring.metrics import Gauges
 from fleet.services.tasks import maintenance, steps
 from tests.faults.maintenance_steps import advance, bring_back, n1, site, start_n1
 from tests.faults.operation_steps import running
-from tests.faults.sites import Outage
+from tests.faults.sites import Outage, site_on_emptied_ledger
 from tests.support import time_travel
 from tests.support.api_client import ADMIN, client_for
 from tests.support.fleet_setup import execute
 
-__all__ = ["site"]
+__all__ = ["site", "site_on_emptied_ledger"]
 
 
 def trouble_after(site: Outage, minutes: int) -> str | None:

@@ -85,6 +85,7 @@ class MaintenanceAnswer(ResponseModel):
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
     warnings: list[str] = Field(description="names each guest whose stop had to cut the power")
+    idle_seconds: int = Field(description="since its last progress, less the settle time")
 
 
 DEFAULTS: Final = MaintenanceBody()
@@ -96,6 +97,7 @@ def _answer(found: Maintenance) -> MaintenanceAnswer:
         found.task,
         nodes=nodes,
         paused=found.is_paused,
+        idle_seconds=found.idle_seconds,
         expected_moves=found.expected_moves,
         warnings=list(found.warnings),
         **asdict(Options.of(found.task)),

@@ -10,6 +10,7 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Final
 
+from fleet.ledger.checks import maintenance_progress
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
@@ -110,7 +111,9 @@ def _still_settling(ctx: Context, options: Options) -> dict[str, int]:
 def latest(ctx: Context) -> Maintenance:
     for task in tasks.listing(ctx.database, 1, kind=TaskKind.MAINTENANCE):
         members = maintenance_nodes.listing(ctx.database)  # an ended task has its nodes' last states
-        return Maintenance(task, members, warnings=_power_cuts(ctx, task, members))
+        progress_at_us = maintenance_progress.last_at_us(ctx.database, task, members)
+        idle_seconds = maintenance_progress.idle_seconds(task, progress_at_us)
+        return Maintenance(task, members, warnings=_power_cuts(ctx, task, members), idle_seconds=idle_seconds)
     raise NotFound("no maintenance has been started; `fleet maintenance start --dry-run` plans one")
 
 
