@@ -82,6 +82,13 @@ class PlacementQuery:
         return self.request.placement.node is not None
 
     @property
+    def must_stay(self) -> bool:
+        """Whether only the instance's own node is considered, as for a change of its disks."""
+        if self.resize_home < 0 or self.destinations is None:
+            return False
+        return np.flatnonzero(self.destinations).tolist() == [self.resize_home]
+
+    @property
     def gpus(self) -> GpuRequest:
         return self.request.gpu_request
 
@@ -150,6 +157,12 @@ class PlacementQuery:
             missing = missing.copy()
             missing[unchanged] = False
         return missing
+
+
+def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:
+    """Rule nodes out. A decision then also offers those that affinity or a resize in place have kept back."""
+    names = frame.nodes.names if request.destinations is None else request.destinations
+    return request.model_copy(update={"destinations": [name for name in names if name not in nodes]})
 
 
 Ask = PlacementQuery  # compat(0.1.0-preview): strategies that were written for it import this name

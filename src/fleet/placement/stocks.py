@@ -100,6 +100,22 @@ def lost_by(query: PlacementQuery, frame: FleetColumns) -> Ints:
     return lost
 
 
+def regained_mb(query: PlacementQuery, frame: FleetColumns) -> int:
+    """Return how far the memory limit of its own node rises, because a resize unlocks memory."""
+    held_mb = locked_mb_of(query.holdings)
+    if query.resize_home < 0 or not held_mb:
+        return 0
+    stock = of_node(frame, query.resize_home)
+    added_mb = locked_mb_of(stock.applicable(query.request.resource_needs)) - held_mb
+    return max(0, -capacity.limit_loss_mb(stock.locked_mb, added_mb, frame.config.ram_overcommit_ratio))
+
+
+def unlocked(query: PlacementQuery, frame: FleetColumns) -> FleetColumns:
+    """Return the view with that higher limit."""
+    rise_mb = regained_mb(query, frame) if query.holdings else 0
+    return frame.with_lower_memory_limit(query.resize_home, -rise_mb) if rise_mb else frame
+
+
 def free(frame: FleetColumns, need: Need, held: Sequence[Holding] = ()) -> Ints:
     """Return the free amounts by cell and node. The first row has the supplies without a cell."""
     if is_gpu(need.name):

@@ -139,6 +139,10 @@ class DecisionTrace:
         if not decision.refused:
             return self._ranking_summary(decision, decision.ranked_indices, decision.ranked_indices[0])
         before, after = self.refusal_text
+        if self.query.must_stay and decision.counts:
+            why = explanation.reasons_of_one_node(explanation.of_own_node(decision.counts), decision.short_resources)
+            own = f"the instance stays on its node {self.names[self.query.resize_home]}, where it does not fit: {why}"
+            return "; ".join(filter(None, (before, own, after)))
         drops = explanation.refusal_counts(decision.counts, decision.short_resources)
         counts = f"0 of {decision.node_count} nodes fit: {drops}" if drops else ""
         return "; ".join(filter(None, (before, counts, explanation.other_kind(self.query, self.frame), after)))
@@ -159,6 +163,8 @@ class DecisionTrace:
             return f"{node} has the source instance: a fork goes there and skips all stages"
         if self.query.is_pinned:
             return f"{node} is the requested node, and it fits"
+        if self.query.must_stay:
+            return f"{node} is the instance's node, and it has room"
         assert self.ordering is not None
         others = ruled_out(decision.counts, simulated=len(self.ordering.ranked) - len(ranked))
         if decision.node_count == 1:

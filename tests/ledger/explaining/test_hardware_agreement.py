@@ -125,10 +125,11 @@ def test_quota_on_threads_suggests_fewer_vcpus(db):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("claimant", "fits"), [("others", 2), (NAMESPACE, 3)])
-def test_unclaimed_memory_must_cover_the_lost_overcommit(db, claimant, fits):
+def test_unclaimed_memory_or_the_own_claim_must_cover_the_lost_overcommit(db, claimant, fits):
     ctx = placement_setup.context(db, ram_overcommit_ratio="3")
     node(ctx, "n1", cell(0, 12))
-    fleet_setup.claim(db, limit=(100, 53_000, 0), namespace=claimant)
+    fleet_setup.claim(db, limit=(100, 50_000, 0), namespace="third")
+    fleet_setup.claim(db, limit=(100, 3000, 0), namespace=claimant)
 
     summary, refusal = fill(ctx, DEDICATED)
 

@@ -154,7 +154,7 @@ def test_remedies_combine_two_resources(ctx):
 
     refusal = refused(create(ctx, custom_resources={"gbit": 25, "licence": 3}))
 
-    assert refusal.remedies()[0].advice == "Ask for 10 gbit instead of 25 and ask for 2 licence instead of 3."
+    assert refusal.remedies()[0].advice == "Ask for 10 gbit instead of 25 and 2 licence instead of 3."
 
 
 def test_remedy_for_a_count_of_the_file_names_the_file(db, ctx):
@@ -494,7 +494,8 @@ def test_survive_keeps_a_licence_for_the_restart(db):
     refusal = refused(create(ctx, licences(1)))
 
     assert refusal.stage == "failure_reserve"
-    assert decisions.record(ctx, decisions.get(ctx, refusal.decision_id, None))["remedies"] == []
+    stored = decisions.record(ctx, decisions.get(ctx, refusal.decision_id, None))
+    assert stored["remedies"][0]["advice"] == "Ask for no licence."
     assert explain(ctx, NAMESPACE, request(1)).charged_to["refuses"]
     assert refused(resize_instance(ctx, first.uuid, {}, resources={"licence": 2})).stage == "failure_reserve"
     created(ctx)

@@ -3,12 +3,15 @@
 from typing import Literal
 from uuid import UUID
 
+from anyio.to_thread import run_sync
+from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
+from fleet.api.quotas import ExplainQuota
 from fleet.api.read_only import reads_only
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.routers.placements import DecisionAnswer
@@ -53,12 +56,20 @@ def list_decisions(
 
 @router.get("/{uuid}", operation_id="decision_show", response_model=DecisionAnswer, responses=errors(404))
 @reads_only
-def show_decision(ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
+async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uuid: UUID) -> Response:
     """Show a decision: stages, reasons, ranking, seed and admission attempts."""
-    row = decisions.get(ctx, str(uuid), caller.scope)
-    details = {"seed": row.seed, "version": row.version, "request": row.request, "walk": row.walk}
-    line = DecisionLine.of(row, instance_name=decisions.instance_names(ctx.database, [row]).get(row.id))
-    return json_response({**line.model_dump(), **details, "record": decisions.record(ctx, row)})
+    row = await run_sync(decisions.get, ctx, str(uuid), caller.scope)
+
+    def respond() -> Response:
+        details = {"seed": row.seed, "version": row.version, "request": row.request, "walk": row.walk}
+        line = DecisionLine.of(row, instance_name=decisions.instance_names(ctx.database, [row]).get(row.id))
+        return json_response({**line.model_dump(), **details, "record": decisions.record(ctx, row)})
+
+    config = await run_sync(ctx.configuration)
+    if row.outcome == "refused" and config.survive == "node":  # the proofs of its remedies hold up real placements
+        quota: ExplainQuota = request.app.state.explain_quota
+        return await quota.run(caller.namespace, respond)
+    return await run_sync(respond)
 
 
 @router.get("/{uuid}/events", operation_id="decision_events", responses=errors(404))

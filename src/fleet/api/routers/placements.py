@@ -131,6 +131,7 @@ class ShapeAnswer(ResponseModel):
 
     shape: dict[str, Any]
     fits: int
+    is_upper_bound: bool = Field(description="under `SURVIVE=node`: too many to prove that none strands an instance")
     binds: str | None
     on_nodes: int
     nodes: int

@@ -321,14 +321,17 @@ def capacity(
     if output.is_json:
         output.json(result)
         return
-    output.text(f"{result['fits']} more of {shape} fit", style="bold")
+    at_most = "at most " if result.get("is_upper_bound") else ""
+    output.text(f"{at_most}{result['fits']} more of {shape} fit", style="bold")
     limiter, _, dimension = (result["binds"] or "").partition(" ")
     counted = {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}
     if limiter == "failure_reserve":
         cause = f": limited by {noun_of(dimension)}" if dimension else ""
         output.text(f"the failure reserve (SURVIVE=node) allows no more than that{cause}")
     elif dimension == "unclaimed_memory_mb":
-        output.text("limited by the cluster's unclaimed memory, which must cover the overcommit that locking loses")
+        output.text(
+            "limited by the claim's and the unclaimed memory, which must cover the overcommit that locking loses"
+        )
     elif account["fits"] is not None and account["fits"] < result["on_nodes"]:
         payer = "the namespace's claim" if account["payer"] == "claim" else "the cluster's unclaimed capacity"
         resource = noun_of(account["binds"])

@@ -19,7 +19,7 @@ and supplies add some. A batch of creates takes the same, and one more for each 
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -29,10 +29,10 @@ from sqlalchemy.exc import DBAPIError
 from fleet.ledger import plan_rows
 from fleet.ledger.capacity import (
     charges,
-    cluster,
     failure_reserve,
     locked_memory,
     locked_rules,
+    lost_overcommit,
     moves,
     payer,
     quota_guard,
@@ -42,7 +42,7 @@ from fleet.ledger.capacity import (
 )
 from fleet.ledger.capacity.holdings import LockedStocks
 from fleet.ledger.capacity.one_admission import Admission, NodeCharged, Payment
-from fleet.ledger.capacity.release import LOCK_CLUSTER, Credits
+from fleet.ledger.capacity.release import Credits
 from fleet.ledger.capacity.rule_scope import RuleScope
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.db.driver_errors import LOCK_WAIT_TIMEOUT, STATEMENT_TIMEOUT, Trouble, classify, error_number
@@ -51,6 +51,7 @@ from fleet.ledger.nodes import node_rows, returning
 from fleet.ledger.plan import (
     AddCharge,
     ChargeConflict,
+    Growth,
     GuardRefused,
     Outdated,
     Plan,
@@ -91,7 +92,7 @@ _CHARGE_NODE = """
 _GUARD = """
     AND state = 'active' AND scheduling IN :schedulings AND counted = 1 AND sample_at > {now} - :sample_age_max_us
     AND (:cpus <= :unchecked OR limit_cpus IS NULL OR used_cpus + :cpus <= limit_cpus)
-    AND (:memory_mb <= :unchecked OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
+    AND (:memory_mb <= :unchecked_mb OR limit_memory_mb IS NULL OR used_memory_mb + :memory_mb <= limit_memory_mb)
     AND (storage <> '' OR :disk_gb <= :unchecked OR limit_disk_gb IS NULL
          OR used_disk_gb + :disk_gb <= limit_disk_gb)
     AND (:instances <= :unchecked OR limit_instances IS NULL OR used_instances + :instances <= limit_instances)
@@ -147,8 +148,7 @@ def grow(conn: Connection, plans: Sequence[Plan]) -> dict[int, Admitted]:
     """
     paid = _grow_one(conn, plans[0]) if len(plans) == 1 else _grow_batch(conn, plans)
     over_quota = quota_guard.check(conn, paid)
-    if any(admission.supplied.lost_for_good.memory_mb for admission in paid):
-        _check_lowered_total(conn, paid)
+    lost_overcommit.check(conn, paid)
     outcomes = {
         admission.growth.instance_uuid: admission.outcome(payment, over_quota.get(admission, ()))
         for admission, payment in paid.items()
@@ -191,6 +191,8 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     supplied = supply_guard.take(conn, plan, before, stocks, refunds.totals)
     if isinstance(supplied, Refused):
         raise Rollback(supplied)
+    if node.is_guarded and _may_unlock_memory(growth):
+        _check_memory(conn, growth.node_id)
     admission = Admission(node=node, breaks=breaks, supplied=supplied, before=before)
 
     # Step 4
@@ -328,6 +330,7 @@ def _node_values(plan: Plan) -> dict[str, Any]:
         "demand": growth.demand,
         "schedulings": growth.schedulings,
         "unchecked": growth.unchecked_up_to,
+        "unchecked_mb": growth.added.memory_mb if _may_unlock_memory(growth) else growth.unchecked_up_to,
         "target_load": guards and guards.target_load,
         "sample_age_max_us": guards and guards.sample_age_max_seconds * 1_000_000,
     }
@@ -452,10 +455,12 @@ def _change_charge(conn: Connection, admission: Admission, refunds: Credits) -> 
     return payment
 
 
-def _check_lowered_total(conn: Connection, paid: Mapping[Admission, Payment]) -> None:
-    """Locked memory has lowered the cluster's total, also under a claim. That must not eat into what claims reserve."""
-    headroom_mb = cluster.unclaimed(cluster.require(LOCK_CLUSTER.first(conn))).left["memory_mb"]
-    lost = sum((admission.supplied.lost_for_good for admission in paid), Amounts())
-    returning_mb = sum(admission.supplied.lost.memory_mb for admission in paid) - lost.memory_mb
-    if headroom_mb is not None and headroom_mb + returning_mb < 0:
-        raise GuardRefused(Stage.CLUSTER, requested=payer.paid_by_cluster(paid) + lost)
+def _may_unlock_memory(growth: Growth) -> bool:
+    """That would raise the node's limit. So its memory is compared after step 3, and not in step 1."""
+    return isinstance(growth, ResizeCharge) and growth.sets_resources and growth.added.memory_mb > 0
+
+
+def _check_memory(conn: Connection, node_id: int) -> None:
+    row = node_rows.lock(conn, node_id)
+    if row and row["limit_memory_mb"] is not None and row["used_memory_mb"] > row["limit_memory_mb"]:
+        raise GuardRefused(Stage.NODE)

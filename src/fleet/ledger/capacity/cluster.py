@@ -1,39 +1,17 @@
 """Reads of the cluster's capacity row."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW, Record, Sql, amounts_of, each, from_row
 from fleet.model.errors import InvariantViolation
-from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts, DimensionFigure
+from fleet.model.payer import Headroom
+from fleet.model.resources import CLUSTER_DIMENSIONS, Amounts
 
 UNUSED = each("""(SELECT COALESCE(SUM({greatest}(0, limit_# - used_#)), 0)
     FROM namespace_claims WHERE folded = 0) AS claims_unused_#""")
 READ = Sql(f"SELECT k.*, {UNUSED} FROM cluster_capacity k WHERE k.id = 1")
 MISSING = "the row of cluster_capacity is missing; `fleet ctl migrate-db` makes it"
-
-
-@dataclass(frozen=True, slots=True)
-class Headroom:
-    """Limits and use by dimension. A limit of None is unlimited."""
-
-    limit: Mapping[str, int | None]
-    used: Mapping[str, int]
-
-    @property
-    def left(self) -> dict[str, int | None]:
-        return {name: None if limit is None else limit - self.used[name] for name, limit in self.limit.items()}
-
-    def figures(self, amounts: Amounts, *, grows: bool = False) -> tuple[DimensionFigure, ...]:
-        """Compare as the guards do: every dimension for a new charge, only the increases if a charge `grows`."""
-        return tuple(
-            DimensionFigure.of(
-                name, limit=self.limit[name], used=self.used[name], requested=amount, checked=amount > 0 or not grows
-            )
-            for name, amount in amounts.as_dict().items()
-            if name in self.limit
-        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

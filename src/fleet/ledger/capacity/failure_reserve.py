@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import Connection
 
-from fleet.ledger.capacity import cluster, payer, survival_proof
+from fleet.ledger.capacity import cluster, lost_overcommit, payer, survival_proof
 from fleet.ledger.capacity.one_admission import Admission, Payment
 from fleet.ledger.db.statements import Record, Source, Sql, each
 from fleet.ledger.plan import Growth, Outdated, Rollback
@@ -91,9 +91,10 @@ def _check_sum(conn: Connection, admitted: Mapping[Admission, Payment], sample_a
     # Claims cannot use the reserve either, so the other namespaces must leave room for both.
     row = cluster.require(cluster.READ.first(conn))
     left = {name: amount + twice[name] for name, amount in reserve.beside_claims(row).items()}
-    unclaimed = payer.paid_by_cluster(admitted) + lost
+    unclaimed = payer.paid_by_cluster(admitted) + lost_overcommit.lost_without_claim(admitted)
     if over := exceeded(left, cluster.unclaimed(row).used, unclaimed):
         raise Rollback(Refused(node_id, Stage.CLUSTER, over, idle=cluster.by_dimension(row, "claims_unused")))
+    lost_overcommit.check_claims(conn, admitted, left.get("memory_mb", 0))
 
 
 def exceeded(left: Mapping[str, int], used: Mapping[str, int], added: Amounts) -> tuple[DimensionFigure, ...]:

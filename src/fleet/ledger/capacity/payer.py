@@ -66,9 +66,13 @@ def charge(conn: Connection, admission: Admission, claim: str | None) -> Payment
             taken_over = growth.held
         refunds.finish()
         CLEAR_PAYER.run(conn, instance_uuid=growth.instance_uuid)
-    matched = _cluster_statement(admission).run(conn, paid.as_dict(), unchecked=unchecked).rowcount
+    # The memory that a resize unlocks raises the total later in this transaction, so that much needs no guard.
+    regained = Amounts(memory_mb=max(0, min(paid.memory_mb, -admission.supplied.lost.memory_mb)))
+    matched = _cluster_statement(admission).run(conn, (paid - regained).as_dict(), unchecked=unchecked).rowcount
     if not matched and admission.node.is_guarded:
         raise GuardRefused(Stage.CLUSTER)
+    if regained.memory_mb:
+        CLUSTER_FORCED.run(conn, regained.as_dict())
     if taken_over is not None:
         # No guard: this capacity is part of `claimed_*` until the ended claim is folded.
         CLUSTER_FORCED.run(conn, taken_over.as_dict())

@@ -11,6 +11,7 @@ from fleet.ledger.claims import claim_views, quotas
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import AddCharge, Guards, Rollback
 from fleet.model.admission import Refused, Stage
+from fleet.model.payer import hard_quotas, quota_figures
 from fleet.model.resources import DimensionFigure
 
 Exceeded = dict[Admission, tuple[DimensionFigure, ...]]
@@ -42,7 +43,7 @@ def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -
     used = Counter(quotas.use(conn, claim["namespace"], limited)) - added
     exceeded = {}
     for admission, limits in zip(admissions, limits_of_each, strict=True):
-        figures = quotas.figures(limits, used, admission.added_resources)
+        figures = quota_figures(limits, used, admission.added_resources)
         used += admission.added_resources
         over = tuple(figure for figure in figures if figure.exceeded)
         if not over:
@@ -55,4 +56,5 @@ def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -
 
 
 def _limits(claim: Record, guards: Guards | None) -> dict[str, int]:
-    return quotas.hard_limits_of(claim, guards.root_pool) if guards and guards.claim_hard else quotas.limits_of(claim)
+    limits = quotas.limits_of(claim)
+    return hard_quotas(limits, guards.root_pool) if guards and guards.claim_hard else limits

@@ -23,6 +23,7 @@ from fleet.ledger.db.statements import Sql, amounts_of, columns_of, each
 from fleet.ledger.records import cluster_config, events, idempotency, namespaces
 from fleet.model import custom_resources
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
+from fleet.model.payer import Headroom
 from fleet.model.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts, DimensionFigure
 
 ClaimLifetime: TypeAlias = int | Literal["never"]  # seconds from now
@@ -189,7 +190,7 @@ def change(
         old = cluster.by_dimension(row, "limit")
         changed = {name: limits[name] for name in CLUSTER_DIMENSIONS if limits.get(name, old[name]) != old[name]}
         lowered = {name: limit for name, limit in changed.items() if limit < old[name]}
-        figures = cluster.Headroom(lowered, cluster.counted_use(row).as_dict()).figures(Amounts())
+        figures = Headroom(lowered, cluster.counted_use(row).as_dict()).figures(Amounts())
         old_quotas = quotas.limits_of(row)
         new_quotas = custom_resources.merged(
             old_quotas, resources or {}, "limit_resources", custom_resources.DECLARED_MAX

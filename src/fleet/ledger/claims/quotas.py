@@ -12,10 +12,7 @@ from typing import Final
 from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.claims.claim_charges import COVERS
 from fleet.ledger.db.statements import Record, Source, Sql, to_json
-from fleet.model.disks import DEFAULT_POOL
 from fleet.model.gpu_inventory import GPUS
-from fleet.model.resources import DimensionFigure
-from fleet.model.storage_pools import resource_name
 from fleet.model.supply import totals_of
 
 LOCK = Sql(f"SELECT namespace, limit_resources FROM namespace_claims WHERE uuid = :uuid AND {COVERS} {{for_update}}")
@@ -38,38 +35,25 @@ def limits_of(claim: Record) -> dict[str, int]:
     return dict(json.loads(claim["limit_resources"] or "{}"))
 
 
-def hard_limits_of(claim: Record, root_pool: str) -> dict[str, int]:
-    """A root disk outside `default` escapes `limit_disk_gb`, so a missing limit on its pool counts as 0."""
-    limits = limits_of(claim)
-    if root_pool != DEFAULT_POOL:
-        limits.setdefault(resource_name(root_pool), 0)
-    return limits
-
-
 def column_of(limits: Mapping[str, int]) -> str | None:
     return to_json(limits) if limits else None
 
 
 def use(source: Source, namespace: str, limits: Mapping[str, int]) -> dict[str, int]:
-    """Return what a namespace holds of the resources in `limits`. A moving instance counts with its larger charge."""
-    used = dict.fromkeys(limits, 0)
-    for row in CHARGES.all(source, namespace=namespace) if limits else ():
+    """Return what a namespace holds of the resources in `limits`."""
+    totals = held(source, namespace) if limits else Counter()
+    return {name: totals[name] for name in limits}
+
+
+def held(source: Source, namespace: str) -> Counter[str]:
+    """A moving instance counts with its larger charge."""
+    totals: Counter[str] = Counter()
+    for row in CHARGES.all(source, namespace=namespace):
         added = _totals(row["gpus"], row["holdings"]) - _totals(row["primary_gpus"], row["primary_holdings"])
-        for name in used:
-            used[name] += row["alike"] * added[name]
-    return used
+        for name, amount in added.items():
+            totals[name] += row["alike"] * amount
+    return totals
 
 
 def _totals(gpus: int, holdings: str | None) -> Counter[str]:
     return totals_of(holdings_of(holdings)) + Counter({GPUS: gpus})
-
-
-def figures(
-    limits: Mapping[str, int], used: Mapping[str, int], added: Mapping[str, int]
-) -> tuple[DimensionFigure, ...]:
-    """Compare the limited resources of which something is added."""
-    return tuple(
-        DimensionFigure.of(name, limit=limit, used=used[name], requested=added[name])
-        for name, limit in limits.items()
-        if added.get(name, 0) > 0
-    )

@@ -1,63 +1,57 @@
 """Remedies: the smallest changes with which a refused request would fit (docs/adr/0012).
 
-A second decision on the same view and seed verifies each remedy. The search is deterministic, so remedies are not
-stored. Pairs of changes are tried only if no single change helps, apart from other hardware, waiting and a new node.
+`rehearse` verifies each remedy. If a change finds a node but leaves another obstacle, the remedy removes that too.
+Pairs of changes for the nodes are tried only if no single change helps, apart from other hardware, waiting and a new
+node.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
-from itertools import combinations, groupby, islice
+from dataclasses import asdict, dataclass, replace
+from functools import cached_property, partial
+from itertools import combinations, groupby, islice, pairwise
 from typing import Any, Final, Self
 
 import numpy as np
 
-from fleet.model import storage_pools
-from fleet.model.arch import ARM64
+from fleet.model.admission import Stage
 from fleet.model.decision import Decision
-from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.payer import Payer
 from fleet.model.request import Placement, PlacementRequest, Reason
-from fleet.model.resources import CLUSTER_DIMENSIONS, amount_text
 from fleet.placement.cluster_view import ClusterView
-from fleet.placement.explain import what_if
-from fleet.placement.explain.disk_relaxations import other_pools, size_field
+from fleet.placement.explain import payer_edits, what_if
+from fleet.placement.explain.command import Command
+from fleet.placement.explain.disk_relaxations import other_pools
 from fleet.placement.explain.edits import (
     AMOUNTS,
-    FIELD_OF,
     Edit,
     Relaxation,
-    amount_change,
-    amount_fields,
     amount_of,
-    can_shrink,
-    change_of,
     in_whole_pages,
-    least_usable,
-    memory_to_give_up,
-    smaller_text,
+    lowering,
     updated,
 )
 from fleet.placement.explain.explanation import (
     amounts_text,
     cheapest,
-    counted,
     names_of,
     nearest,
     never_sampled,
     such_as,
 )
-from fleet.placement.explain.relaxations import Relaxations, any_node
+from fleet.placement.explain.new_nodes import register_nodes
+from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse
+from fleet.placement.explain.relaxations import Relaxations, any_node, setting
 from fleet.placement.explain.resource_relaxations import other_options
-from fleet.placement.explain.shortage import page_size_text
 from fleet.placement.fleet_columns import FleetColumns
-from fleet.placement.pipeline import decide, decide_on
-from fleet.placement.query import PlacementQuery
+from fleet.placement.pipeline import decide_on
 from fleet.placement.stages import failure_reserve
-from fleet.placement.stages.image import required_cpu_model
 
 REMEDIES_MAX: Final = 8  # not counting other hardware or pools, waiting, a new node and those that are not verified
 KIND_MAX: Final = 3  # remedies of one kind
-DECISIONS_MAX: Final = 32  # for one refusal
+DECISIONS_MAX: Final = 32  # for one refusal, to find nodes
+FURTHER_REHEARSALS_MAX: Final = 64  # to remove the obstacles that no decision sees
+OBSTACLES_MAX: Final = 4  # of that kind, in one remedy
 PAIRED_MAX: Final = 24  # relaxations that are tried in pairs
 POOLS_TRIED_MAX: Final = 8
 RETRY_SECONDS: Final = 60  # by then a node has sent its next sample
@@ -79,7 +73,10 @@ class Remedy:
         changes = tuple(change for edit in edits for change in edit.changes)
         actions = {change["action"] for change in changes if "action" in change}
         by = "time" if actions & {"wait", "retry"} else "operator" if actions else "caller"
-        text = " and ".join(edit.text for edit in edits)
+        text = edits[0].text
+        for earlier, edit in pairwise(edits):
+            text += ", and " if earlier.actions & {"register", "shrink-claims"} else " and "
+            text += edit.text.removeprefix("ask for ") if earlier.lowers and edit.lowers else edit.text
         text = text[0].upper() + text[1:]
         advice = f"{text}."
         node = None
@@ -98,26 +95,80 @@ class Remedy:
 def remedies(
     request: PlacementRequest, view: ClusterView, seed: int, decision: Decision | None = None
 ) -> tuple[Remedy, ...]:
-    """Return the remedies, smallest first; none if the request fits. Pass `decision` if it is already made."""
-    frame = view.frame
-    decision = decision or decide_on(request, frame, seed)
+    """Return the remedies that a cluster view alone can show. Pass `decision` if it is already made."""
+    scenario = Scenario(request=request, frame=view.frame, seed=seed)
+    verdict = rehearse(scenario) if decision is None else Verdict(decision, None)
+    return search(scenario, Command.of(request, view.frame), verdict)
+
+
+def of_refusal(scenario: Scenario, command: Command, note: Note) -> Sequence[Remedy]:
+    """Return the remedies for a real refusal. `note` is the guard's last refusal; it is empty after mere contention."""
+    verdict = rehearse(scenario)
+    if note and scenario.request.reason is Reason.FORK and note.get("failing_stage") not in {"claim", "cluster"}:
+        # Forks skip the stages, so run them on its node now. Like the guard, ignore the fork's other constraints.
+        fields = {"placement_rules": (), "affinity": None, "metadata": None, "region": "", "arch": "", "instance": None}
+        as_create = {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])}
+        pinned = replace(scenario, request=updated(scenario.request, as_create))
+        on_its_node = rehearse(pinned)
+        if on_its_node.decision.refused:
+            # A fork has no options: it can neither go elsewhere nor be smaller.
+            found = search(pinned, command, on_its_node)
+            return [remedy for remedy in found if all("action" in change for change in remedy.change)]
+    if verdict.is_admitted:
+        return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], verdict.decision)]
+    return search(scenario, command, verdict)
+
+
+def search(scenario: Scenario, command: Command, verdict: Verdict) -> tuple[Remedy, ...]:
+    """Return the remedies for the scenario's verdict, smallest first; none if the request is admitted."""
+    request = scenario.request
+    frame = scenario.frame
+    decision = verdict.decision
     # Only a simulated node would take an unknown image, and it would boot nothing. An unknown resource is a typo.
     is_typo = decision.stage in {"custom_resources", "data_disks", "pool"}
-    if not decision.refused or decision.code == "unknown_image" or is_typo:
+    if verdict.is_admitted or verdict.survival.is_late or decision.code == "unknown_image" or is_typo:
         return ()
     found = []
-    if len(frame):
-        options = Relaxations(request, frame)
-        found = [*_next_sample(options), *_mount(options), *_RemedySearch(options, decision).run()]
-    if not any(change.get("action") == "publish" for remedy in found for change in remedy.change):
+    if not decision.refused:
+        found = _RemedySearch(scenario, command, verdict).past_guards()
+    elif len(frame):
+        for_nodes = _RemedySearch(scenario, command, verdict)
+        found = [*_next_sample(for_nodes.options), *_mount(for_nodes.options), *for_nodes.past_stages()]
+    is_awaited = any(change.get("action") == "publish" for remedy in found for change in remedy.change)
+    if decision.refused and not is_awaited:
         found = [*_first_sample(request, frame, decision), *found]
-    # If the request names nodes, a new one is the last resort. A move to a named node omits the instance's
-    # constraints, so no new node can be described for it.
-    unpin = list(any_node(request, frame).values())
-    is_named_move = request.placement.node is not None and request.reason is not Reason.CREATE
-    if not (unpin and found) and not is_named_move and (edit := register_node(request, frame, seed)):
-        found.append(Remedy.of([*unpin, edit], None))
-    return tuple(found)
+    return (*_minimal(found), *_new_nodes(scenario, command, verdict, found))
+
+
+def _minimal(found: Sequence[Remedy]) -> list[Remedy]:
+    """A change for a second obstacle may remove the first too. Leave out the remedies that contain another."""
+
+    def contains(remedy: Remedy, other: Remedy) -> bool:
+        return all(change in remedy.change for change in other.change)
+
+    kept: list[Remedy] = []
+    for remedy in found:
+        if not any(contains(remedy, other) for other in kept):
+            kept = [*(other for other in kept if not contains(other, remedy)), remedy]
+    return kept
+
+
+def _new_nodes(scenario: Scenario, command: Command, verdict: Verdict, found: Sequence[Remedy]) -> list[Remedy]:
+    request = scenario.request
+    if verdict.denial and verdict.denial.stage is Stage.CLAIM and any(remedy.by != "time" for remedy in found):
+        return []
+    unpin = [edit for edit in any_node(request, scenario.frame).values() if command.allows(edit)]
+    edits = []
+    if not verdict.decision.refused or verdict.decision.stage == "failure_reserve":
+        may_go_there = command.can_move and not unpin and scenario.frame.config.survive == "node"
+        edits = register_nodes(scenario, goes_there=may_go_there)
+    elif command.can_move and not unpin:
+        edits = register_nodes(scenario, goes_there=True)
+    # If the request names nodes, a new one is the last resort.
+    if command.can_move and unpin and not edits and not found:
+        elsewhere = register_nodes(scenario.after(unpin), goes_there=True)
+        edits = [*unpin, *elsewhere] if elsewhere else []
+    return [Remedy.of(edits, None)] if edits else []
 
 
 def _next_sample(options: Relaxations) -> list[Remedy]:
@@ -165,11 +216,29 @@ def _first_sample(request: PlacementRequest, frame: FleetColumns, refusal: Decis
 
 @dataclass
 class _RemedySearch:
-    options: Relaxations
-    refusal: Decision
+    scenario: Scenario
+    command: Command
+    verdict: Verdict
     decisions_left: int = DECISIONS_MAX - 1  # one is reserved for the new node
+    rehearsals_left: int = FURTHER_REHEARSALS_MAX
 
-    def run(self) -> list[Remedy]:
+    @cached_property
+    def options(self) -> Relaxations:
+        return Relaxations(self.scenario.request, self.scenario.frame)
+
+    @property
+    def refusal(self) -> Decision:
+        return self.verdict.decision
+
+    def past_guards(self) -> list[Remedy]:
+        """Nodes have room, but the payer or the proof of `SURVIVE=node` refuses."""
+        found = []
+        for way in (self._asking_less, self._by_operator, self._waiting):
+            if edits := way(self.scenario, self.verdict):
+                found += self._completed(edits, name_node=not edits[0].actions)
+        return found + self._other_backing()
+
+    def past_stages(self) -> list[Remedy]:
         options = self.options
         frame = self.options.frame
         singles = list(options)
@@ -181,6 +250,10 @@ class _RemedySearch:
                 paired += islice(same, None if kind == "amount" else KIND_MAX)
             pairs = ((a, b) for a, b in combinations(paired[:PAIRED_MAX], 2) if not a.stages & b.stages)
             found = self._best(pairs, kinds)
+        if options.query.must_stay and not any(remedy.by == "caller" for remedy in found):
+            # No relaxation shrinks a disk of an existing instance, because most hold data.
+            less = self._asking_less(self.scenario, self.verdict)
+            found = [*self._completed(less), *found] if less else found
         found += self._other_backing()
         if self.refusal.transient and (fit := options.would_fit(wait := options.waiting())).any():
             # Name the same node as the stored hint, if possible.
@@ -191,14 +264,18 @@ class _RemedySearch:
         if self.refusal.transient and self.refusal.stage == "failure_reserve":
             lacking = failure_reserve.shortfalls(options.query, frame)
             text = f"wait until instances that hold {amounts_text(lacking)} on schedulable nodes have gone"
-            edit = Edit(text, [{"action": "wait", "payer": "cluster", "frees": lacking}])
-            ranking = decide_on(options.request, what_if.with_settings(frame, survive="none"), self.refusal.seed)
-            found += [] if ranking.refused else [Remedy.of([edit], ranking, name_node=False)]
+            edit = Edit(
+                text,
+                [{"action": "wait", "payer": "cluster", "frees": lacking}],
+                fleet=partial(what_if.with_settings, survive="none"),
+                payer=partial(Payer.with_total, added=lacking),
+            )
+            found += self._completed([edit], name_node=False)
         return found
 
     def _other_backing(self) -> list[Remedy]:
         """Other hardware or pools affect many stages, and are few, so each gets a decision without a prediction."""
-        request = self.options.request
+        request = self.scenario.request
         found: list[Remedy] = []
         if request.instance is not None:
             return found
@@ -207,16 +284,15 @@ class _RemedySearch:
             if found:
                 break
         if not request.external:
-            moves = islice(other_pools(request, self.options.frame), POOLS_TRIED_MAX)
+            moves = islice(other_pools(request, self.scenario.frame), POOLS_TRIED_MAX)
             found += islice(self._helping(moves), KIND_MAX)
         return found
 
     def _helping(self, edits: Iterable[Edit]) -> Iterator[Remedy]:
         for edit in islice(edits, max(0, self.decisions_left)):
             self.decisions_left -= 1
-            decision = decide_on(updated(self.options.request, edit.fields), self.options.frame, self.refusal.seed)
-            if not decision.refused:
-                yield Remedy.of([edit], decision)
+            # Where a guard has refused, a change that leaves its obstacle is of no use.
+            yield from self._completed([edit], obstacles_max=OBSTACLES_MAX if self.refusal.refused else 0)
 
     def _best(self, groups: Iterable[Sequence[Relaxation]], kinds: list[str]) -> list[Remedy]:
         """Verify the groups that are predicted to help, ordered by kind and then by cost."""
@@ -238,30 +314,98 @@ class _RemedySearch:
 
     def _verified(self, group: Sequence[Relaxation], at: int, smaller: Sequence[Remedy] = ()) -> list[Remedy]:
         """Apply the relaxations for the node at an index and decide again. Return the remedy, or an empty list."""
-        request = self.options.request
-        frame = self.options.frame
         node = self.options.names[at]
-        if len(group) == 1 and (others := self.options.would_fit(*group).sum() - 1):
+        is_only_obstacle = self.scenario.survival is None or self.scenario.frame.config.survive == "none"
+        if len(group) == 1 and is_only_obstacle and (others := self.options.would_fit(*group).sum() - 1):
             node += f" (or one of {others} others)" if others > 1 else " (or one other)"
         edits = [one.edit if isinstance(one.edit, Edit) else one.edit(at, node) for one in group]
         if len(group) > 1 and any(all(_includes(edits, change) for change in remedy.change) for remedy in smaller):
             return []
-        for edit in edits:
-            request = updated(request, edit.fields)
-            frame = edit.fleet(frame) if edit.fleet else frame
-        # A lowered amount must be the largest that fits: one more is still refused.
-        lowered = [name for edit in edits for name in edit.fields if name in AMOUNTS]
-        if any(relaxation.kind == "no_gpus" for relaxation in group):
-            lowered.remove("gpus")
-        if any(relaxation.kind == "image_disk" for relaxation in group):
-            lowered.remove("disk_gb")
-        self.decisions_left -= 1 + len(lowered)
-        if self.decisions_left < 0 or (decision := decide_on(request, frame, self.refusal.seed)).refused:
+        if not all(map(self.command.allows, edits)):
             return []
-        for name in lowered:
-            if not decide_on(updated(request, {name: getattr(request, name) + 1}), frame, decision.seed).refused:
+        lowered = [edit.lowers for edit in edits if edit.lowers and edit.lowers[0] in AMOUNTS]
+        self.decisions_left -= 1 + len(lowered)
+        if self.decisions_left < 0:
+            return []
+        # A lowered amount must be the largest that fits: one more is still refused.
+        for name, amount in lowered:
+            larger = self.scenario.after([*edits, lowering(self.scenario.request, name, amount + 1)])
+            if not decide_on(larger.request, larger.frame, larger.seed).refused:
                 return []
-        return [Remedy.of(edits, decision)]
+        return self._completed(edits)
+
+    def _completed(
+        self, edits: Sequence[Edit], *, name_node: bool = True, obstacles_max: int = OBSTACLES_MAX
+    ) -> list[Remedy]:
+        """Add edits until the request is admitted, by the same party if possible. Return the remedy, or nothing."""
+        actions = {action for edit in edits for action in edit.actions}
+        ways = [self._by_operator, self._asking_less] if actions else [self._asking_less, self._by_operator]
+        start = self.scenario
+        if "wait" in actions:
+            ways.insert(0, self._waiting)
+            start = replace(start, survival=None)  # nobody knows which instances will have gone
+        scenario = start.after(edits)
+        verdict = rehearse(scenario)
+        for _ in range(obstacles_max):
+            if verdict.is_admitted or verdict.decision.refused or verdict.survival.is_late:
+                break
+            further = next(filter(None, (way(scenario, verdict) for way in ways)), None)
+            if further is None:
+                break
+            lowered = {edit.lowers[0] for edit in further if edit.lowers}
+            edits = [*(edit for edit in edits if not edit.lowers or edit.lowers[0] not in lowered), *further]
+            scenario = start.after(edits)
+            verdict = rehearse(scenario)
+        if not verdict.is_admitted or not scenario.request.memory_mb:  # larger pages can round it down to nothing
+            return []
+        return [Remedy.of([self._as_typed(edit) for edit in edits], verdict.decision, name_node=name_node)]
+
+    def _asking_less(self, scenario: Scenario, verdict: Verdict) -> list[Edit]:
+        request = self.scenario.request
+        if verdict.denial:
+            amounts = payer_edits.affordable(scenario, self.command, verdict.at, verdict.denial)
+            return [lowering(request, name, amount) for name, amount in amounts.items()]
+
+        def smaller(name: str, amount: int) -> Edit:
+            return lowering(request, name, in_whole_pages(scenario.request, amount) if name == "memory_mb" else amount)
+
+        def is_admitted(name: str, amount: int) -> bool:
+            self.rehearsals_left -= 1
+            changed = scenario.after([smaller(name, amount)])
+            return changed.request.memory_mb > 0 and rehearse(changed).is_admitted
+
+        for name, least in self.command.least.items():
+            wanted = amount_of(scenario.request, name)
+            if self.rehearsals_left <= wanted.bit_length():
+                continue
+            largest = payer_edits.bisect_largest(partial(is_admitted, name), least, wanted - 1)
+            if largest is not None:
+                return [smaller(name, largest)]
+        return []
+
+    def _by_operator(self, scenario: Scenario, verdict: Verdict) -> list[Edit]:
+        denial = verdict.denial
+        if denial is None or denial.stage is Stage.RESERVE:
+            return [setting("SURVIVE", "node", "none")]
+        assert scenario.payer is not None
+        if denial.stage is Stage.CLAIM:
+            larger, lacking = payer_edits.larger_claim(scenario, verdict.at)
+            return [] if lacking else [larger]
+        smaller = payer_edits.smaller_claims(scenario.payer, denial.lacking)
+        return [smaller] if smaller else []
+
+    def _waiting(self, scenario: Scenario, verdict: Verdict) -> list[Edit]:
+        if scenario.payer is None or verdict.denial is None or verdict.denial.stage is Stage.RESERVE:
+            return []
+        edit = payer_edits.waiting(scenario.payer, verdict.denial)
+        return [edit] if edit else []
+
+    def _as_typed(self, edit: Edit) -> Edit:
+        offset_mb = self.command.memory_offset_mb
+        if not offset_mb or edit.lowers is None or edit.lowers[0] != "memory_mb":
+            return edit
+        typed = updated(self.scenario.request, {"memory_mb": self.scenario.request.memory_mb + offset_mb})
+        return lowering(typed, "memory_mb", edit.lowers[1] + offset_mb)
 
 
 def _includes(edits: Sequence[Edit], change: Mapping[str, Any]) -> bool:
@@ -269,149 +413,3 @@ def _includes(edits: Sequence[Edit], change: Mapping[str, Any]) -> bool:
     made = [other for edit in edits for other in edit.changes]
     parents = tuple(other["field"] + separator for other in made if "field" in other for separator in ".[")
     return change in made or change.get("field", "").startswith(parents)
-
-
-def register_node(request: PlacementRequest, frame: FleetColumns, seed: int) -> Edit | None:
-    """Describe a new node for the request, if a decision confirms it. Node names in the request are ignored."""
-    request = updated(request, {"placement.node": None, "destinations": None})
-    lacking = failure_reserve.shortfalls(PlacementQuery.of(request, frame), frame)
-    sizes = {name: max(getattr(request, name), lacking.get(name, 0)) for name in CLUSTER_DIMENSIONS}
-    node = what_if.new_node(updated(request, sizes), frame)
-    if node is None or decide_on(request, what_if.only(node, frame, request), seed).refused:
-        return None
-    # If the other nodes could not replace the new one, the failure reserve needs a second.
-    enough = (n for n in (1, 2) if not decide_on(request, what_if.with_copies(frame, node, n), seed).refused)
-    if not (count := next(enough, 0) if lacking else 1):
-        return None
-    unique = sorted(key for key, value in node.labels.items() if value == what_if.UNIQUE_LABEL)
-    pools_gb = gb_by_pool(updated(request, sizes).disks)
-    sizes["disk_gb"] = pools_gb.pop(DEFAULT_POOL, 0)
-    optional = request.model_dump(
-        include={"gpus", "gpu_kind", "gpu_profile", "region", "dedicated", "huge_pages_mb"}
-    ) | {
-        "labels": {key: value for key, value in sorted(node.labels.items()) if key not in unique},
-        "own_labels": unique,
-        "arch": node.arch,
-        "networks": list(node.offer.networks) if node.offer else [],
-        "machine": request.machine if node.offer else "",
-        "cpu_model": required_cpu_model(frame) if node.offer and node.arch != ARM64 else None,
-        "sleepy_pool": node.sleepy_pool,
-        "custom_resources": request.custom_resources,
-        "storage_pools": dict(pools_gb),
-    }
-    shape = sizes | {name: value for name, value in optional.items() if value}
-    text = ", ".join(amount_text(shape[name], name, request.gpu_profile) for name in AMOUNTS if shape.get(name))
-    if request.gpus and (kind := f"{request.gpu_kind} {request.gpu_profile}".strip()):
-        text += f" ({kind})"
-    needs = ["these vCPUs in one cell of NODE_DEDICATED_CPUS"] if request.dedicated else []
-    if request.threads_per_core:
-        needs.append(f"{counted(request.threads_per_core, 'thread')} for each core")
-    if request.huge_pages_mb:
-        needs.append(f"this memory in {page_size_text(request.huge_pages_mb)} pages of one cell")
-    needs += [amount_text(amount, name) for name, amount in request.custom_resources.items()]
-    needs += [amount_text(need.amount, need.name) for need in storage_pools.needs_of(request.disks)]
-    needs += [f"{name} {shape[name]}" for name in ("region", "arch") if name in shape]
-    needs += [f"the machine type {shape['machine']}"] if "machine" in shape else []
-    needs += [f"the CPU model {shape['cpu_model']}"] if "cpu_model" in shape else []
-    needs += [f"the network {name}" for name in optional["networks"]]
-    needs += [f"label {key}={value}" for key, value in optional["labels"].items()]
-    needs += [f"a {key} of its own" for key in unique]
-    needs += ["the sleepy pool"] if node.sleepy_pool else []
-    text += f", with {', '.join(needs)}" if needs else ""
-    nodes = "a node" if count == 1 else "two nodes, each"
-    return Edit(f"register {nodes} with room for at least {text}", [{"action": "register", "shape": shape}] * count)
-
-
-def of_refusal(request: PlacementRequest, view: ClusterView, decision: Decision, note: Note) -> Sequence[Remedy]:
-    """Return the remedies for any refusal. `note` is the guard's last refusal; it is empty after mere contention."""
-    if decision.refused:
-        return remedies(request, view, decision.seed, decision)
-    if note.get("failing_stage") in {"claim", "cluster"}:
-        if any(figure["exceeded"] for figure in note["dimensions"]):
-            return _of_payer(request, view, decision, note)
-    elif note and request.reason is Reason.FORK:
-        # Forks skip the stages, so run them on its node now. Like the guard, ignore the fork's other constraints.
-        fields = {"placement_rules": (), "affinity": None, "metadata": None, "region": "", "arch": "", "instance": None}
-        pinned = updated(request, {**fields, "reason": Reason.CREATE, "placement": Placement(node=note["node"])})
-        decision = decide(pinned, view, decision.seed)
-        if decision.refused:
-            # A fork has no options: it can neither go elsewhere nor be smaller.
-            found = remedies(pinned, view, decision.seed, decision)
-            return [remedy for remedy in found if all("action" in change for change in remedy.change)]
-    if note.get("failing_stage") == "reserve" and not note["dimensions"]:
-        return ()  # it would strand an instance, which no retry changes and no decision can see
-    return [Remedy.of([Edit("try again in a second", [{"action": "retry", "seconds": 1}])], decision)]
-
-
-def _of_payer(request: PlacementRequest, view: ClusterView, ranking: Decision, note: Note) -> list[Remedy]:
-    """Decisions do not see the claim or the cluster, so their capacity is checked against the guard's figures."""
-    payer = note["failing_stage"]
-    found = []
-    edits = []
-    exceeded = {figure["dimension"]: figure for figure in note["dimensions"] if figure["exceeded"]}
-    lacking = {name: int(figure["shortfall"]) for name, figure in exceeded.items()}
-
-    at = view.frame.nodes.index.get(note.get("node", ""), int(ranking.ranked_indices[0]))
-    less = _within_payer(request, view.frame, at, payer, exceeded)
-    wanted = {name: amount_of(request, name) for name in less}
-    if can_shrink(request) and all(less[name] >= least_usable(request, view.frame, name) for name in less):
-        smaller = decide(updated(request, amount_fields(less)), view, ranking.seed)
-        if not smaller.refused:
-            text = " and ".join(smaller_text(request, name, less[name]) for name in less)
-            changes = [amount_change(name, wanted[name], less[name]) for name in less]
-            found.append(Remedy.of([Edit(f"ask for {text}", changes)], smaller))
-
-    unclaimed = note.get("unclaimed", ())
-    free = {one["dimension"]: one["limit"] - one["used"] for one in unclaimed if one["limit"] is not None}
-    is_reserved = any(name in CLUSTER_DIMENSIONS for name in lacking)  # a quota on a resource reserves nothing
-    can_grow = not is_reserved or (unclaimed and all(lacking.get(name, 0) <= free[name] for name in free))
-    if payer == "claim" and can_grow:
-        limits = [(name, int(one["limit"]), int(one["limit"]) + lacking[name]) for name, one in exceeded.items()]
-        text = " and ".join(f"from {old} to {amount_text(new, name)}" for name, old, new in limits)
-        why = ": the cluster has that much unclaimed" if is_reserved else ""
-        changes = [{"action": "grow-claim", **change_of(_limit_field(name), old, new)} for name, old, new in limits]
-        edits.append(Edit(f"grow the namespace's claim {text}{why}", changes))
-    if payer == "cluster" and all(note.get("idle", {}).get(name, 0) >= lacking[name] for name in lacking):
-        text = f"shrink or delete claims by {amounts_text(lacking)}: that much of what they reserve is not used"
-        edits.append(Edit(text, [{"action": "shrink-claims", "frees": lacking}]))
-    if all(figure["requested"] <= figure["limit"] for figure in exceeded.values()):
-        owner = "the namespace" if payer == "claim" else "namespaces without a claim"
-        text = f"wait until instances of {owner} that hold {amounts_text(lacking)} have gone"
-        edits.append(Edit(text, [{"action": "wait", "payer": payer, "frees": lacking}]))
-    found += [Remedy.of([edit], ranking, name_node=False) for edit in edits]
-
-    # A new node adds to the cluster's capacity, wherever the instance then runs.
-    if payer == "cluster":
-        larger = updated(
-            request, amount_fields({name: max(amount_of(request, name), lacking[name]) for name in lacking})
-        )
-        if edit := register_node(larger, view.frame, ranking.seed):
-            found.append(Remedy.of([edit], None))
-    return found
-
-
-def _within_payer(
-    request: PlacementRequest, frame: FleetColumns, at: int, payer: str, exceeded: Mapping[str, Note]
-) -> dict[str, int]:
-    """Return the largest amounts that the payer admits. A limit and a quota can both bound the vCPUs, or the memory."""
-    amounts: dict[str, int] = {}
-    for dimension, figure in exceeded.items():
-        excess = int(figure["shortfall"])
-        if request.reason is not Reason.CREATE:
-            # The guard ignores a dimension that does not grow, even if the payer is over its limit.
-            excess = min(excess, int(figure["requested"]))
-        name = FIELD_OF.get(dimension) or size_field(request, frame, dimension, excess)
-        if name == "memory_mb" and payer == "cluster":
-            query = PlacementQuery.of(request, frame)
-            excess = memory_to_give_up(query, frame, lacking_mb=excess, taken_mb=int(figure["requested"]), at=at)
-        amount = amount_of(request, name) - excess
-        if dimension == "disk_gb" and not figure["requested"]:  # its disks are in other pools, so no size helps
-            amount = 0
-        if name == "memory_mb":
-            amount = in_whole_pages(request, amount)
-        amounts[name] = min(amount, amounts.get(name, amount))
-    return amounts
-
-
-def _limit_field(dimension: str) -> str:
-    return f"limit_{dimension}" if dimension in CLUSTER_DIMENSIONS else f"limit_resources[{dimension}]"

@@ -11,7 +11,15 @@ from fleet.model.request import PlacementRequest
 from fleet.model.supply import Need
 from fleet.placement import stocks
 from fleet.placement.columns import Ints
-from fleet.placement.explain.edits import Edit, Relaxation, amount_of, change_of, disk_field, least_usable, smaller_text
+from fleet.placement.explain.edits import (
+    Edit,
+    Relaxation,
+    amount_of,
+    change_of,
+    disk_field,
+    least_usable,
+    lowering,
+)
 from fleet.placement.fleet_columns import FleetColumns
 
 
@@ -44,10 +52,7 @@ def smaller_disk(
     most_gb = wanted_gb - lacking_gb
 
     def edit(at: int, _node: str) -> Edit:
-        size_gb = int(most_gb[at])
-        return Edit(
-            f"ask for {smaller_text(request, name, size_gb)}", [change_of(name, wanted_gb, size_gb)], {name: size_gb}
-        )
+        return lowering(request, name, int(most_gb[at]))
 
     is_useless = (lacking_gb <= 0) | (most_gb < least_usable(request, frame, name))
     return Relaxation("amount", stages, is_useless, edit, np.asarray(lacking_gb / max(1, wanted_gb)))
@@ -65,14 +70,3 @@ def other_pools(request: PlacementRequest, frame: FleetColumns) -> Iterator[Edit
             if pool != disk.pool and 0 < disk.size_gb <= free_gb[pool]:
                 text = f"put the disk {disk.name} into pool {pool} instead of {disk.pool}"
                 yield Edit(text, [change_of(name, disk.pool, pool)], {name: pool})
-
-
-def size_field(request: PlacementRequest, frame: FleetColumns, dimension: str, excess: int) -> str:
-    """Return the field that can lower a payer's dimension by `excess`: a disk's size, or else the dimension."""
-    pool = storage_pools.pool_of(dimension)
-    if dimension == "disk_gb":
-        can_shrink_root = request.disk_gb - excess >= least_usable(request, frame, dimension)
-        if request.pool != DEFAULT_POOL or not can_shrink_root:
-            pool = DEFAULT_POOL
-    largest = largest_disks(request)
-    return largest[pool].size if pool in largest else dimension

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from fleet.model.capacity import T
 from fleet.model.custom_resources import is_custom, without_zeros
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
+from fleet.model.payer import Payer
 from fleet.model.request import PlacementRequest, Reason
 from fleet.model.resources import CELL_MEMORY, CORES, HUGE_PAGES, LOCKED_MEMORY, amount_text
 from fleet.model.storage_pools import resource_name
@@ -30,12 +31,18 @@ BLANK_MEMORY_MB: Final = 64  # for a guest without an image
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """A change: in words, in its public form, and as new request fields and a function on the fleet."""
+    """A change: in words, in its public form, and as new request fields and functions on the fleet and the payer."""
 
     text: str
     changes: Sequence[Mapping[str, Any]]
     fields: Mapping[str, Any] = field(default_factory=dict)
     fleet: Callable[[FleetColumns], FleetColumns] | None = None
+    payer: Callable[[Payer], Payer] | None = None
+    lowers: tuple[str, int] | None = None  # the amount that it lowers, and the new value
+
+    @property
+    def actions(self) -> set[str]:
+        return {change["action"] for change in self.changes if "action" in change}
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +112,12 @@ def amount_fields(amounts: Mapping[str, int]) -> dict[str, int]:
 
 def amount_change(dimension: str, before: int, after: int) -> dict[str, Any]:
     return change_of(f"custom_resources[{dimension}]" if is_custom(dimension) else dimension, before, after)
+
+
+def lowering(request: PlacementRequest, name: str, amount: int) -> Edit:
+    text = f"ask for {smaller_text(request, name, amount)}" if amount else f"ask for no {name}"
+    change = amount_change(name, amount_of(request, name), amount)
+    return Edit(text, [change], amount_fields({name: amount}), lowers=(name, amount))
 
 
 def in_whole_pages(request: PlacementRequest, memory_mb: T) -> T:

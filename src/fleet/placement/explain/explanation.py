@@ -15,6 +15,7 @@ from fleet.placement.explain import cells
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stage import Filter, all_stages
+from fleet.placement.stages.node_pin import NOT_THE_PINNED
 from fleet.placement.stages.resources import POOL_MISSING, POOL_OFFLINE
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 
@@ -116,6 +117,16 @@ def refusal_counts(counts: Mapping[str, Mapping[str, int]], short_resources: Seq
     return ", ".join(parts)
 
 
+def of_own_node(counts: Mapping[str, Mapping[str, int]]) -> dict[str, dict[str, int]]:
+    """Leave out the nodes that were not considered, because the instance stays where it is."""
+    return {
+        stage: {reason: count}
+        for stage, reasons in counts.items()
+        for reason, count in reasons.items()
+        if reason not in {NOT_A_DESTINATION.code, NOT_THE_PINNED.code}
+    }
+
+
 def reasons_of_one_node(counts: Mapping[str, Mapping[str, int]], short_resources: Sequence[str]) -> str:
     if short_resources and counts.get("resources", {}).keys() - {POOL_MISSING.code, POOL_OFFLINE.code}:
         return not_enough(short_resources)
@@ -148,6 +159,7 @@ def shortfall(query: PlacementQuery, dimension: str, free: Ints) -> Ints:
 
 def shortfalls(query: PlacementQuery, frame: FleetColumns) -> Ints:
     """Return one row of shortfalls for each of `DIMENSIONS`."""
+    frame = stocks.unlocked(query, frame)
     rows = np.array([shortfall(query, dimension, frame.headroom(dimension)) for dimension in DIMENSIONS])
     lost_mb = stocks.lost_by(query, frame)
     if lost_mb.any():

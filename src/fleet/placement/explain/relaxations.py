@@ -17,8 +17,9 @@ from fleet.model import storage_pools
 from fleet.model.custom_resources import is_custom
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.labels import LABELS_MAX, is_label, selector_text
+from fleet.model.payer import Payer
 from fleet.model.request import Placement, PlacementRequest, Reason
-from fleet.model.resources import amount_text
+from fleet.model.resources import DIMENSIONS, amount_text
 from fleet.model.rules import AllOf, Node, Rule, leaves, rules_form, within_keys
 from fleet.placement import stocks
 from fleet.placement.columns import ACTIVE, COLUMN_MAX, ENABLED, STATES, UNKNOWN, Ints, Mask
@@ -32,8 +33,8 @@ from fleet.placement.explain.edits import (
     can_shrink,
     change_of,
     least_usable,
+    lowering,
     memory_to_give_up,
-    smaller_text,
     updated,
 )
 from fleet.placement.explain.explanation import Drop, abbreviate, all_drops, names_of, union
@@ -278,9 +279,7 @@ class Relaxations:
         most, stages = self._most_of(name, stages)
 
         def edit(at: int, _node: str) -> Edit:
-            amount = min(wanted, int(most[at]))
-            text = f"ask for {smaller_text(self.request, name, amount)}"
-            return Edit(text, [change_of(name, wanted, amount)], {name: amount})
+            return lowering(self.request, name, min(wanted, int(most[at])))
 
         given_up = np.maximum(wanted - most, 0) / max(1, wanted)
         # A resize that grows nothing passes without the figures, but that is no reason to ask for less.
@@ -303,7 +302,7 @@ class Relaxations:
 
     def _largest_fitting(self, dimension: str, stages: set[str]) -> Ints:
         """Return the largest amount for each node. A resize can always keep what the instance has there."""
-        frame = self.frame
+        frame = stocks.unlocked(self.query, self.frame)
         index = self.frame.nodes.index
         home = self.query.resize_home
         most = np.where(self._unknown(stages), -1, frame.headroom(dimension))
@@ -378,7 +377,7 @@ class Relaxations:
         effect = f" instead of {before}" if before else ", which overrides labels, rules and affinity"
         fields = {"placement": Placement(node=name), "placement_rules": (), "affinity": None, "metadata": None}
         change = {"action": "name-destination", "node": name, "from": before}
-        return Edit(f"name {node} as the destination{effect}", [change], fields)
+        return Edit(f"as the admin, name {node} as the destination{effect}", [change], fields)
 
     def _change_node(self, action: str, at: int, node: str) -> Edit:
         frame = self.frame
@@ -399,7 +398,12 @@ class Relaxations:
         else:
             text = f"{action} {node}"
             figures = {"scheduling": ENABLED}
-        return Edit(text, [change], fleet=lambda fleet: what_if.with_figures(fleet, at, **figures))
+        returning = {}  # to the cluster's total
+        if "state" in figures and frame.counter("counted")[at] == 0:
+            figures["counted"] = 1
+            returning = dict(zip(DIMENSIONS, (frame.limits - frame.used)[:, at].tolist(), strict=True))
+        payer = partial(Payer.with_total, added=returning)
+        return Edit(text, [change], fleet=lambda fleet: what_if.with_figures(fleet, at, **figures), payer=payer)
 
     def _label_node(self, key: str, value: str | None, without: Mask, at: int, _node: str) -> Edit:
         name = self.names[at]
@@ -411,10 +415,7 @@ class Relaxations:
         return Edit(text, [change], fleet=fleet)
 
     def _setting(self, stage: str, key: str, before: str, value: Any) -> Relaxation:
-        change = {"action": "set-config", "key": key, "from": before, "to": str(value).lower()}
-        fleet = partial(what_if.with_settings, **{key.lower(): value})
-        edit = Edit(f"set {key} to {change['to']} for the whole cluster", [change], fleet=fleet)
-        return Relaxation("setting", {stage}, self.no_nodes, edit)
+        return Relaxation("setting", {stage}, self.no_nodes, setting(key, before, value))
 
     def waiting(self) -> Relaxation:
         """Wait for capacity on a node that is large enough."""
@@ -434,10 +435,17 @@ class Relaxations:
             parts += [load[drop.stage] for drop in self.drops if drop.stage in load and drop.nodes[at]]
             change = {"action": "wait", "node": self.names[at], "frees": frees}
             fleet = partial(what_if.emptied_for, at=at, query=query)
-            return Edit(f"wait until {node} has {' and '.join(parts)}", [change], fleet=fleet)
+            payer = partial(Payer.with_total, added=frees)
+            return Edit(f"wait until {node} has {' and '.join(parts)}", [change], fleet=fleet, payer=payer)
 
         distance = explanation.distance(query, explanation.shortfalls(query, frame))
         return Relaxation("wait", stages, hopeless, edit, distance)
+
+
+def setting(key: str, before: str, value: Any) -> Edit:
+    change = {"action": "set-config", "key": key, "from": before, "to": str(value).lower()}
+    fleet = partial(what_if.with_settings, **{key.lower(): value})
+    return Edit(f"set {key} to {change['to']} for the whole cluster", [change], fleet=fleet)
 
 
 def any_node(request: PlacementRequest, frame: FleetColumns) -> dict[str, Edit]:

@@ -16,10 +16,10 @@ from fleet.placement.explain.edits import (
     Edit,
     Relaxation,
     amount_change,
-    amount_fields,
     can_shrink,
     change_of,
     in_whole_pages,
+    lowering,
 )
 from fleet.placement.explain.shortage import page_size_text
 from fleet.placement.fleet_columns import FleetColumns
@@ -40,9 +40,7 @@ def of_named(query: PlacementQuery, frame: FleetColumns, need: Need, most: Ints)
     declaring = frame.supplies.declaring(name)
 
     def less(at: int, _node: str) -> Edit:
-        amount = int(most[at])
-        text = f"ask for {amount} {name} instead of {need.amount}" if amount else f"ask for no {name}"
-        return Edit(text, [amount_change(name, need.amount, amount)], amount_fields({name: amount}))
+        return lowering(query.request, name, int(most[at]))
 
     def more(at: int, node: str) -> Edit:
         (figure,) = stocks.figures(query, frame, [need], at)

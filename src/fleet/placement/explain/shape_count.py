@@ -16,7 +16,7 @@ from fleet.model.resources import LOCKED_MEMORY
 from fleet.placement import locked_memory, stocks
 from fleet.placement.columns import UNLIMITED, Ints, Mask
 from fleet.placement.explain import cells
-from fleet.placement.explain.explanation import Drop, all_drops
+from fleet.placement.explain.explanation import Drop, all_drops, union
 from fleet.placement.explain.supply_count import count_needs
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.query import PlacementQuery
@@ -30,6 +30,7 @@ STAGE_DIMENSIONS: Final = {
     "gpu": "gpus",
 }
 DIMENSIONS: Final = tuple(STAGE_DIMENSIONS.values())
+NOT_OFFERED: Final = frozenset({resources.UNDECLARED.code, resources.POOL_MISSING.code})
 UNBOUNDED: Final = UNLIMITED // 2  # an unlimited dimension stays above this, whatever is used of it
 
 
@@ -40,6 +41,13 @@ class Locking:
     instances: int = 0
     locked: int = 0
     lost_mb: int = 0
+
+    def lost_by(self, count: int) -> int:
+        """Return what that many instances lose, if those that lock memory come first."""
+        if not self.locked:
+            return 0
+        locked = count if self.locked == self.instances else min(count, self.locked)
+        return -(-self.lost_mb * locked // self.locked)
 
     def count_within(self, headroom_mb: int, paid_mb: int) -> int:
         """Return how many instances a headroom of the cluster covers, if those that lock memory come first."""
@@ -94,8 +102,13 @@ def count_shape(request: PlacementRequest, frame: FleetColumns) -> ShapeCount:
     bound = matrix.argmin(axis=0)
     bounds: list[tuple[str, str | None]] = [(name, None) for name in fits]
     left = np.ones(len(frame), dtype=np.bool_)
-    for drop in all_drops(query, frame):
-        parts = {STAGE_DIMENSIONS.get(drop.stage, drop.stage): drop.nodes}
+    drops = all_drops(query, frame)
+    # More memory or disk would not help a node that has none of a resource.
+    unequipped = union(frame, (drop for drop in drops if drop.reason in NOT_OFFERED))
+    for drop in drops:
+        parts = {drop.stage: drop.nodes}
+        if drop.stage in STAGE_DIMENSIONS:
+            parts = {STAGE_DIMENSIONS[drop.stage]: drop.nodes & ~unequipped}
         if drop.stage == "resources":
             parts = _by_resource(query, frame, drop) | parts
         for name, nodes in parts.items():
@@ -122,7 +135,7 @@ def _by_resource(query: PlacementQuery, frame: FleetColumns, drop: Drop) -> dict
     parts = {}
     for need, short in cells.short(query, frame).items():
         nodes = drop.nodes & short
-        if drop.reason == resources.POOL_MISSING.code:
+        if drop.reason in NOT_OFFERED:
             nodes &= ~frame.supplies.declaring(need.name)
         if drop.reason == resources.POOL_OFFLINE.code:
             nodes &= stocks.offline(frame, [need])

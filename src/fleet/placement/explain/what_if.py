@@ -3,16 +3,18 @@
 import copy
 from collections.abc import Sequence
 from dataclasses import replace
+from decimal import Decimal
 from typing import Any, Final
 
-from fleet.model.capacity import demand_at_admission, to_milli
+from fleet.model.capacity import demand_at_admission, floored_product, to_milli
 from fleet.model.features import Feature
 from fleet.model.gpu_inventory import GpuInventory
 from fleet.model.gpu_report import PROFILE_UNITS_MAX, UNITS_MAX
+from fleet.model.hardware import GROUPS_MAX
 from fleet.model.labels import can_be_declared
 from fleet.model.node import CapacityRow, NodeRecord, NodeState, Offer
 from fleet.model.request import PlacementRequest
-from fleet.model.resources import DIMENSIONS, Amounts, Limits
+from fleet.model.resources import CELL_MEMORY, CORES, DIMENSIONS, LOCKED_MEMORY, Amounts, Limits
 from fleet.model.rules import Operator, Resource, leaves, within_keys
 from fleet.model.supply import Holding, Need, Supply, only_shared
 from fleet.placement import locked_memory, stocks
@@ -23,6 +25,7 @@ from fleet.placement.fleet_columns import FleetColumns, SampleColumns
 from fleet.placement.query import PlacementQuery
 from fleet.placement.stages.queue_state import WAITING_MAX
 
+USUAL_THREADS_PER_CORE: Final = 2
 UNIQUE_LABEL: Final = "a-new-node"  # placeholder for a label value that no other node has
 
 
@@ -122,11 +125,13 @@ def with_total(frame: FleetColumns, at: int, name: str, total: int) -> FleetColu
     return frame.with_supplies(frame.supplies.replace({at: tuple(supplies.values())}))
 
 
-def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | None:
-    """Return an idle node that is just large enough for the request; None if no such node could be registered."""
-    size = request.amounts(frame.config.instance_overhead_mb) + request.exclusive
-    needs = [need for need in request.resource_needs if not need.only_with]
-    limit_memory_mb = size.memory_mb + locked_memory.lost_at_most(frame, needs)
+def new_node(request: PlacementRequest, frame: FleetColumns, spare: Amounts) -> NodeRecord | None:
+    """Return an idle node with room for the request and `spare`; None if no such node could be registered."""
+    ordinary = request.amounts(frame.config.instance_overhead_mb) + spare
+    size = ordinary + request.exclusive
+    needs = stocks.relevant(frame, request.resource_needs)
+    devices = device_names(request, frame)
+    limit_memory_mb = max(1, ordinary.memory_mb) + locked_memory.lost_at_most(frame, needs)
     gpus = request.gpu_request
     labels = dict(request.placement.labels)
     for rule in leaves(request.placement_rules):
@@ -135,6 +140,8 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
         elif rule.within is not None:
             labels.setdefault(rule.within, UNIQUE_LABEL)
     if not can_be_declared(labels) or gpus.count > (PROFILE_UNITS_MAX if gpus.profile else UNITS_MAX):
+        return None
+    if sum(request.custom_resources[name] for name in devices) > GROUPS_MAX:
         return None
     if gpus.profile and not request.external and frame.gpus.passing_through().any():
         return None  # another libvirt node would refuse the slice too
@@ -151,22 +158,56 @@ def new_node(request: PlacementRequest, frame: FleetColumns) -> NodeRecord | Non
         metrics={
             **dict.fromkeys(("is_hypervisor", "blobs_share_instances_disk"), True),
             **dict.fromkeys(("cpu_threads", "cpu_schedulable", "cpu_max_per_instance"), size.cpus),
-            **dict.fromkeys(("memory_max", "memory_available"), size.memory_mb),
+            **dict.fromkeys(("memory_max", "memory_available"), max(1, ordinary.memory_mb)),
             **dict.fromkeys(("disk_total_gb", "disk_free_gb"), size.disk_gb + image_gb),
             "blobs_free_gb": size.disk_gb + image_gb,
             **dict.fromkeys(("cpu_load_1", "cpu_total_instance_vcpus", "memory_total_instance_actual"), 0),
             **dict.fromkeys(("memory_reserved_mb", "disk_reservation_gb"), 0),
             **dict.fromkeys(("disk_busy_ms_per_second", "queue_waiting"), 0),
         },
-        capacity=CapacityRow(Limits(size.cpus, limit_memory_mb, size.disk_gb, 1), Amounts()),
+        capacity=CapacityRow(Limits(max(1, ordinary.cpus), limit_memory_mb, size.disk_gb, 1), Amounts()),
         gpu=GpuInventory(count=0 if profiles else gpus.count, profiles=profiles, kind=gpus.kind),
-        supplies=tuple(supply for need in needs for supply in _supplies_for(need)),
+        supplies=tuple(supply for need in needs for supply in _supplies_for(need, is_device=need.name in devices)),
         # If other nodes run real guests, so does the new one.
         offer=Offer(networks=tuple(request.networks), features=tuple(Feature)) if frame.nodes.offers else None,
     )
 
 
-def _supplies_for(need: Need) -> list[Supply]:
+def as_machine(node: NodeRecord, frame: FleetColumns) -> NodeRecord:
+    """Return a `new_node` as a real machine would be: overcommitted, with whole cores and all its memory on offer."""
+    assert node.capacity
+    config = frame.config
+    exact = node.capacity.limits
+    memory_mb = node.metrics["memory_max"]
+
+    def overcommitted(limit: int | None, size: int | None, ratio: Decimal | None) -> int:
+        return max(limit or 0, floored_product(size or 0, ratio or Decimal(1)))
+
+    limits = replace(
+        exact,
+        cpus=overcommitted(exact.cpus, exact.cpus, config.cpu_overcommit_ratio),
+        memory_mb=overcommitted(exact.memory_mb, memory_mb, config.ram_overcommit_ratio),
+        disk_gb=overcommitted(exact.disk_gb, exact.disk_gb, config.disk_overcommit_ratio),
+    )
+    supplies = []
+    for supply in node.supplies:
+        if supply.name == CORES and not supply.whole:
+            supplies += _supplies_for(Need(CORES, supply.total, unit_size=USUAL_THREADS_PER_CORE), is_device=False)
+        elif supply.name in {CELL_MEMORY, LOCKED_MEMORY}:
+            supplies.append(supply._replace(total=memory_mb - config.instance_overhead_mb))
+        else:
+            supplies.append(supply)
+    return replace(node, capacity=replace(node.capacity, limits=limits), supplies=tuple(supplies))
+
+
+def device_names(request: PlacementRequest, frame: FleetColumns) -> list[str]:
+    """Return the custom resources that a new node would offer as devices, because another node does."""
+    return [name for name in request.custom_resources if frame.supplies.passing_through(name).any()]
+
+
+def _supplies_for(need: Need, *, is_device: bool) -> list[Supply]:
+    if is_device:
+        return [Supply(need.name, total=1, part=f"new@{number}", whole=True) for number in range(need.amount)]
     if not need.unit_size:
         return [Supply(need.name, total=need.amount, whole=need.only_units)]
     firsts = range(0, need.amount, need.unit_size)

@@ -42,6 +42,16 @@ def headroom(frame: FleetColumns, *, emptied: bool = False) -> dict[str, int]:
     return found
 
 
+def beside_claims(frame: FleetColumns) -> dict[str, int]:
+    """Return the part of `headroom` that must also hold what claims reserve."""
+    if frame.config.survive == "none":
+        return {}
+    left = headroom(frame)
+    if not frame.nodes.coded("storage").equal("").all():
+        left.pop("disk_gb", None)  # the disks of a claim may go to shared storage
+    return left
+
+
 def increase(query: PlacementQuery, frame: FleetColumns) -> Amounts:
     """Return what a placement takes from the cluster's headroom at most, once any move has ended."""
     request = query.request
@@ -60,7 +70,7 @@ def shortfalls(query: PlacementQuery, frame: FleetColumns, *, emptied: bool = Fa
     if frame.config.survive == "none":
         return {}
     added = increase(query, frame).as_dict()
-    left = headroom(frame, emptied=emptied)
+    left = headroom(stocks.unlocked(query, frame), emptied=emptied)
     return {name: added[name] - left[name] for name in left if added[name] > max(0, left[name])}
 
 

@@ -42,6 +42,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
 
 
 def _over_limit(query: PlacementQuery, frame: FleetColumns) -> Mask:
+    frame = stocks.unlocked(query, frame)
     if not query.request.resource_needs:
         return query.short_of("memory_mb", frame.headroom_memory)
     lost = stocks.lost_by(query, frame)
@@ -53,6 +54,7 @@ def _over_limit(query: PlacementQuery, frame: FleetColumns) -> Mask:
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
+    frame = stocks.unlocked(query, frame) if at == query.resize_home else frame
     lost = int(query.once(__name__, lambda: stocks.lost_by(query, frame))[at]) if query.request.resource_needs else 0
     found: Figures = {
         "committed_memory_mb": shown(frame.charged_memory[at]),

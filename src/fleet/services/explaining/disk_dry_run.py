@@ -37,11 +37,13 @@ def _with_room(
     ctx: Context, answer: ChangingDisk, disks: Sequence[Disk], *, names_nodes: bool
 ) -> ChangingDisk | Refusal:
     current = reschedule.subject(ctx, answer.uuid)
-    request, added = growth_request(ctx, current, disks)
-    explanation = explain_request(ctx, request, None, added.floored())
+    request, _ = growth_request(ctx, current, disks)
+    explanation = explain_request(ctx, request, None)
+    remedies = explanation.remedies or ()
     if explanation.decision.refused:
-        return disk_refusal(ctx, current, request, Refusal.of(explanation.decision), names_nodes=names_nodes)
+        refusal = replace(Refusal.of(explanation.decision), remedies=lambda: remedies)
+        return disk_refusal(ctx, current, request, refusal, names_nodes=names_nodes)
     if denial := explanation.charged_to["refuses"]:
         extra = {"failing_stage": explanation.charged_to["payer"]}
-        return Refusal(denial["code"], denial["detail"], transient=True, extra=extra)
+        return Refusal(denial["code"], denial["detail"], transient=True, extra=extra, remedies=lambda: remedies)
     return replace(answer, warnings=tuple(explanation.warnings))

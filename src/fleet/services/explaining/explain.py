@@ -8,10 +8,10 @@ import numpy as np
 
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.rule_scope import Change
-from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches
 from fleet.model import custom_resources
+from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.errors import Conflict
 from fleet.model.guest_warnings import guest_warnings
@@ -19,27 +19,24 @@ from fleet.model.input_errors import invalid
 from fleet.model.neighbour_rules import warnings_of
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason, with_pools
 from fleet.model.resources import Amounts
-from fleet.placement import stocks
 from fleet.placement.cause import undeclared_resource, unknown_pool
-from fleet.placement.choice import as_tried, best_node
-from fleet.placement.cluster_view import ClusterView
-from fleet.placement.explain.counterfactuals import Remedy, of_refusal
+from fleet.placement.choice import as_tried
+from fleet.placement.explain.counterfactuals import Remedy, search
+from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse
 from fleet.placement.explain.shape_count import ShapeCount, count_shape
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.receivers import Way, receivers, surviving_pools, way_after_loss
-from fleet.placement.pipeline import decide
-from fleet.placement.query import MOVES, PlacementQuery
+from fleet.placement.query import PlacementQuery
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
-from fleet.services.explaining import payer_check
+from fleet.services.explaining import admitted_count
 from fleet.services.operations import addresses, hardware_moves
 from fleet.services.operations.migration_destinations import require_movable
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
-from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule, survival_proof
-from fleet.services.scheduling.decided import avoiding
+from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
+from fleet.services.scheduling.advice import command_of, scenario_now
 from fleet.services.scheduling.reschedule import move_request, resize_request
-from fleet.services.scheduling.survival_proof import Growing, Proven, Unproven
 from fleet.services.scheduling.walk_events import no_capacity
 
 
@@ -66,7 +63,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
-    explanation = explain_request(ctx, placement, seed, placement.amounts(ctx.configuration().instance_overhead_mb))
+    explanation = explain_request(ctx, placement, seed)
     of_tags = misspellings.tag_warnings(ctx, namespace, request)
     return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_tags))
 
@@ -95,20 +92,19 @@ def explain_again(
         refit = refit_of(ctx.database, view, size, amounts, dedicated=dedicated, huge_pages_mb=huge_pages_mb)
         reserved = Amounts(*(refit.reserved if refit else size))
         options = refit.options if refit else None
-        subject, charge, request = resize_request(ctx, instance_uuid, reserved, amounts, options)
+        subject, _, request = resize_request(ctx, instance_uuid, reserved, amounts, options)
         try:
             hardware_moves.require_replaceable(ctx.database, view)
         except Conflict:
             request = request.model_copy(update={"destinations": [subject.node]})
-        added = charge - subject.charge.amounts
     else:
         subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
-        added = Amounts()
         pin = subject.instance.broken_pin
         if pin and node is None and reason is Reason.MIGRATE:
             is_allowed = destinations is None or pin in destinations
             request = request.model_copy(update={"destinations": [pin] if is_allowed else []})
-    explanation = explain_request(ctx, _among_receivers(ctx, subject.node, request), None, added)
+    request = _among_receivers(ctx, subject.node, request)
+    explanation = explain_request(ctx, request, None, names_destinations=destinations is not None)
     if refit is not None:
         return replace(explanation, warnings=(*refit.warnings(names_addresses=names_nodes), *explanation.warnings))
     if reason is Reason.MIGRATE:
@@ -140,46 +136,24 @@ def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> Plac
     return request.model_copy(update={"destinations": [name for name in named if name not in unable]})
 
 
-def explain_request(ctx: Context, request: PlacementRequest, seed: int | None, added: Amounts) -> Explanation:
-    """`added` is negative where a resize lowers the charge."""
-    now = ctx.elapsed()
-    view = ClusterView(ctx.views.with_mix(ctx.views.peek().frame, [request.strategy]))
-    if (neighbours := ctx.neighbours.seen(view.frame, request, fresh_since=now)) is not None:
-        view = ClusterView(view.frame.with_instances(neighbours))
-    decision = decide(request, view, ctx.seed() if seed is None else seed, explain=True)
-    query = PlacementQuery.of(request, view.frame)
-    survives = None
-    if view.config.survive == "node" and not decision.refused and survival_proof.is_needed(query, view.frame):
-        decision, survives = _without_stranding(ctx, request, view, decision)
-    decision = as_tried(decision, ctx.failing.last())
-
-    grows = request.reason is not Reason.CREATE
-    payer = claim_headroom.headroom_of(ctx.database, request.namespace or "", ctx.configuration(), request.pool)
-    lost_mb = 0
-    if not decision.refused and request.reason not in MOVES:
-        lost = stocks.lost_memory(view.frame, request.resource_needs, query.holdings)
-        lost_mb = int(lost[decision.ranked_indices[0]])
-    stage, figures = payer_check.compare(payer, query, added, lost_mb)
-    denial = no_capacity(stage, figures)
-    refuses = {"code": denial.code, "detail": denial.detail} if any(figure.exceeded for figure in figures) else None
-    is_unpaid = refuses is not None
-    if isinstance(survives, Unproven) and not is_unpaid:
-        refuses = {"code": survives.veto.code, "detail": survives.veto.detail}
-    unclaimed = [figure.as_dict() for figure in payer.unclaimed.figures(added.floored(), grows=grows)]
-    note = {**denial.extra, "unclaimed": unclaimed, "idle": payer.idle}
-    charged_to = {"payer": str(stage), "claim": payer.claim, "dimensions": note["dimensions"], "refuses": refuses}
-    if is_unpaid or decision.refused:
-        return Explanation(decision, charged_to, of_refusal(request, view, decision, note))
-    if isinstance(survives, Unproven):
-        return Explanation(decision, charged_to, ())
+def explain_request(
+    ctx: Context, request: PlacementRequest, seed: int | None, *, names_destinations: bool = False
+) -> Explanation:
+    scenario = scenario_now(ctx, request, seed)
+    frame = scenario.frame
+    verdict = rehearse(scenario, explain=True)
+    decision = as_tried(verdict.decision, scenario.failing)
+    charged_to = _charged_to(scenario, verdict)
+    if not verdict.is_admitted:
+        command = replace(command_of(ctx, scenario), names_destinations=names_destinations)
+        return Explanation(decision, charged_to, search(scenario, command, verdict))
     first = int(decision.ranked_indices[0])
-    warnings = _broken_constraints(ctx, request, view.frame, first)
-    warnings += nothing_to_boot.warnings(request, view.frame.nodes.attributes[first])
-    warnings += misspellings.image_warnings(ctx, request, view.frame.nodes)
-    if charged_to["claim"] and request.reason not in MOVES:
-        warnings += over_claim.foreseen_warnings(ctx, request.namespace or "", added, query.added_resources)
-    if survives and survives.unprotected:
-        warnings += (survival_proof.WARNING,)
+    warnings = _broken_constraints(ctx, request, frame, first)
+    warnings += nothing_to_boot.warnings(request, frame.nodes.attributes[first])
+    warnings += misspellings.image_warnings(ctx, request, frame.nodes)
+    if charged_to["claim"]:
+        warnings += over_claim.foreseen_warnings(ctx, request.namespace or "", scenario.bill(None))
+    warnings += verdict.survival.warnings
     return Explanation(decision=decision, charged_to=charged_to, remedies=None, warnings=warnings)
 
 
@@ -196,26 +170,28 @@ def _broken_constraints(ctx: Context, request: PlacementRequest, frame: FleetCol
     return warnings_of(locked_neighbours.foreseen(ctx.database, change))
 
 
-def _without_stranding(
-    ctx: Context, request: PlacementRequest, view: ClusterView, first: Decision
-) -> tuple[Decision, Proven | Unproven]:
-    """Rule out the best nodes until one strands no instance. If none is left, return the first decision and why."""
-    began = ctx.elapsed()
-    frame = view.frame
-    body = request.model_dump(mode="json", exclude_defaults=True)
-    amounts = request.amounts(frame.config.instance_overhead_mb)
-    stranding: dict[str, Unproven] = {}
-    decision = first
-    while not decision.refused:
-        growing = Growing.of(decision, best_node(decision, ctx.failing.last()), request.instance or "", body, amounts)
-        with survival_proof.proving(ctx, frame, [growing], began) as proven:
-            if isinstance(proven, Proven):
-                return decision, proven
-        if proven is Unproven.LATE:
-            return first, proven
-        stranding[growing.node] = proven
-        decision = decide(avoiding(request, frame, stranding), view, first.seed, explain=True)
-    return first, next(iter(stranding.values()))
+def _charged_to(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
+    payer = scenario.payer
+    assert payer is not None
+    bill = scenario.bill(verdict.at)
+    stage = payer.stage
+    figures = payer.figures(bill)
+    refuses = None
+    denials = payer.denials(bill)
+    if denials and not (verdict.decision.refused and denials[0].stage is Stage.RESERVE):  # its stage says that
+        refusal = no_capacity(denials[0].stage, denials[0].figures)
+        refuses = {"code": refusal.code, "detail": refusal.detail}
+        if denials[0].stage is not Stage.RESERVE:
+            stage, figures, _ = denials[0]
+    elif verdict.survival.refusal:
+        code = "placement_busy" if verdict.survival.is_late else "out_of_capacity"
+        refuses = {"code": code, "detail": verdict.survival.refusal}
+    return {
+        "payer": str(stage),
+        "claim": payer.claim.uuid if payer.claim else None,
+        "dimensions": [figure.as_dict() for figure in figures],
+        "refuses": refuses,
+    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,6 +199,8 @@ class Capacity:
     frame: FleetColumns
     found: ShapeCount
     charged_to: dict[str, Any]
+    stranding_after: int | None = None  # this many are admitted, and the next would strand an instance
+    is_upper_bound: bool = False
 
     def summary(self) -> dict[str, Any]:
         """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
@@ -241,8 +219,12 @@ class Capacity:
         if payer["fits"] is not None and payer["fits"] < fits:
             fits = payer["fits"]
             binds = f"{payer['payer']} {payer['binds']}"
+        if self.stranding_after is not None:
+            fits = self.stranding_after
+            binds = "failure_reserve"
         return {
             "fits": fits,
+            "is_upper_bound": self.is_upper_bound,
             "binds": binds,
             "on_nodes": total,
             "nodes": len(self.frame),
@@ -264,15 +246,20 @@ class Capacity:
 
 def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     config = ctx.configuration()
-    frame = ctx.views.peek().frame
     shape = with_pools(shape, config.new_disks_pool)
     request = PlacementRequest.of(drop_zero_amounts(ctx.database, shape, "resource"), namespace)
+    scenario = scenario_now(ctx, request)
+    frame = scenario.frame
     query = PlacementQuery.of(request, frame)
     if problem := undeclared_resource(query, frame):
         raise invalid("resource", problem)
     if misspelled := unknown_pool(query, frame):
         field, problem = misspelled
         raise invalid("pool" if field == "pool" else "data_disk", problem)
-    payer = claim_headroom.headroom_of(ctx.database, namespace, config, request.pool)
     found = count_shape(request, frame)
-    return Capacity(frame, found, payer_check.count(payer, request, config.instance_overhead_mb, found))
+    by_sums = Capacity(frame, found, admitted_count.by_payer(scenario, found.locking))
+    if frame.config.survive == "none":
+        return by_sums
+    most = by_sums.summary()["fits"]
+    proven = admitted_count.without_stranding(scenario, most)
+    return replace(by_sums, stranding_after=None if proven == most else proven, is_upper_bound=proven is None)

@@ -10,7 +10,6 @@ from fleet.model.neighbour_rules import WARNINGS_MAX, Break, warnings_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.choice import best_node
 from fleet.placement.cluster_view import ClusterView
-from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.explain.what_if import with_arrival
 from fleet.placement.instances import InstanceIndex
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
@@ -19,6 +18,7 @@ from fleet.placement.pipeline import decide
 from fleet.services.base.context import Context
 from fleet.services.operations import hardware_moves
 from fleet.services.operations.migration_destinations import allowed_destinations
+from fleet.services.scheduling.advice import remedies_for
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, move_request
 
@@ -54,7 +54,8 @@ class Forecast:
         view = ClusterView(frame.with_instances(self._neighbours(request)))
         decision = decide(request, view, ctx.seed())
         if decision.refused:
-            return replace(Refusal.of(decision), remedies=partial(of_refusal, request, view, decision, {}))
+            remedies = partial(remedies_for, ctx, request, view.frame, decision.seed, {})
+            return replace(Refusal.of(decision), remedies=remedies)
         destination = self._frame.nodes.names[best_node(decision, ctx.failing.last())]
         arrived = replace(view.frame.instances[current.instance.uuid], node=destination)
         self._breaks[arrived.uuid] = Neighbourhood.enforced_in(view.frame).newly_broken(arrived)

@@ -11,19 +11,20 @@ from typing import Final, NamedTuple
 
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity.cluster import now_us
-from fleet.ledger.claims.claim_headroom import PayerHeadroom, headroom_of
+from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Record
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import images, instances, tasks, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
-from fleet.model.admission import Stage
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
+from fleet.model.payer import Bill, Payer
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.model.supply import totals_of
 from fleet.model.task import Task, TaskKind
+from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
@@ -58,7 +59,9 @@ def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None
         decision_id=refusal.decision_id or "",
         operation_id="",
         state=InstanceState.PENDING,
-        warnings=over_claim.foreseen_warnings(ctx, new.instance.namespace, amounts, totals_of(request.needs)),
+        warnings=over_claim.foreseen_warnings(
+            ctx, new.instance.namespace, Bill(change=amounts, resources=totals_of(request.needs))
+        ),
     )
     waiting.enqueue(
         ctx.database,
@@ -194,7 +197,7 @@ class WaitQueue:
         self._began = ctx.elapsed()
         self._frames = [ctx.views.peek().frame]
         # By namespace and pool of the root disk, once a guard has refused such a request.
-        self._payers: dict[tuple[str | None, str], PayerHeadroom] = {}
+        self._payers: dict[str | None, Payer] = {}
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
         self._remaining = deque(waiting.queue(ctx.database))
         self._refused = {}
@@ -235,8 +238,8 @@ class WaitQueue:
             # The room is gone. With current figures, the rest of the queue learns that without the database.
             self._frames[1:] = [ctx.views.peek().frame]
             if refusal.stage == "capacity_guard":
-                self._payers[request.namespace, request.pool] = headroom_of(
-                    ctx.database, request.namespace or "", ctx.configuration(), request.pool
+                self._payers[request.namespace] = headroom_of(
+                    ctx.database, request.namespace or "", ctx.configuration()
                 )
         return refusal
 
@@ -255,9 +258,9 @@ class WaitQueue:
                 if wants_node and kind not in self._asked and request_node(ctx, request, frame):
                     self._asked.add(kind)
                 return Refusal.of(decision)
-        if payer := self._payers.get((request.namespace, request.pool)):
-            figures = payer.figures(request.amounts(ctx.configuration().instance_overhead_mb), totals_of(request.needs))
-            if any(figure.exceeded for figure in figures):
-                denial = no_capacity(Stage.CLAIM if payer.claim else Stage.CLUSTER, figures)
+        if payer := self._payers.get(request.namespace):
+            denials = Scenario(request=request, frame=self._frames[-1], seed=0, payer=payer).denials(None)
+            if denials:
+                denial = no_capacity(denials[0].stage, denials[0].figures)
                 return Refusal(denial.code, denial.detail, extra=denial.extra)
         return None

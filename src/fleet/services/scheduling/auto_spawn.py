@@ -11,9 +11,11 @@ from typing import Final
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.nodes.spawns import PENDING_SECONDS, Spawn, SpawnState
+from fleet.model.admission import Stage
 from fleet.model.node import NodeState
 from fleet.model.request import PlacementRequest, fields_with, parse_stored_request
 from fleet.model.request_traits import Role
+from fleet.placement.explain.rehearsal import Scenario
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.node_pools import SpawnPool, full_pool, is_too_small, lacks_only_reserve
 from fleet.services.base.context import Context
@@ -47,8 +49,8 @@ def request_node(ctx: Context, request: PlacementRequest, frame: FleetColumns) -
             if is_too_small(node.name, request, frame):
                 return False
         payer = claim_headroom.headroom_of(db, request.namespace or "", config)
-        figures = payer.side.figures(request.amounts(config.instance_overhead_mb))
-        if payer.claim and any(figure.exceeded for figure in figures):  # the claim would refuse it on a new node too
+        denials = Scenario(request=request, frame=frame, seed=0, payer=payer).denials(None)
+        if any(denial.stage is Stage.CLAIM for denial in denials):  # the claim would refuse it on a new node too
             return False
         recent = spawns.recent_nodes(db, pool, dedicated=config.dedicated_sleepy_nodes)
         if all(node.state is NodeState.ACTIVE for node in recent):

@@ -18,7 +18,7 @@ from fleet.placement.choice import Choice, choose
 from fleet.placement.fleet_columns import FleetColumns, NodeAttributes
 from fleet.placement.formats.record import encode_decision, encode_mix
 from fleet.placement.pipeline import decide_on
-from fleet.placement.query import MOVES
+from fleet.placement.query import MOVES, avoiding
 from fleet.placement.rules import Constraints
 from fleet.placement.stages import neighbour_rules
 from fleet.placement.trace import DecisionTrace
@@ -215,9 +215,3 @@ def decide(
     return Decided(
         applicant=applicant, request=request, view=view, decision=decision, choice=choice, version=ctx.version
     )
-
-
-def avoiding(request: PlacementRequest, frame: FleetColumns, nodes: Collection[str]) -> PlacementRequest:
-    """Rule nodes out. A decision then also offers those that affinity or a resize in place have kept back."""
-    names = frame.nodes.names if request.destinations is None else request.destinations
-    return request.model_copy(update={"destinations": [name for name in names if name not in nodes]})

@@ -15,15 +15,15 @@ from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
-from fleet.placement.cluster_view import ClusterView
+from fleet.placement import stocks
 from fleet.placement.explain.brief import lack_of_own_node
-from fleet.placement.explain.explanation import reasons_of_one_node
+from fleet.placement.explain.edits import updated
+from fleet.placement.explain.explanation import of_own_node, reasons_of_one_node
+from fleet.placement.explain.rehearsal import Verdict, rehearse
 from fleet.placement.moves.receivers import Way, can_receive
-from fleet.placement.pipeline import decide
-from fleet.placement.stages.node_pin import NOT_THE_PINNED
-from fleet.placement.stages.scheduling_state import NOT_A_DESTINATION
 from fleet.services.base.context import Context
 from fleet.services.scheduling import reschedule
+from fleet.services.scheduling.advice import scenario_now
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
@@ -90,14 +90,9 @@ def growth_request(ctx: Context, current: ChargedInstance, disks: Sequence[Disk]
 def disk_refusal(
     ctx: Context, current: ChargedInstance, request: PlacementRequest, refusal: Refusal, *, names_nodes: bool
 ) -> Refusal:
-    """Reword the refusal of a resize, whose counts and remedies assume that any node would do."""
-    counts = {
-        stage: {reason: count}
-        for stage, reasons in refusal.counts.items()
-        for reason, count in reasons.items()
-        if reason not in {NOT_A_DESTINATION.code, NOT_THE_PINNED.code}
-    }
-    refusal = replace(refusal, counts=counts, remedies=None)
+    """Reword the refusal of a resize, whose counts assume that any node would do."""
+    counts = of_own_node(refusal.counts)
+    refusal = replace(refusal, counts=counts)
     if counts and refusal.stage not in {"capacity_guard", "failure_reserve"}:
         added = gb_by_pool(request.disks) - gb_by_pool(current.instance.disks)
         amounts = " and ".join(f"{size_gb} GiB more in pool {pool}" for pool, size_gb in added.items())
@@ -115,18 +110,29 @@ def _with_nodes_with_room(
     is_of_fleet = refusal.stage == "failure_reserve" or refusal.extra.get("failing_stage") in _GUARDS_OF_FLEET
     if is_of_fleet or refusal.code == "placement_busy":
         return refusal
+    names = _nodes_with_room(ctx, current, request)
+    advice = "a migration alone would not help"
+    if names:
+        advice = f"there is room on {', '.join(names)}, so the admin can migrate the instance there first"
+    return replace(refusal, detail=f"{refusal.detail}; {advice}", extra={**refusal.extra, "nodes_with_room": names})
+
+
+def _nodes_with_room(ctx: Context, current: ChargedInstance, request: PlacementRequest) -> list[str]:
+    """Return nodes that admit both the migration and the disks."""
+    instance = current.instance
+    if request.device_names or (request.gpus and not instance.is_off):  # data would stay behind, or it cannot move
+        return []
     nodes = {node.name: node for node in abilities.listing(ctx.database)}
     home = nodes.pop(current.node, None)
     receivers = [name for name, node in nodes.items() if home and can_receive(home, node, Way.MIGRATE)]
-    unpinned = request.placement.model_copy(update={"node": None})
-    elsewhere = request.model_copy(update={"destinations": receivers, "placement": unpinned})
-    frame = ctx.views.with_mix(ctx.views.peek().frame, [request.strategy])
-    neighbours = ctx.neighbours.seen(frame, elsewhere, fresh_since=ctx.elapsed())
-    if neighbours is not None:
-        frame = frame.with_instances(neighbours)
-    decision = decide(elsewhere, ClusterView(frame), ctx.seed())
-    names = [frame.nodes.names[at] for at in decision.ranked_indices[:NODES_NAMED_MAX]]
-    advice = "no other node can take the instance with these disks"
-    if names:
-        advice = f"there is room on {', '.join(names)}, so migrate the instance first"
-    return replace(refusal, detail=f"{refusal.detail}; {advice}", extra={**refusal.extra, "nodes_with_room": names})
+    migration = scenario_now(ctx, reschedule.leaving_request(ctx, current, Reason.MIGRATE, destinations=receivers))
+    frame = migration.frame
+    if stocks.offline(frame, migration.request.resource_needs)[frame.nodes.index[current.node]]:
+        return []
+
+    def with_disks(destinations: Sequence[str]) -> Verdict:
+        elsewhere = updated(request, {"destinations": list(destinations), "placement.node": None})
+        return rehearse(replace(migration, request=elsewhere))
+
+    best = with_disks(rehearse(migration).decision.ranked).decision.ranked[:NODES_NAMED_MAX]
+    return [name for name in best if with_disks([name]).is_admitted]

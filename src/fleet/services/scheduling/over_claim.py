@@ -1,13 +1,15 @@
 """The warning for a request that takes its namespace above a limit of an advisory claim."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 
 from fleet.ledger.capacity.payer import OVER_CLAIM
 from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.model.resources import Amounts, DimensionFigure, amount_text
+from fleet.model.disks import DEFAULT_POOL
+from fleet.model.payer import Bill
+from fleet.model.resources import DimensionFigure, amount_text
 from fleet.services.base.context import Context
 
 
@@ -22,13 +24,13 @@ def warnings(figures: Iterable[DimensionFigure]) -> tuple[str, ...]:
     return (f"with this request, the namespace is above its claim: {', '.join(uses)}; the admin can grow the claim",)
 
 
-def foreseen_warnings(ctx: Context, namespace: str, added: Amounts, resources: Mapping[str, int]) -> tuple[str, ...]:
+def foreseen_warnings(ctx: Context, namespace: str, bill: Bill) -> tuple[str, ...]:
     """Return the warning before the admission, for a dry run or for a create that waits."""
     config = ctx.configuration()
     if config.claim_enforcement == "hard":
         return ()
     payer = headroom_of(ctx.database, namespace, replace(config, claim_enforcement="hard"))
-    return warnings(payer.figures(added, resources)) if payer.claim else ()
+    return warnings(payer.figures(replace(bill, root_pool=DEFAULT_POOL))) if payer.claim else ()
 
 
 def recorded_warnings(db: Database, uuid: str) -> tuple[str, ...]:

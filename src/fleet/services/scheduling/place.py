@@ -23,7 +23,6 @@ from fleet.model.decision import Decision
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.neighbour_rules import warnings_of
 from fleet.placement.explain.audit import NO_COUNTERS
-from fleet.placement.explain.counterfactuals import of_refusal
 from fleet.placement.fleet_columns import FleetColumns, NodeIndex
 from fleet.placement.stage import shuffle_window
 from fleet.placement.walk import DEADLINE_SECONDS, Refresh, Walk
@@ -31,6 +30,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.cpu_budget import Remedies
 from fleet.services.scheduling import over_claim, walk_events
 from fleet.services.scheduling.admit import Planner, admit
+from fleet.services.scheduling.advice import remedies_for
 from fleet.services.scheduling.attempt import Attempt, Veto
 from fleet.services.scheduling.decided import Applicant, Decided, Notes, decide
 
@@ -199,24 +199,22 @@ def _refuse_by_decision(ctx: Context, decided: Decided, history: _History) -> Re
         veto = next(iter(history.vetoes.values()))
         if decided.decision.stage != veto.stage:  # those nodes had room, and no other has
             return _refuse_by_veto(ctx, history.last_vetoed, history.notes, veto)
-    remedies = partial(of_refusal, decided.applicant.request, decided.view.cluster, decided.decision, {})
-    return _stored(ctx, decided, history.notes, replace(Refusal.of(decided.decision), remedies=remedies))
+    return _stored(ctx, decided, history.notes, Refusal.of(decided.decision))
 
 
 def _refuse_by_veto(ctx: Context, decided: Decided, notes: Notes, veto: Veto) -> Refusal:
-    return _stored(ctx, decided, notes, Refusal(veto.code, veto.detail, stage=veto.stage, transient=True))
+    refusal = _stored(ctx, decided, notes, Refusal(veto.code, veto.detail, stage=veto.stage, transient=True))
+    return replace(refusal, remedies=None) if veto.is_final else refusal  # their proofs would be late too
 
 
 def _refuse_by_guard(ctx: Context, decided: Decided, notes: Notes, walk: Walk) -> Refusal:
     denial = walk_events.denial_of(walk, lambda node_id: decided.frame.nodes.name_of(node_id) or str(node_id))
-    note = walk_events.final_note(denial.code, notes)
     refusal = Refusal(
         code=denial.code,
         detail=denial.detail,
         stage="capacity_guard",
         transient=True,
         extra=denial.extra,
-        remedies=partial(of_refusal, decided.applicant.request, decided.view.cluster, decided.decision, note),
     )
     return _stored(ctx, decided, notes, refusal)
 
@@ -227,4 +225,7 @@ def _stored(ctx: Context, decided: Decided, notes: Notes, refusal: Refusal) -> R
     if applicant.keeps_refusal:
         decisions.keep(ctx.database, decided.row(refusal.detail, notes, code=refusal.code))
     frame = decided.view.cluster.frame
-    return replace(refusal, decision_id=applicant.decision_id, counts=decided.decision.counts, frame=frame)
+    note = walk_events.final_note(refusal.code, notes)
+    remedies = partial(remedies_for, ctx, applicant.request, frame, decided.decision.seed, note)
+    counts = decided.decision.counts
+    return replace(refusal, decision_id=applicant.decision_id, counts=counts, frame=frame, remedies=remedies)

@@ -22,7 +22,7 @@ from fleet.model.request import fields_with
 from fleet.model.request_traits import Tenant
 from fleet.model.resources import CORES, HUGE_PAGES, noun_of
 from fleet.placement.explain.audit import LACKS_METRICS
-from fleet.placement.explain.explanation import refusal_counts
+from fleet.placement.explain.explanation import of_own_node, refusal_counts
 from fleet.placement.explain.ruled_out import ruled_out
 from fleet.services.scheduling.place import Refusal
 
@@ -60,6 +60,8 @@ def tenant_summary(summary: str, facts: Mapping[str, Any]) -> str:
     counts = facts.get("counts") or {}
     dropped = sum(sum(reasons.values()) for reasons in counts.values())
     fitting = facts.get("ranked_total", 0)
+    if fitting == 1 and counts and facts.get("reason") == "resize" and not of_own_node(counts):
+        return f"{code}; the instance's node has room"
     if fitting:
         return f"{code}; {fitting} of {fitting + dropped} nodes fit{ruled_out(counts)}"
     if counts and facts.get("stage") != "capacity_guard":
@@ -221,7 +223,7 @@ def page_of(view: View) -> View:
 
 
 capacity: Final = fields(
-    *("fits", "binds", "on_nodes", "nodes", "nodes_with_room"),
+    *("fits", "is_upper_bound", "binds", "on_nodes", "nodes", "nodes_with_room"),
     shape=whole,
     bounded=fields("binds", "reason", "nodes"),
     charged_to=fields("payer", "fits", "binds"),

@@ -29,12 +29,13 @@ from fleet.placement import stocks
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.guests_by_node import Guest
 from fleet.placement.moves.layout import PlannedMove
+from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.stranding import Arrival, Stranding, Trial
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.placement.stages import failure_reserve
 from fleet.placement.trace import DecisionTrace
 from fleet.services.base.context import Context
-from fleet.services.base.guest_cache import GuestCache
+from fleet.services.base.guest_cache import GuestReader
 from fleet.services.scheduling.attempt import Attempt, Veto
 from fleet.services.scheduling.decided import Candidate
 
@@ -224,16 +225,16 @@ def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began:
     cache = ctx.guest_cache
     count = len(growing)
     cache.update(known, growths=count)
-    arrivals = _arrivals(cache, growing)
+    arrivals = arrivals_of(cache.reader, growing)
     is_new = all(instance.from_node is None for instance in growing)  # else the cache must know its present form
     if arrivals and is_new and cache.margins.are_ample(arrivals):
         return Proven(SurvivalProof(cache.seen, unseen_max=cache.margins.window - count, is_tight=False))
     cache.update(known, growths=count, exact_since=began)
     margins = cache.margins
-    arrivals = _arrivals(cache, growing)
+    arrivals = arrivals_of(cache.reader, growing)
     if not arrivals:  # the node is gone, which its guard will say
         return Proven(SurvivalProof(cache.seen, unseen_max=0, is_tight=True))
-    stranding = _try_out(ctx, arrivals, began)
+    stranding = try_out(ctx, cache.margins, arrivals, began)
     if stranding is None:
         return Unproven.LATE
     if stranding.newly:
@@ -275,8 +276,8 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
 
         old = as_guest(before)
         with guests_by_node.assuming({old.home: [old if guest is present else guest for guest in guests]}):
-            was = _try_out(ctx, [Arrival(old, old)], began)
-            now = _try_out(ctx, [Arrival(as_guest(after), old)], began)
+            was = try_out(ctx, cache.margins, [Arrival(old, old)], began)
+            now = try_out(ctx, cache.margins, [Arrival(as_guest(after), old)], began)
     finally:
         cache.lock.release()
     if was is None or now is None:
@@ -300,22 +301,21 @@ def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool
             for guest in guests_by_node.guests.get(move.source, ())
             if guest.uuid == move.instance and move.destination in guests_by_node.origins
         ]
-        stranding = _try_out(ctx, arrivals, began)
+        stranding = try_out(ctx, cache.margins, arrivals, began)
     finally:
         cache.lock.release()
     return stranding is None or bool(stranding.newly)
 
 
-def _try_out(ctx: Context, arrivals: Sequence[Arrival], began: float) -> Stranding | None:
-    margins = ctx.guest_cache.margins
+def try_out(ctx: Context, margins: Margins, arrivals: Sequence[Arrival], began: float) -> Stranding | None:
     return Trial(margins.guests_by_node, margins.destinations, arrivals).stranding(
         is_tight=lambda unit: not margins.has_margin(unit, len(arrivals)),
         is_late=lambda: ctx.elapsed() >= began + PLANNING_SECONDS,
     )
 
 
-def _arrivals(cache: GuestCache, growing: Sequence[Growing]) -> list[Arrival]:
-    guests_by_node = cache.reader.guests_by_node
+def arrivals_of(reader: GuestReader, growing: Sequence[Growing]) -> list[Arrival]:
+    guests_by_node = reader.guests_by_node
     if any(instance.node not in guests_by_node.origins for instance in growing):
         return []
     arrivals = []
@@ -329,7 +329,7 @@ def _arrivals(cache: GuestCache, growing: Sequence[Growing]) -> list[Arrival]:
             home=instance.node,
             tags=instance.body.get("tags") or {},
             amounts=instance.amounts,
-            needs=cache.reader.needs(instance.body, instance.namespace, instance.amounts),
+            needs=reader.needs(instance.body, instance.namespace, instance.amounts),
             protected=before is not None and before.protected,
             unrecoverable=before.unrecoverable if before else None,
         )

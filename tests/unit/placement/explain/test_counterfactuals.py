@@ -14,7 +14,7 @@ from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.labels import LABELS_MAX
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
-from fleet.placement.explain import counterfactuals
+from fleet.placement.explain import counterfactuals, rehearsal
 from fleet.placement.explain.counterfactuals import DECISIONS_MAX, remedies
 from fleet.placement.pipeline import decide, decide_on
 from fleet.placement.stage import Example, all_stages
@@ -131,7 +131,7 @@ def test_two_amounts_are_lowered_together_only_when_one_is_not_enough() -> None:
     node = a_node(used_cpus=41, memory_available=5000)
 
     assert remedy_texts(node, cpus=4, memory_mb=4096)[0] == (
-        "Ask for 1 vCPU instead of 4 and ask for 904 MiB of memory instead of 4096: then n1 fits."
+        "Ask for 1 vCPU instead of 4 and 904 MiB of memory instead of 4096: then n1 fits."
     )
     assert not [text for text in remedy_texts(a_node(used_cpus=41), cpus=4) if " and ask " in text]
 
@@ -335,7 +335,7 @@ def test_move_keeps_constraints_but_suggests_explicit_destination(reason: str) -
     asked = {"reason": reason, "instance": "i1", **MADE_WITH}
 
     assert remedy_texts(*nodes, instances=[HELD, other], **asked) == [
-        "Name n2 as the destination, which overrides labels, rules and affinity: then n2 fits."
+        "As the admin, name n2 as the destination, which overrides labels, rules and affinity: then n2 fits."
     ]
     assert (
         remedy_texts(a_node(name="n1"), a_node(name="n2", **card | {"region": "us"}), instances=[HELD], **asked) == []
@@ -345,7 +345,7 @@ def test_move_keeps_constraints_but_suggests_explicit_destination(reason: str) -
 def test_suggests_other_node_when_named_one_does_not_fit() -> None:
     nodes = [a_node(name="n1"), a_node(name="n2", used_cpus=42), a_node(name="n3"), a_node(name="n4")]
     asked: dict[str, Any] = {"reason": "migrate", "instance": "i1", "cpus": 2}
-    instead = "Name n3 (or one other) as the destination instead of {}: then n3 fits."
+    instead = "As the admin, name n3 (or one other) as the destination instead of {}: then n3 fits."
 
     found = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n2"})
     unknown = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n9"})
@@ -455,11 +455,12 @@ def test_work_is_bounded_on_ten_thousand_nodes(body: dict[str, Any], monkeypatch
     view, request = many(10_000), parse_placement_request(body)
     decision, made = decide(request, view, 0), []
 
-    def counted(*given: Any) -> Any:
+    def counted(*given: Any, **options: Any) -> Any:
         made.append(given)
-        return decide_on(*given)
+        return decide_on(*given, **options)
 
     monkeypatch.setattr(counterfactuals, "decide_on", counted)
+    monkeypatch.setattr(rehearsal, "decide_on", counted)
     started = time.thread_time()
     found = remedies(request, view, 0, decision)
 

@@ -63,7 +63,7 @@ def test_refusal_lists_the_free_threads_of_each_cell():
         "Ask for no dedicated cores.",
         "Wait until n1 has 2 dedicated threads more.",
     ]
-    assert advice[3].endswith("with these vCPUs in one cell of NODE_DEDICATED_CPUS.")
+    assert advice[3].endswith("with these vCPUs in one cell of NODE_DEDICATED_CPUS, this memory in that cell.")
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_refusal_lists_the_free_threads_of_each_cell():
     [
         (dedicated(13), "cell 0 has 8 threads and cell 1 has 12; the guest needs 13 in one", "6 vCPUs instead of 13"),
         (dedicated(2, memory_mb=100_000), "cell 0 has 16384 MiB of memory and", "15360 MiB of memory instead of"),
-        (dedicated(13, memory_mb=20_000), "cell 0 has 8 threads", "6 vCPUs instead of 13 and ask for 15360 MiB"),
+        (dedicated(13, memory_mb=20_000), "cell 0 has 8 threads", "6 vCPUs instead of 13 and 15360 MiB"),
     ],
 )
 def test_guest_larger_than_every_cell_cannot_wait(body, sentence, first):
@@ -114,7 +114,7 @@ def test_running_guest_needs_the_same_threads_for_each_core():
     decision, advice = refusal(host(cell(0, 4, threads=1)), **dedicated(2, threads_per_core=2))
 
     assert "the guest has 2 threads for each core, and no destination has such" in decision.summary
-    assert advice[-1].endswith("2 threads for each core.")
+    assert advice[-1].endswith("2 threads for each core, this memory in that cell.")
 
 
 def test_lockable_memory_bounds_a_guest_with_a_device():

@@ -1,0 +1,77 @@
+"""The guard for the overcommit that locked memory loses. It runs after the charges are written.
+
+The loss lowers the cluster's total. Unclaimed memory covers it, and where that is used up, the unused memory of the
+namespace's own claim. A hard claim cannot fill that part later, so the other claims keep their room.
+"""
+
+from collections import defaultdict
+from collections.abc import Mapping
+
+from sqlalchemy import Connection
+
+from fleet.ledger.capacity import cluster, payer
+from fleet.ledger.capacity.one_admission import Admission, Payment
+from fleet.ledger.capacity.release import LOCK_CLUSTER
+from fleet.ledger.claims import claim_charges, quotas
+from fleet.ledger.db.statements import Sql
+from fleet.ledger.plan import GuardRefused, Rollback
+from fleet.ledger.records import cluster_config
+from fleet.model.admission import Refused, Stage
+from fleet.model.capacity import lost_overcommit_mb
+from fleet.model.payer import overcommit_figure
+from fleet.model.resources import LOCKED_MEMORY, Amounts
+
+READ_CLUSTER = Sql("SELECT * FROM cluster_capacity WHERE id = 1")
+
+
+def check(conn: Connection, paid: Mapping[Admission, Payment]) -> None:
+    lost_mb = sum(admission.supplied.lost_for_good.memory_mb for admission in paid)
+    if not lost_mb and not _by_claim(paid):
+        return
+    # Without a loss of its own, a growth races only with its namespace, and it holds the lock of that claim.
+    row = cluster.require((LOCK_CLUSTER if lost_mb else READ_CLUSTER).first(conn))
+    unclaimed_mb = cluster.unclaimed(row).left["memory_mb"]
+    if unclaimed_mb is None:
+        return
+    # A move gets back on its source what it has locked there.
+    unclaimed_mb += sum(max(0, admission.supplied.lost.memory_mb) for admission in paid) - lost_mb
+    lost = lost_without_claim(paid)
+    if unclaimed_mb < 0 and lost.memory_mb:
+        raise GuardRefused(Stage.CLUSTER, requested=payer.paid_by_cluster(paid) + lost)
+    check_claims(conn, paid, unclaimed_mb)
+
+
+def lost_without_claim(paid: Mapping[Admission, Payment]) -> Amounts:
+    unclaimed = (admission for admission, payment in paid.items() if payment.claim is None)
+    return sum((admission.supplied.lost_for_good for admission in unclaimed), Amounts())
+
+
+def check_claims(conn: Connection, paid: Mapping[Admission, Payment], unclaimed_mb: int) -> None:
+    """`unclaimed_mb` is what the growths leave."""
+    if unclaimed_mb >= 0:
+        return
+    for uuid, admissions in _by_claim(paid).items():
+        claim = claim_charges.READ.one(conn, uuid=uuid)
+        locked_mb = quotas.held(conn, claim["namespace"])[LOCKED_MEMORY]
+        taken = sum((admission.growth.paid + admission.supplied.lost_for_good for admission in admissions), Amounts())
+        figure = overcommit_figure(
+            limit_mb=claim["limit_memory_mb"],
+            used_mb=claim["used_memory_mb"],
+            lost_mb=lost_overcommit_mb(locked_mb, cluster_config.load(conn).ram_overcommit_ratio),
+            unclaimed_mb=unclaimed_mb,
+            requested_mb=taken.memory_mb,
+        )
+        if figure.exceeded:
+            raise Rollback(Refused(admissions[0].growth.node_id, Stage.CLUSTER, (figure,)))
+
+
+def _by_claim(paid: Mapping[Admission, Payment]) -> dict[str, list[Admission]]:
+    """Return the growths that lock memory under a claim, or take memory from a hard claim."""
+    by_claim = defaultdict(list)
+    for admission, payment in paid.items():
+        if payment.claim is None:
+            continue
+        fills_hard_claim = admission.is_claim_hard and admission.growth.paid.memory_mb > 0
+        if fills_hard_claim or admission.supplied.lost_for_good.memory_mb:
+            by_claim[payment.claim].append(admission)
+    return by_claim

@@ -1,0 +1,54 @@
+"""How many of the instances that the nodes have room for would be admitted. This asks what `rehearse` asks."""
+
+from dataclasses import replace
+from typing import Any, Final
+
+from fleet.model.admission import Stage
+from fleet.model.payer import Denial
+from fleet.model.resources import Amounts
+from fleet.placement.choice import best_node
+from fleet.placement.explain.payer_edits import bisect_largest
+from fleet.placement.explain.rehearsal import Scenario, rehearse
+from fleet.placement.explain.shape_count import UNBOUNDED, Locking
+from fleet.placement.explain.what_if import with_arrival
+from fleet.services.scheduling.survival_forecast import SurvivalForecast
+
+PROVEN_MAX: Final = 200  # instances; each takes a decision and a proof
+
+
+def by_payer(scenario: Scenario, locking: Locking) -> dict[str, Any]:
+    """Return how many instances the payer admits, and what limits them."""
+    payer = scenario.payer
+    assert payer is not None
+    each = scenario.bill(None)
+
+    def denials(count: int) -> list[Denial]:
+        change = Amounts(**{name: count * amount for name, amount in each.change.as_dict().items()})
+        resources = {name: count * amount for name, amount in each.resources.items()}
+        bill = replace(each, change=change, resources=resources, lost_mb=locking.lost_by(count))
+        return [denial for denial in payer.denials(bill) if denial.stage is not Stage.RESERVE]  # `count_shape` has it
+
+    if not denials(UNBOUNDED):
+        return {"payer": str(payer.stage), "fits": None, "binds": None}
+    fits = bisect_largest(lambda count: not denials(count), 1, UNBOUNDED) or 0
+    denial = denials(fits + 1)[0]
+    binds = next(iter(denial.lacking)) if denial.stage is payer.stage else "unclaimed_memory_mb"
+    return {"payer": str(payer.stage), "fits": fits, "binds": binds}
+
+
+def without_stranding(scenario: Scenario, most: int) -> int | None:
+    """Place up to `most` instances one by one, and count them. None: that takes too many proofs, or too long."""
+    request = scenario.request
+    frame = scenario.frame
+    survival = scenario.survival
+    assert isinstance(survival, SurvivalForecast)
+    size = request.amounts(frame.config.instance_overhead_mb)
+    for count in range(min(most, PROVEN_MAX)):
+        # Fixed seeds give the same count each time. `most` is within what the payer admits.
+        verdict = rehearse(replace(scenario, frame=frame, seed=count, survival=survival, payer=None))
+        if not verdict.is_admitted:
+            return None if verdict.survival.is_late else count
+        at = best_node(verdict.decision, scenario.failing)
+        survival = survival.with_placed(verdict.decision, at)
+        frame = with_arrival(frame, None, at, size, request.needs, sleepy=request.is_sleepy)
+    return most if most <= PROVEN_MAX else None

@@ -1,0 +1,159 @@
+"""Advice takes account of claims, quotas, stranded instances, and what the refused command can do."""
+
+from contextlib import closing
+
+import pytest
+
+from fleet.ledger.db.database import Database
+from fleet.ledger.records import decisions
+from fleet.model.request import InstanceRequest
+from fleet.services.explaining import admitted_count
+from fleet.services.explaining.explain import capacity
+from tests.support import fleet_setup, placement_setup
+from tests.support.cell_offers import DEVICE, cell
+from tests.support.fleet_setup import NAMESPACE
+from tests.support.quick_schema import migrate_quickly
+from tests.support.remedy_trials import Request, accepted, serving
+
+DEDICATED = {"cpus": 2, "memory_mb": 1000, "dedicated": True}
+
+
+@pytest.fixture
+def site(tmp_path):
+    with closing(Database(f"sqlite:///{tmp_path}/ledger.db")) as db:
+        migrate_quickly(db)
+    with serving(tmp_path / "ledger.db") as site:
+        yield site
+
+
+def set_up(site, *cells_of_nodes, **config):
+    placement_setup.context(site.db, claim_enforcement="hard", show_nodes_to_tenants="true", **config)
+    site.restart()
+    for number, cells in enumerate(cells_of_nodes):
+        size = {"cpus": 8, "cpu_max_per_instance": 64, "memory_mb": 10_000, "disk_gb": 50}
+        site.add_node(f"n{number}", {}, **size, pools={}, cells=cells)
+
+
+def claim(site, cpus, memory_mb, disk_gb=0, quotas=None):
+    limits = {"limit_cpus": cpus, "limit_memory_mb": memory_mb, "limit_disk_gb": disk_gb}
+    body = {**limits, "limit_resources": quotas or {}, "expires_in_seconds": 3600}
+    site.admin("POST", f"/auth/namespaces/{NAMESPACE}/claims", body)
+
+
+def post(site, path, **body):
+    site.restart()
+    return site.send(Request("", NAMESPACE, "POST", f"/instances{path}", body))
+
+
+def stopped(site, **body):
+    uuid = placement_setup.created(site.ctx, body).uuid
+    fleet_setup.execute(site.db, "UPDATE instances SET state = 'stopped'")
+    fleet_setup.execute(site.db, "DELETE FROM operations")
+    return uuid
+
+
+def advice(response):
+    return [remedy["advice"] for remedy in response.json()["remedies"]]
+
+
+def count(site, body):
+    return capacity(site.ctx, NAMESPACE, InstanceRequest(**body)).summary()
+
+
+def test_remedies_name_the_quota_behind_a_lack_of_cores(site):
+    set_up(site, [cell(0, 3, groups=[1])])
+    claim(site, 6, 4000, quotas={"dedicated-cpus": 4})
+
+    assert advice(post(site, "", **DEDICATED | {"cpus": 7}, custom_resources={DEVICE: 1})) == [
+        "Ask for 4 vCPUs instead of 7.",
+        "Ask for no dedicated cores and ask for 6 vCPUs instead of 7.",
+        (
+            "Register a node with room for at least 7 vCPUs, 1000 MiB of memory, with these vCPUs in one cell of "
+            "NODE_DEDICATED_CPUS, this memory in that cell, 1 nvme in that cell, "
+            "and grow the namespace's claim from 6 to 7 vCPUs and from 4 to 7 dedicated threads."
+        ),
+    ]
+
+
+def test_guest_with_a_device_is_not_sent_elsewhere(site):
+    set_up(site, [cell(0, groups=[1, 1])], [cell(0, groups=[1, 1, 1])])
+    site.admin("POST", "/nodes/n1/cordon")
+    uuid = stopped(site, custom_resources={DEVICE: 1})
+    site.admin("POST", "/nodes/n1/uncordon")
+
+    assert advice(post(site, f"/{uuid}/resize", custom_resources={DEVICE: 3})) == ["Ask for 2 nvme instead of 3."]
+
+
+def test_disk_change_is_judged_on_its_node_and_by_its_claim(site):
+    set_up(site, [], [])
+    for size_gb in (30, 5):
+        uuid = stopped(site, disk_gb=size_gb, placement={"node": "n0"})
+    fleet_setup.execute(site.db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
+    claim(site, 2, 1000, 45)
+
+    refusal = post(site, f"/{uuid}/disks", name="data", size_gb=20)
+
+    assert advice(refusal)[0] == "Ask for 10 GiB for the disk data instead of 20."
+    assert refusal.json()["nodes_with_room"] == []
+    accepted(post(site, f"/{uuid}/disks", name="data", size_gb=10))
+    placed, refused = decisions.listing(site.db, limit=2)
+    assert placed.summary == "n0 is the instance's node, and it has room"
+    assert "receive" not in refused.summary
+
+
+def test_resize_remedy_allows_for_the_overhead_of_its_create(site):
+    set_up(site, [], instance_overhead_mb="100")
+    uuid = stopped(site)
+    site.admin("PUT", "/admin/config/INSTANCE_OVERHEAD_MB", {"value": "0"})
+
+    assert advice(post(site, f"/{uuid}/resize", memory_mb=12_000))[0] == "Ask for 9900 MiB of memory instead of 12000."
+
+
+def test_count_and_remedies_leave_cores_for_a_restart(site, monkeypatch):
+    set_up(site, [cell(0, 2)], [cell(0, 2)], survive="node")
+
+    summary = count(site, DEDICATED)
+
+    assert (summary["on_nodes"], summary["fits"], summary["is_upper_bound"]) == (4, 2, False)
+    monkeypatch.setattr(admitted_count, "PROVEN_MAX", 1)
+    assert count(site, DEDICATED)["is_upper_bound"]
+    accepted(post(site, "", **DEDICATED))
+    assert advice(post(site, "", **DEDICATED | {"cpus": 4}))[0] == "Ask for 2 vCPUs instead of 4."
+
+
+def test_count_blames_missing_cores_before_memory(site):
+    set_up(site, [cell(0, 2)], [], [])
+
+    assert count(site, DEDICATED | {"memory_mb": 12_000})["bounded"][0] == {
+        "binds": "dedicated-cpus",
+        "reason": "resource_undeclared",
+        "nodes": 2,
+    }
+
+
+@pytest.mark.parametrize(("survive", "nodes"), [("none", 1), ("node", 2)])
+def test_own_claim_covers_the_lost_overcommit_in_a_fully_claimed_cluster(site, survive, nodes):
+    set_up(site, *[[cell(0, 4)]] * nodes, ram_overcommit_ratio="3", survive=survive)
+    fleet_setup.claim(site.db, limit=(0, 26_000, 0), namespace="others")
+    claim(site, 8, 4000)
+
+    assert count(site, DEDICATED)["fits"] == 1
+    accepted(post(site, "", **DEDICATED))
+
+    assert advice(post(site, "", cpus=1, memory_mb=1001))[0] == "Ask for 1000 MiB of memory instead of 1001."
+    accepted(post(site, "", cpus=1, memory_mb=1000))
+    fleet_setup.assert_exact(site.db)
+
+
+def test_resize_gets_credit_for_the_memory_that_it_unlocks(site):
+    set_up(site, [cell(0, 2)], ram_overcommit_ratio="3")
+    uuid = stopped(site, **DEDICATED)
+    (node,) = fleet_setup.rows(site.db, "SELECT id FROM nodes")
+    fleet_setup.admitted(site.db, fleet_setup.ask(node["id"], memory_mb=27_000))
+    fleet_setup.execute(site.db, "UPDATE scheduler_node_capacity SET pending_memory_mb = 0")
+
+    refusal = post(site, f"/{uuid}/resize", dedicated=False, memory_mb=3001)
+
+    assert advice(refusal)[0] == "Ask for 3000 MiB of memory instead of 3001."
+    accepted(post(site, f"/{uuid}/resize", dedicated=False, memory_mb=3000))
+    assert fleet_setup.unclaimed(site.db)[1] == 30_000
