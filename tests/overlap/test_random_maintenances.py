@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.services.tasks import maintenance
+from fleet.services.tasks import maintenance, steps
 from fleet.services.tasks.maintenance_siblings import StopCheck
 from tests.overlap.ledger import TENANTS
 from tests.overlap.patched_fleet import PatchedFleet
@@ -73,7 +73,7 @@ def awaited_members(fleet, shown):
     dead = dead_nodes(fleet)
     in_wave = [member for member in shown.members if member.state in {"draining", "ready", "returning"}]
     awaited = in_wave or [member for member in shown.members if member.state == "waiting"]
-    assert awaited or shown.task.reason, shown
+    assert awaited, shown.task.reason
     for member in awaited:
         if member.node in dead:
             assert member.why or member.state == "ready", member
@@ -81,6 +81,20 @@ def awaited_members(fleet, shown):
             lacks_destination = dead and any(name in member.why for name in fleet.uuids)
             assert lacks_destination or any(name in member.why for name in down + dead), f"{member.node}: {member.why}"
     return awaited
+
+
+def tell_to_go_on(fleet, shown):
+    for task in fleet.running_tasks():
+        if task["id"] in shown.task.reason:  # it puts guests back
+            ends = {node for move in steps.get(fleet.ctx, task["id"]).moves for node in (move.source, move.destination)}
+            assert ends.intersection(dead_nodes(fleet)), shown.task.reason
+            steps.cancel(fleet.ctx, task["id"])
+            return
+    for member in awaited_members(fleet, shown):
+        if "maintenance proceed" in member.why:
+            fleet.proceed(member.node)
+        else:
+            maintenance.skip(fleet.ctx, member.node)
 
 
 def maintain(seed, figures):
@@ -112,11 +126,7 @@ def maintain(seed, figures):
         for _ in range(3 * len(fleet.nodes)):  # the operator can always get it to its end
             if shown.task.state != "running":
                 break
-            for member in awaited_members(fleet, shown):
-                if "maintenance proceed" in member.why:
-                    fleet.proceed(member.node)
-                else:
-                    maintenance.skip(fleet.ctx, member.node)
+            tell_to_go_on(fleet, shown)
             shown = run_until_quiet(fleet)
         assert shown.task.state == "done", str(shown)
         assert all(member.why for member in shown.members if member.state == "left_out")
@@ -134,6 +144,7 @@ def test_no_maintenance_takes_a_second_sibling_down():
             failures += [f"seed {seed}: {violation}" for violation in maintain(seed, figures)]
         except AssertionError as error:
             failures.append(f"seed {seed}: {error}")
+            print(failures[-1], flush=True)
     print(f"\n{len(SEEDS)} maintenances: {dict(sorted(figures.items()))}")
     assert not failures, "\n".join(failures)
     assert figures["guests stopped"] > len(SEEDS)
