@@ -4,7 +4,7 @@ A change names the state and the drain that it has read, so it cannot undo anoth
 nodes and tasks.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
@@ -92,12 +92,15 @@ def begin(conn: Connection, task: Task, members: Sequence[Member]) -> None:
     displaced_guests.store(conn, displaced)
 
 
-def begin_wave(conn: Connection, task: Task, wave: int, planned_drains: Sequence[Task]) -> None:
+def begin_wave(
+    conn: Connection, task: Task, wave: int, planned_drains: Sequence[Task], notes: Mapping[str, displaced_guests.Note]
+) -> None:
     """Close all nodes of a wave at once, so that none receives the guests of another."""
     for node_id in NODE_IDS.scalars(conn, names=[drain.node for drain in planned_drains]):
         node_rows.lock(conn, node_id)
     if not tasks.set_reason(conn, task, f"wave {wave} is under way"):
         return
+    displaced_guests.store(conn, notes)
     for planned in planned_drains:
         if change_state(conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING):
             drain = drains.begin(conn, replace(planned, by=task.by), DEADLINE_SECONDS)

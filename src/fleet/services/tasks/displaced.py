@@ -32,8 +32,8 @@ class Displaced:
         return Counter(moved.get(uuid, node) for uuid, node in self.siblings.items())
 
 
-def note_guests_of(db: Database, nodes: Collection[str]) -> None:
-    """Call this before a wave. A guest that is displaced already keeps its first note, and gets new tries."""
+def notes_for_wave(db: Database, nodes: Collection[str]) -> dict[str, Note]:
+    """A guest that is displaced already keeps its first note, and gets new tries."""
     earlier = {guest.instance.uuid: guest.note for guest in find(db, displaced_guests.notes(db))}
     notes = {}
     for instance, siblings in _with_siblings(db, rebalancing.charged_on(db, list(nodes))):
@@ -42,8 +42,7 @@ def note_guests_of(db: Database, nodes: Collection[str]) -> None:
         elif instance.pin or siblings:
             beside = [uuid for uuid, node in siblings.items() if node == instance.node and uuid not in earlier]
             notes[instance.uuid] = Note(instance.node or "", len(beside))
-    if notes:
-        db.unit(lambda conn: displaced_guests.store(conn, notes))
+    return notes
 
 
 def find(db: Database, notes: Mapping[str, Note], namespace: str | None = None) -> list[Displaced]:

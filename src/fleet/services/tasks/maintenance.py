@@ -245,10 +245,10 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
     for node, member in candidates.items():
         maintenance_wave.explain(ctx, member, wave.blocked.get(node, ""))
     if wave.nodes:
-        displaced.note_guests_of(db, wave.nodes)
+        notes = displaced.notes_for_wave(db, wave.nodes)
         drains = [replace(planner.drain_of(wave, node), id=ctx.new_uuid()) for node in wave.nodes]
         with suppress(Conflict, NodeNotFound):  # an operator has just drained or removed one; the next step plans again
-            db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains))
+            db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains, notes))
     else:
         db.unit(lambda conn: tasks.set_reason(conn, task, f"no node can go: {_obstacles(wave.blocked)}"))
         settled_at = [obstacle.ends_at_us for found in held.values() for obstacle in found if obstacle.ends_at_us]
