@@ -22,7 +22,8 @@ def lacks_disk(name: str) -> HypervisorError:
 
 
 def lacks_file(name: str) -> HypervisorError:
-    return refused(f"the file of disk {name} is missing; put it back, or remove the disk")
+    other_way = "restore a snapshot" if name == ROOT else "remove the disk"
+    return refused(f"the file of disk {name} is missing; put it back, or {other_way}")
 
 
 def spare_in_use(name: str, pool: str) -> HypervisorError:

@@ -53,8 +53,14 @@ class Markers:
     def receiving(self, names: Iterable[str], *, shared: bool) -> None:
         """Prepare the destination: it must see the disks of these names exactly if the storage is `shared`."""
         with file_errors("the guest's folder cannot be used"):
-            if shared and not all(self.volumes.find(name) for name in names):
-                raise self._not_shared()
+            missing = [name for name in names if shared and not self.volumes.find(name)]
+        if missing and (self.has_disk() or self.foreign_keys()):  # the folder is there, so the mount is hardly at fault
+            raise refused(
+                f"the file of disk {missing[0]} is missing; put it back, or if the guest's node has it, "
+                f"check that both nodes mount the same storage for pool {self.volumes.pool}"
+            )
+        if missing:
+            raise self._not_shared()
         if not shared and not self._is_free():
             raise refused(
                 f"{self.volumes.folder} holds a disk of the guest already; give nodes that share this folder the same "

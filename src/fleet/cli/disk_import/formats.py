@@ -56,6 +56,8 @@ _VHDX_BLOCK_TABLE: Final = UUID("2dc27766-f623-4200-9d64-115e9bfd4a08").bytes_le
 _VHDX_REGIONS_OFFSET: Final = 192 * 1024
 _VHDX_TABLE_BYTES: Final = 64 * 1024
 _VHDX_METADATA: Final = UUID("8b7ca206-4790-4b9a-b8fe-575f050f886e").bytes_le
+_VHDX_SECTOR_SIZE: Final = UUID("8141bf1d-a96f-4709-ba47-f233a8faab5f").bytes_le
+_VHDX_LARGE_SECTOR: Final = 4096
 _VHDX_PARENT_LOCATOR: Final = UUID("a8d35f2d-b30b-454d-abf7-d3d84834ab0c").bytes_le
 
 
@@ -127,8 +129,14 @@ def _check_vhdx(file: BinaryIO, path: Path, size_bytes: int) -> None:
         require_size(str(path), size_bytes, offset + length)
         offsets[region] = offset
     file.seek(offsets[_VHDX_METADATA])
-    if _VHDX_PARENT_LOCATOR in file.read(_VHDX_TABLE_BYTES):
+    metadata = file.read(_VHDX_TABLE_BYTES)
+    if _VHDX_PARENT_LOCATOR in metadata:
         raise BadImage(f"{path} is {vmdk.DELTA}")
+    _, _, entry = metadata.partition(_VHDX_SECTOR_SIZE)
+    file.seek(offsets[_VHDX_METADATA] + int.from_bytes(entry[:4], "little"))
+    if int.from_bytes(file.read(4), "little") == _VHDX_LARGE_SECTOR:
+        remedy = f"in its guest, copy the files to a disk with sectors of {SECTOR} bytes, and import that"
+        raise BadImage(f"{path} has logical sectors of {_VHDX_LARGE_SECTOR} bytes, which QEMU cannot read; {remedy}")
 
 
 def _has_open_log(vhdx: BinaryIO) -> bool:

@@ -400,7 +400,7 @@ class LibvirtHypervisor(Hypervisor):
             link=self._link,
             spec=spec,
             storage=self._storage,
-            prepare=self._access.prepare,
+            prepare=self._access.prepare_all,
             rewrite=rewrite,
             confinement=self._confinement,
         ).run()
@@ -531,7 +531,7 @@ class LibvirtHypervisor(Hypervisor):
 
     def _prepare_start(self, domain: Any) -> None:
         self._hardware.prepare_start(domain)
-        self._access.prepare(domain)
+        self._access.prepare_all(domain)
 
     def _host(self) -> Host:
         return self._link.call(self._link.host, START_SECONDS)

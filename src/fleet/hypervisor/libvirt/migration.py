@@ -28,7 +28,7 @@ from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.pki import TLS
-from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks
+from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_names
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
 from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
@@ -111,7 +111,9 @@ class OutgoingMigration:
                 if failure is None or not link.on_domain(uuid, self._restore, lane=Lane.STEER):
                     return  # it has left since the last poll
                 if isinstance(failure, HypervisorError):  # not transient: the domain is known to be here
-                    raise HypervisorError(failure.fault, failure.detail, transient=False)
+                    raise HypervisorError(
+                        failure.fault, with_disk_names(failure.detail, definition.disks), transient=False
+                    )
                 raise failure
             if call is None or (call.done() and job):
                 time.sleep(POLL_SECONDS)

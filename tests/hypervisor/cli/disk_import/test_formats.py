@@ -161,6 +161,13 @@ def test_vhdx_is_refused_at_each_cut(subformat: str) -> None:
             assert_imported_whole(path)
 
 
+def test_vhdx_with_large_sectors_is_not_called_damaged() -> None:
+    path = made("vhdx -o block_size=1M")
+    sector_size_at = path.read_bytes().index(b"metadata") + 65536 + 32  # where qemu-img writes it
+
+    assert "logical sectors of 4096 bytes" in refusal(patch(path, sector_size_at, (4096).to_bytes(4, "little")))
+
+
 def test_vhdx_that_ends_before_its_block_table_is_not_taken_for_blank() -> None:
     """qemu-img puts the table before the metadata, but the format allows any order."""
     path = made("vhdx -o block_size=1M")

@@ -305,5 +305,9 @@ def test_missing_file_of_a_defined_disk_is_not_replaced(nodes: list[Node]) -> No
         a.driver.add_disk(UUID, LOCAL)
     with pytest.raises(HypervisorError):
         a.driver.grow_disk(UUID, "local", 2)
+    with pytest.raises(HypervisorError, match="file of disk local is missing"):
+        a.driver.start(UUID)
+    with pytest.raises(HypervisorError, match="file of disk local is missing"):
+        a.driver.copy_out(UUID, lambda _report: None, lambda: False, names=["local"])
 
     assert not path_of(a, LOCAL).exists()

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 from xml.etree import ElementTree as ET
 
 import pytest
 
 from fleet.hypervisor.contract import DomainSpec
 from fleet.hypervisor.libvirt.host import Host
-from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume
+from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume, with_disk_names
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
 from fleet.model.interfaces import version_1_macs
 from fleet.model.network import parse_networks
@@ -143,3 +144,11 @@ def test_volume_of_any_kind_is_read_back_as_it_was_written() -> None:
     for volume, disk_type in ((remote, "network"), (DISK.volume, "file")):
         set_volume(element, volume)
         assert (disks_in(domain), element.get("type")) == ((DefinedDisk(volume=volume),), disk_type)
+
+
+def test_messages_of_libvirt_get_the_names_of_disks() -> None:
+    logs = DefinedDisk(name="logs", target="vdd", volume=Mock())
+
+    assert (
+        with_disk_names("migration of disk vdd failed: disk full", [logs]) == "migration of disk logs failed: disk full"
+    )

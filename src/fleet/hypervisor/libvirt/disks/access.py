@@ -5,12 +5,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from fleet.hypervisor.disk_rules import lacks_file
 from fleet.hypervisor.libvirt.boot import moved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks import owners
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.power import START_SECONDS
+from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.model.driver_errors import StorageOffline, unfit_request
 from fleet.storage.guests import GuestStorage
 from fleet.telemetry import get_logger, logged_errors
@@ -69,6 +71,25 @@ class DiskAccess:
         for pool, volumes in self.storage.online(guest.uuid, guest.pools).items():
             if self.storage.pools.is_shared(pool):
                 owners.renew_labels(self.link.libvirt, domain, volumes.folder, self.link.host(domain.connect()))
+
+    def require_files(self, domain: Any, names: Collection[str] | None = None) -> None:
+        """Name a missing disk before QEMU fails with its command line. `names` are the disks to open; None: all."""
+        if domain.isActive():  # its process may still hold a deleted file, which a copy can save
+            return
+        stored = read_definition(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE))
+        if stored.domain.adopted:
+            return
+        disks = [disk for disk in stored.disks if names is None or disk.name in names]
+        by_pool = self.storage.online(stored.domain.uuid, {disk.pool for disk in disks})
+        for disk in disks:
+            with suppress(OSError):  # QEMU may reach a file that the worker cannot
+                if not by_pool[disk.pool].exists(disk.volume):
+                    raise lacks_file(disk.name)
+
+    def prepare_all(self, domain: Any) -> None:
+        """`prepare`, for a process that opens every disk."""
+        self.require_files(domain)
+        self.prepare(domain)
 
     def keep_owners(self, xml: str, uuid: str, pools: Iterable[str], host: Host) -> str:
         """Adapt a definition to the shared pools among these."""

@@ -39,6 +39,7 @@ class GuestCopies:
             return
         volumes = self.storage.online(spec.uuid, spec.pools)
         self.access.catch_up(source)
+        self.link.on_domain(source, self.access.require_files)
         self._require_reserved_disks(source, spec)
         self.storage.begin_create(spec.uuid, spec.pools)
         disks = [disk for disk in spec.disks if disk.size_gb]
@@ -58,6 +59,7 @@ class GuestCopies:
         names: Sequence[str] = (ROOT,),
     ) -> DiskCopyOut:
         self.access.catch_up(uuid)
+        self.link.on_domain(uuid, lambda domain: self.access.require_files(domain, names))
         export = replace(self._export(uuid), reader_cpus=self.confinement.read_shared_cpus().cpus)
         return export.run(names, self.images.reservation_bytes, progress, cancelled, check_size)
 

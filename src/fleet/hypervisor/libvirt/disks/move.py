@@ -157,6 +157,7 @@ class DiskMoves:
         require_awake(guest)
         self.access.prepare(guest)
         stored = defined_disks(lib, guest, [spec.disk.name])
+        self.access.require_files(guest, [spec.disk.name])
         [(holder, [original])] = open_disks(lib, guest, stored, _reader_name(spec.uuid), reader_cpus)
         key = uuid4().hex
         note = f'<move key="{key}" target="{original.target}"/>'

@@ -52,7 +52,9 @@ class GuestHardware:
         if missing or changed:
             fault = Fault.DEVICE_MISSING if missing else Fault.HARDWARE_CHANGED
             problems = "; ".join(missing or changed)
-            raise HypervisorError(fault, f"{guest.name} cannot start: {problems}; run `fleet node check` on its node")
+            raise HypervisorError(
+                fault, f"{guest.name} cannot start: {problems}; the admin can run `fleet node check` on its node"
+            )
 
     def prepare_start(self, domain: Any) -> None:
         connection = domain.connect()

@@ -4,6 +4,7 @@ The metadata lists each disk with its size and pool. A data disk's element has i
 """
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -26,6 +27,12 @@ class DefinedDisk:
     pool: str = DEFAULT_POOL
     volume: Volume
     target: str = ROOT_TARGET  # libvirt's name for the disk; the guest may call it otherwise
+
+
+def with_disk_names(message: str, disks: Iterable[DefinedDisk]) -> str:
+    """Replace libvirt's `disk vdb` by the name that the user knows."""
+    names = {disk.target: disk.name for disk in disks}
+    return re.sub(r"(?<=\bdisk )'?(\w+)'?", lambda match: names.get(match[1], match[0]), message)
 
 
 def disk_element(disk: DefinedDisk) -> ET.Element:
