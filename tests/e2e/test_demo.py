@@ -74,7 +74,7 @@ def test_demo_boots_guest_places_refuses_and_leaves_nothing_running(tmp_path: Pa
     assert done.returncode == 0, text + done.stderr
     assert re.search(r"http://127.0.0.1:\d+/ answers 200 OK: .*<h1>hello</h1>", text), text
     assert re.search(r"The move took [\d.]+ s; the page did not answer for [\d.]+ s of them", text), text
-    assert re.search(r"None of the 13 nodes can take it: [^.]*1 is cordoned", " ".join(text.split())), text
+    assert re.search(r"None of the 13 nodes can take it: [^.]* short of ", " ".join(text.split())), text
     assert "sufficient_" not in text
     assert re.search(r"oversold 0, lost 0, stuck 0, ledger differences 0", text), text
     assert "all well" in text

@@ -1,6 +1,7 @@
 """Rewords stored messages for a terminal, such as why a move waits. They name stages and counters."""
 
 import re
+from collections import Counter
 from typing import Final
 
 from fleet.model.resources import amount_text
@@ -21,16 +22,18 @@ def in_plain_words(text: str) -> str:
 
 
 def _none_fits(match: re.Match[str]) -> str:
-    clauses = []
+    totals: Counter[str] = Counter()
+    in_words_already = []
     for part in _OUTER_COMMA.split(match[2]):
         counted = _COUNT.fullmatch(part)
         if counted is None:
-            clauses.append(part)
+            in_words_already.append(part)
             continue
         count, stage, detail = counted.groups()
         which = f" ({detail})" if detail and not stage.startswith("sufficient_") else ""
-        clauses.append(f"{count} {predicate(stage_words(stage), int(count))}{which}")
-    return f"no node can take it: {listed(clauses)}"
+        totals[stage_words(stage) + which] += int(count)
+    clauses = [f"{count} {predicate(words, count)}" for words, count in totals.items()]
+    return f"no node fits: {listed(clauses + in_words_already)}"
 
 
 def _over_limit(match: re.Match[str]) -> str:

@@ -55,8 +55,11 @@ def test_a_pipe_and_verbose_get_everything(shown, options):
     ("stored", "plain"),
     [
         (
-            "out_of_capacity; 0 of 3 nodes fit: 2 sufficient_idle_memory (a, b), 1 is its current node; more",
-            "no node can take it: 2 are short of memory and 1 is its current node; more",
+            (
+                "out_of_capacity; 0 of 3 nodes fit: 1 sufficient_idle_memory (a, b), 1 sufficient_idle_memory (c), "
+                "1 is its current node; more"
+            ),
+            "no node fits: 2 are short of memory and 1 is its current node; more",
         ),
         (
             "no room: memory_mb (limit 1024, used 1000, requested 64)",

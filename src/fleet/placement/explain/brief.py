@@ -9,15 +9,23 @@ from fleet.model.decision import Decision
 from fleet.model.resources import DIMENSIONS, amount_text, noun_of
 from fleet.model.storage_pools import pool_of
 from fleet.placement import stocks
-from fleet.placement.columns import COLUMN_MAX
+from fleet.placement.columns import COLUMN_MAX, Ints
 from fleet.placement.explain import cells, explanation
 from fleet.placement.explain.ruled_out import listed, predicate, reason_words
 from fleet.placement.stages import resources
+from fleet.placement.stages.cpu_max_per_instance import OVER_MAXIMUM
 from fleet.placement.trace import DecisionTrace
 
 CAUSES_MAX: Final = 5
 _AMOUNT_STAGES: Final = frozenset(
-    {"sufficient_idle_cpu", "sufficient_idle_memory", "sufficient_free_disk", "instance_slots", "gpu"}
+    {
+        "cpu_max_per_instance",
+        "sufficient_idle_cpu",
+        "sufficient_idle_memory",
+        "sufficient_free_disk",
+        "instance_slots",
+        "gpu",
+    }
 )
 _AMOUNT_REASONS: Final = frozenset({resources.TOO_LITTLE.code, resources.POOL_FULL.code})
 
@@ -41,12 +49,14 @@ def brief_of(decision: Decision) -> Brief | None:
     if decision.code == "labels_unmatched":
         return Brief(f"{cause} The selector {opening}.", None)
     if decision.code == "no_gpu_nodes":
-        return Brief(f"{cause} {as_sentence(opening)}", None)
+        return Brief(f"{cause} No open node offers such GPUs.", None)
     if decision.stage in {"image", "failure_reserve", "held_room"} and detail:
         return Brief(f"{cause} {as_sentence(detail)}", None)
 
     lacks_amounts = decision.stage in {*_AMOUNT_STAGES, resources.NAME}
     at = _closest_node(trace) if lacks_amounts or not detail else None
+    if only is not None and decision.stage in _AMOUNT_STAGES:
+        at = only
     lack = None if at is None else _lack_text(trace, at)
     if at is None or lack is None:
         remark = detail or explanation.other_kind(trace.query, trace.frame)
@@ -77,6 +87,9 @@ def _lack_text(trace: DecisionTrace, at: int) -> str | None:
     query = trace.query
     frame = trace.frame
     lacking = explanation.lacking_on(query, frame, at)
+    excess_cpus = int(_above_cpu_maximum(trace)[at])
+    if excess_cpus > lacking.get("cpus", 0):
+        return f"allows one instance at most {amount_text(query.request.cpus - excess_cpus, 'cpus')}"
     if not lacking:
         return None
     text = f"lacks {listed([amount_text(amount, name, query.gpus.profile) for name, amount in lacking.items()])}"
@@ -94,8 +107,8 @@ def _lack_text(trace: DecisionTrace, at: int) -> str | None:
     name, *others = lacking
     if others or name not in free:
         return text
-    free_text = amount_text(max(0, int(free[name])), name).partition(" of ")[0]
-    return f"{text} ({free_text} free)"
+    balance = amount_text(abs(int(free[name])), name).partition(" of ")[0]
+    return f"{text} ({balance} free)" if free[name] >= 0 else f"{text} (it is {balance} short already)"
 
 
 def _only_candidate(trace: DecisionTrace) -> int | None:
@@ -150,11 +163,18 @@ def _words(decision: Decision, stage: str, reason: str) -> str:
     return specific.get(reason) or reason_words(stage, reason)
 
 
+def _above_cpu_maximum(trace: DecisionTrace) -> Ints:
+    """Return by how many vCPUs the instance is larger than each node allows."""
+    is_above = trace.masks().get("cpu_max_per_instance", {}).get(OVER_MAXIMUM.code, trace.frame.mask([]))
+    return np.where(is_above, trace.query.request.cpus - trace.frame.sample.column("cpu_max_per_instance"), 0)
+
+
 def _closest_node(trace: DecisionTrace) -> int | None:
     """Return the node that lacks least, among the nodes that lack only known amounts."""
     query = trace.query
     frame = trace.frame
     lacking = explanation.shortfalls(query, frame)
+    lacking[0] = np.maximum(lacking[0], _above_cpu_maximum(trace))
     near = lacking.max(axis=0) <= COLUMN_MAX
     for drop in explanation.all_drops(query, frame):
         is_amount = drop.stage in _AMOUNT_STAGES or drop.reason in _AMOUNT_REASONS
@@ -166,5 +186,5 @@ def _closest_node(trace: DecisionTrace) -> int | None:
         available.append((query.gpus.count, frame.gpus.free(query.gpus)))
     for wanted, most in available:
         distance = distance + np.where(most < wanted, 2 - most / wanted, 0)
-    large_enough = near & ~explanation.never_fits(query, frame)
+    large_enough = near & ~explanation.never_fits(query, frame) & (_above_cpu_maximum(trace) == 0)
     return explanation.cheapest(frame, large_enough if large_enough.any() else near, distance) if near.any() else None

@@ -33,6 +33,16 @@ def test_a_pin_leaves_the_other_nodes_out(node, expected):
     assert brief(*NODES, cpus=4, placement={"node": node}) == expected
 
 
+def test_a_maximum_for_one_instance_counts_like_a_lack_of_vcpus():
+    nodes = (a_node(used_cpus=41, cpu_max_per_instance=255), a_node(name="n2", cpu_max_per_instance=32))
+
+    assert brief(*nodes, cpus=50).closest.startswith("The closest is n2, which allows one instance at most 32 vCPUs.")
+
+
+def test_an_overfull_node_lacks_more_than_the_request():
+    assert brief(a_node(used_cpus=44), cpus=4).closest == "Node n1 lacks 6 vCPUs (it is 2 vCPUs short already)."
+
+
 def test_a_full_pool_has_its_free_figure():
     with_pool = a_node(resources=[{"name": "pool/bulk", "total": 100, "used": 70}])
 
