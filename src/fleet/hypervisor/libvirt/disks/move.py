@@ -294,8 +294,9 @@ class DiskMoves:
         targets = [(pool, volume) for pool, volumes in by_pool.items() for volume in volumes.find(name)]
         if len(targets) != 1:
             raise refused(f"disk {name} has left pool {disk.pool}, but {len(targets)} other pools have such a disk")
-        [(pool, volume)] = targets
-        self._store_volume(guest, replace(disk, pool=pool, volume=replace(volume, base=disk.volume.base)))
+        [(pool, found)] = targets
+        volume = replace(found, base=disk.volume.base, direct_io=disk.volume.direct_io)
+        self._store_volume(guest, replace(disk, pool=pool, volume=volume))
 
     def _take_back(self, guest: Any, job: _Job) -> None:
         """The operation may be gone, as after a restore of the ledger. This is refused after a pivot."""
