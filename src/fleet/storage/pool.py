@@ -55,7 +55,7 @@ class Aside(ABC):
 
     @abstractmethod
     def take(self, name: str, *, with_variables: bool = True) -> None:
-        """A repeat leaves the disk that has replaced it."""
+        """A repeat leaves the disk that has replaced it. A disk taken without its variables gets no replacement."""
 
     @abstractmethod
     def give_back(self, name: str) -> None:

@@ -27,7 +27,7 @@ class StaleCopy:
     def keep(self) -> str | None:
         """Make it an ordinary leftover, which no later move takes for its own. Return its place."""
         if not self.exists():
-            self.delete()  # a kill may have left a receipt
+            self.delete()  # a kill may have left it empty
             return None
         suffix = AsideReason.MOVED.suffix(str(uuid4()))
         self._aside.rename(suffix)

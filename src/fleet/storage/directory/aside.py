@@ -35,6 +35,8 @@ class AsideFolder(Aside):
         for file in _parts(self.guest_folder, name) if with_variables else files_of(self.guest_folder, name):
             rename_durably(file, self.path / file.name)
             sync_folder(self.guest_folder)
+        if not with_variables:  # with a receipt, `give_back` would delete the variables as a replacement
+            return
         temporary = self._receipt(name).with_suffix(".new")
         temporary.touch()
         rename_durably(temporary, self._receipt(name))
