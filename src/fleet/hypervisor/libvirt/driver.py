@@ -473,8 +473,8 @@ class LibvirtHypervisor(Hypervisor):
         self._copies.discard_copy(uuid)
 
     def thaw_guests(self) -> None:
-        self._moves.settle_all()  # first, because a guest must not resume in the middle of its switch
         self._copies.thaw_guests()
+        self._moves.settle_all()
 
     def install_disk(
         self, spec: DomainSpec, source: DiskSource, progress: Progress, cancelled: Cancelled, *, replaces: bool = False

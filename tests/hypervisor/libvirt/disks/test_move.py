@@ -8,8 +8,11 @@ import pytest
 
 from fleet.hypervisor.contract import DiskMoveSpec, MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
+from fleet.hypervisor.libvirt.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.guest import pause
 from fleet.model.disk_move import stale_suffix
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.units import MIB
@@ -103,6 +106,23 @@ def test_definition_from_before_the_switch_does_not_boot_the_source(driver, libv
     [disk] = tmp_path.glob(f"*/{UUID}*/disk.*")
     (tmp_path / "expected").write_bytes(IMAGE_CONTENT + b"\7" * MIB)
     libvirt_host.run(["qemu-img", "compare", "-U", "-F", "raw", disk, tmp_path / "expected"])
+
+
+def test_overdue_switch_is_reported_and_not_cut_short(driver, libvirt_host, tmp_path, monkeypatch):
+    other_process = driver_on(libvirt_host, tmp_path)
+    states = []
+
+    def look(point):
+        if point == "worker_after_pivot":
+            pause.end_all_pauses(LibvirtConnection(libvirt_host.uri))
+            states.extend(domain.state for domain in other_process.domains() if domain.uuid == UUID)
+
+    monkeypatch.setattr(pause, "PAUSE_SECONDS_MAX", 0)
+    driver.create(EMPTY)
+    driver.move_disk(replace(TO_BULK, fault=look))
+
+    assert states == [DomainState.PAUSED]
+    assert libvirt_host.run(["virsh", "domstate", UUID]).stdout.strip() == "running"
 
 
 def test_delete_after_the_switch_takes_both_copies(driver, tmp_path):

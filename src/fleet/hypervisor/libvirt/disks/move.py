@@ -14,7 +14,8 @@ The guest writes to the target only after the source is out of reach, so a start
 
 libvirt does steps 3 and 4 also if the worker has died. The guest then stays paused until the next worker has done
 step 5. A disk that no guest has open is mirrored by a reader, and then the worker does step 4. If a power cut undoes
-step 4, `settle` repeats it.
+step 4, `settle` repeats it. If the old pool fails at step 5, the guest resumes, and the definition and the ledger must
+suffice.
 
 The mirroring domain has the key of the attempt in its live metadata. `settle` removes the key, so an attempt that has
 stalled cannot pivot afterwards.
@@ -240,7 +241,7 @@ class DiskMoves:
         if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
             raise ended_early("its target was removed")
         target.make_durable()
-        with paused(lib, holder, expires=False):
+        with paused(lib, holder, held=True):
             spec.fault("worker_before_pivot")
             holder.blockJobAbort(job.copy.target, lib.VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT)
             spec.fault("worker_after_pivot")
@@ -349,7 +350,7 @@ class DiskMoves:
                 self._set_source_aside(uuid, disk.name, disk.pool)
                 self._store_volume(guest, replace(disk, pool=self._pool_of(uuid, disk.volume) or disk.pool))
         finally:
-            end_pause(lib, guest)
+            end_pause(lib, guest, held=True)
         _write_note(lib, guest, None)
 
     def _discard(self, guest: Any, name: str, pool: str, suffix: str | None) -> str | None:

@@ -3,9 +3,9 @@
 A mark in the live definition exists from before the pause until after it. It tells every process that the pause is
 fleet's own, and it needs no storage. If the worker dies meanwhile, the first of these resumes the guest: the worker's
 next start, the fork's next attempt or its delete, or any process that lists the domains once the mark has expired.
+None of them ends the *held* pause of a disk move. Its guest is reported as paused once the mark has expired.
 """
 
-import math
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -25,24 +25,24 @@ _log = get_logger(__name__)
 
 
 @contextmanager
-def paused(lib: Any, domain: Any, *, expires: bool = True) -> Iterator[None]:
+def paused(lib: Any, domain: Any, *, held: bool = False) -> Iterator[None]:
     """Use it inside a call to libvirt. A guest that was paused before stays so."""
     try:
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
             # All processes of a host share this clock, and the mark does not outlast a boot.
-            until = time.monotonic() + PAUSE_SECONDS_MAX if expires else math.inf
-            _write_mark(lib, domain, f'<pause until="{until}"/>')
+            until = time.monotonic() + PAUSE_SECONDS_MAX
+            _write_mark(lib, domain, f'<pause until="{until}" held="{held}"/>')
             domain.suspend()
         yield
         if domain.state()[0] == lib.VIR_DOMAIN_RUNNING:
             raise HypervisorError(Fault.REFUSED, "the guest was resumed before all disks were copied", transient=True)
     finally:
-        end_pause(lib, domain)
+        end_pause(lib, domain, held=held)
 
 
-def end_pause(lib: Any, domain: Any) -> None:
-    """A pause that is not fleet's own stays."""
-    if expiry_of_pause(domain) is None:
+def end_pause(lib: Any, domain: Any, *, held: bool = False) -> None:
+    """A pause that is not fleet's own stays. So does a held pause, unless `held` is given."""
+    if expiry_of_pause(domain) is None or (_is_held(domain) and not held):
         return
     live = ET.fromstring(domain.XMLDesc(0))  # noqa: S314 - libvirt wrote it
     if live.find("devices/disk/mirror[@ready='pivot']") is not None:
@@ -73,13 +73,15 @@ def was_own_pause(link: LibvirtConnection, domain: Any) -> bool:
     if expiry is None:  # it may have ended since
         return bool(domain.state()[0] == link.libvirt.VIR_DOMAIN_RUNNING)
     if time.monotonic() > expiry:
+        if _is_held(domain):
+            return False
         in_thread("resume", partial(_try_to_end, link, domain.UUIDString()))
     return True
 
 
 def expiry_of_pause(domain: Any) -> float | None:
     """None: the domain has no mark."""
-    mark = ET.fromstring(domain.XMLDesc(0)).find(f"metadata/{{{_NAMESPACE}}}pause")  # noqa: S314 - libvirt wrote it
+    mark = _read_mark(domain)
     return None if mark is None else float(mark.attrib["until"])
 
 
@@ -91,6 +93,15 @@ def is_suspended(lib: Any, state: int, reason: int) -> bool:
 def _try_to_end(link: LibvirtConnection, uuid: str) -> None:
     with logged_errors(_log, "guest.not_resumed", instance_id=uuid):
         link.on_domain(uuid, partial(end_pause, link.libvirt), lane=Lane.STEER)
+
+
+def _is_held(domain: Any) -> bool:
+    mark = _read_mark(domain)
+    return mark is not None and mark.get("held") == "True"
+
+
+def _read_mark(domain: Any) -> ET.Element | None:
+    return ET.fromstring(domain.XMLDesc(0)).find(f"metadata/{{{_NAMESPACE}}}pause")  # noqa: S314 - libvirt wrote it
 
 
 def _write_mark(lib: Any, domain: Any, element: str | None) -> None:
