@@ -58,6 +58,10 @@ def test_larger_disk_is_advised_only_if_the_snapshot_fits_otherwise(site: Outage
     with pytest.raises(Conflict, match="resize the instance"):
         restore_instance(site.context, uuid, None, "large")
 
+    execute(site.db, "UPDATE disk_snapshots SET disk_gb = 50000")
+    with pytest.raises(Conflict, match="cannot grow on its node now; a new instance from it would be refused too"):
+        restore_instance(site.context, uuid, None, "large")
+
     execute(site.db, "UPDATE disk_snapshots SET firmware = 'uefi'")
     with pytest.raises(Conflict, match="another architecture, firmware or kernel"):
         restore_instance(site.context, uuid, None, "large")

@@ -36,7 +36,10 @@ from fleet.model.operation import (
     WorkResult,
     deadline_behind,
 )
+from fleet.model.request import InstanceRequest
+from fleet.model.resources import Amounts
 from fleet.names import qualified
+from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
@@ -56,6 +59,7 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
+from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.restore_choice import RestoreChoice, in_words
 from fleet.services.operations.snapshot import deadline_seconds, require_own_disk
 from fleet.services.operations.submit import (
@@ -66,8 +70,10 @@ from fleet.services.operations.submit import (
     require_no_disk_move,
     submit,
 )
+from fleet.services.scheduling.advice import scenario_now
 from fleet.services.scheduling.disk_admission import admit_disks
 from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import resize_request
 
 _AFTER_COMMIT: Final = "api_after_restore_commit_before_wake"
 
@@ -95,7 +101,7 @@ def restore_instance(
         choice = RestoreChoice(snapshot, instance, disks)
         choice.require_allowed()
         if ROOT in choice.restored:
-            require_fit(db, snapshot, instance, disks)
+            require_fit(ctx, snapshot, instance, disks)
         if choice.subset:
             require_feature(db, instance.node, Feature.PARTIAL_RESTORE)
         warnings = choice.warnings()
@@ -188,22 +194,43 @@ def _require_replaceable(instance: InstanceView) -> None:
 
 
 def require_fit(
-    db: Database, snapshot: DiskSnapshot, instance: InstanceView, disks: Collection[str] | None = None
+    ctx: Context, snapshot: DiskSnapshot, instance: InstanceView, disks: Collection[str] | None = None
 ) -> None:
     """The snapshot may come from another instance of the namespace, if that one boots in the same way."""
-    new_name = qualified(snapshot.namespace, "NAME")
-    remedy = f"create a new instance from it: `fleet instance create {new_name} --snapshot {snapshot.name}`"
+    db = ctx.database
     own = images.by_id(db, instance.image_id or "")
     other = catalogue.image_of(db, snapshot)
     is_other_arch = own is not None and other is not None and own.arch != other.arch
     if is_other_arch or _kernel(own) != _kernel(other) or snapshot.firmware is not firmware_of(instance, own):
+        remedy = _new_instance_hint(ctx, snapshot)
         raise Conflict(f"snapshot {snapshot.name} needs another architecture, firmware or kernel; {remedy}")
     snapshot.merged_with(instance.data_disks, disks)  # refuses too many
     # The size comes last: a disk never shrinks again, so a resize is advised only if it helps.
     disk_gb = instance.sizes.current.disk_gb
     if snapshot.disk_gb > disk_gb:
         problem = f"snapshot {snapshot.name} needs a disk of {snapshot.disk_gb} GiB, and the instance has {disk_gb}"
-        raise Conflict(f"{problem}; resize the instance, or {remedy}")
+        if _can_grow(ctx, instance, snapshot.disk_gb):
+            raise Conflict(f"{problem}; resize the instance with --disk {snapshot.disk_gb}G")
+        raise Conflict(f"{problem} and cannot grow on its node now; {_new_instance_hint(ctx, snapshot)}")
+
+
+def _can_grow(ctx: Context, instance: InstanceView, disk_gb: int) -> bool:
+    if instance.state is not InstanceState.STOPPED or instance.sleeping:
+        return False
+    size = instance.size._replace(disk_gb=disk_gb)
+    current, _, request = resize_request(ctx, instance.uuid, Amounts(*size))
+    in_place = request.model_copy(update={"destinations": [current.node]})
+    return rehearse(scenario_now(ctx, in_place)).is_admitted
+
+
+def _new_instance_hint(ctx: Context, snapshot: DiskSnapshot) -> str:
+    namespace = snapshot.namespace
+    command = f"fleet instance create {qualified(namespace, 'NAME')} --snapshot {snapshot.name}"
+    wanted = InstanceRequest(cpus=snapshot.cpus, memory_mb=snapshot.memory_mb, snapshot=snapshot.uuid)
+    request = placement_request(namespace, *with_image(ctx, namespace, wanted))
+    if rehearse(scenario_now(ctx, request)).is_admitted:
+        return f"create a new instance from it: `{command}`"
+    return f"a new instance from it would be refused too, and `{command} --dry-run` says what would help"
 
 
 def _kernel(image: Image | None) -> list[str]:
