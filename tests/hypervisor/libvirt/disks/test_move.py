@@ -134,7 +134,9 @@ def test_delete_after_the_switch_takes_both_copies(driver, tmp_path):
     assert not list(tmp_path.glob(f"*/{UUID}*"))
 
 
-def test_target_that_takes_no_more_data_leaves_the_guest_on_its_disk(driver, libvirt_host, tmp_path):
+def test_target_that_takes_no_more_data_leaves_the_guest_on_its_disk(driver, libvirt_host, tmp_path, monkeypatch):
+    # A limit on the file size stands in for a full pool. Only the threads of ordinary I/O block its fatal signal.
+    monkeypatch.setattr("fleet.hypervisor.libvirt.creation.has_room_for_native_io", lambda: False)
     driver.create(EMPTY)
     write_as_guest(driver, UUID, "write -P 7 0 16M")
     [qemu] = [pid for name, pid in libvirt_host.pids().items() if name.startswith("qemu")]
