@@ -84,7 +84,7 @@ export function startButton() {
         type: FLAG,
         hint: "If a node dies meanwhile, its guests may find no room.",
       },
-      { name: "pause_after_wave", label: "Pause after each wave", type: FLAG, hint: "Check your services, and resume." },
+      { name: "pause_after_wave", label: "Pause after each wave", type: FLAG, hint: "Check services, then resume." },
     ],
     preview: async (body) => planPreview(await post("/maintenance", { ...body, dry_run: true })),
     run: (body) => post("/maintenance", body),
