@@ -27,7 +27,7 @@ HYPERVISORS = ("h1", "h2", "h3")
 APART = json.dumps({"require_without_tag": ["role=web"]})
 # Guests listen only on their host's loopback, so the client writes down for the check how many it reaches.
 HEALTH_CHECK = """
-- ansible.builtin.shell: echo >> /root/checks; test ! -e /root/unhealthy; rm -f /root/reached
+- ansible.builtin.shell: echo >> /root/checks; rm -f /root/reached; test ! -e /root/unhealthy
 - ansible.builtin.wait_for: {path: /root/reached, search_regex: "3"}
 """
 
