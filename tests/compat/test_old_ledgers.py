@@ -28,7 +28,7 @@ from fleet.queue.jobs import WakeUps
 from fleet.services.base.wake import sweep_once
 from fleet.services.disk_snapshots.history import newest_ancestor
 from fleet.services.explaining.decisions import replay_last
-from fleet.services.monitoring import verification
+from fleet.services.monitoring import guest_troubles, verification
 from tests.compat import baseline_files
 from tests.compat.api_responses import api, login
 from tests.compat.baseline_files import BASELINES
@@ -196,9 +196,11 @@ def differences_of_loss(old: dict[str, Any], new: dict[str, Any], at: str) -> It
 @pytest.mark.system
 @on_alternating_databases(SCRIPTS)
 def test_responses_match_old_release(ledger: Ledger) -> None:
+    lease = leases.acquire(ledger.database, "test", "test", 600)
+    guest_troubles.store(ledger.database, lease)  # no earlier reconciler did, so the API would call them unknown
     # Before 0.2.0, the API verified the ledger on each request. Today's reports the reconciler's verification.
     if "verified_at" not in ledger.answers["/admin/resources"]["drift"]:
-        verification.store_if_due(ledger.database, leases.acquire(ledger.database, "test", "test", 600), 0)
+        verification.store_if_due(ledger.database, lease, 0)
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
         found = [
             line for path, old in ledger.answers.items() for line in differences(old, client.get(path).json(), path)
