@@ -52,11 +52,18 @@ def beside_claims(frame: FleetColumns) -> dict[str, int]:
     return left
 
 
+def _is_redirect(query: PlacementQuery, frame: FleetColumns) -> bool:
+    """A create for which room is held names its instance too, but has no charge yet."""
+    request = query.request
+    if request.reason is not Reason.CREATE or request.instance is None:
+        return False
+    return not any(request.instance in uuids for uuids in frame.nodes.coded("held_for").values)
+
+
 def increase(query: PlacementQuery, frame: FleetColumns) -> Amounts:
     """Return what a placement takes from the cluster's headroom at most, once any move has ended."""
     request = query.request
-    is_redirect = request.reason is Reason.CREATE and request.instance is not None
-    if is_redirect or request.reason in MOVES:
+    if _is_redirect(query, frame) or request.reason in MOVES:
         return Amounts()
     added = next(iter(query.growth.values()), query.amounts)
     if request.resource_needs:
@@ -102,5 +109,13 @@ STAGE = Filter(
         Example("that disk on shared storage", None, {"disk_gb": 941}, {"storage": "nfs"}, _ON, others=_TWIN),
         Example("too few slots", REASONS["instances"], config=_ON, others=[{"name": "n2", "limit_instances": 2}]),
         Example("a cordoned partner", REASONS["cpus"], config=_ON, others=[{"name": "n2", "scheduling": "cordoned"}]),
+        Example(
+            "one vCPU more, with --make-room",
+            REASONS["cpus"],
+            request={"cpus": 39, "instance": "i1"},
+            node={"held_for": ["i1"]},
+            config=_ON,
+            others=_TWIN,
+        ),
     ),
 )

@@ -196,7 +196,7 @@ class WaitQueue:
         ctx.views.refresh()
         self._began = ctx.elapsed()
         self._frames = [ctx.views.peek().frame]
-        # By namespace and pool of the root disk, once a guard has refused such a request.
+        # By namespace, once a guard has refused one of its requests.
         self._payers: dict[str | None, Payer] = {}
         self._asked: set[tuple[str | None, bool]] = set()  # the kinds of request whose pool awaits a node
         self._remaining = deque(waiting.queue(ctx.database))
