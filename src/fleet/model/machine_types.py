@@ -7,6 +7,8 @@ import re
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from fleet.model.arch import ARM64
+
 COMMON: Final = "common"
 _VERSION: Final = r"-[a-z0-9][a-z0-9.-]{0,40}"  # distributions add their own, such as pc-q35-noble
 SETTING_PATTERN: Final = rf"{COMMON}|pc-q35{_VERSION}(?:,virt{_VERSION})?|virt{_VERSION}(?:,pc-q35{_VERSION})?"
@@ -18,6 +20,11 @@ def named_for(setting: str, offered: Collection[str]) -> str | None:
     """Return the type that MACHINE_TYPE names for the architecture of a node, even if that node lacks it."""
     families = _families_of(offered)
     return next((name for name in setting.split(",") if name.startswith(families)), None)
+
+
+def named_for_arch(setting: str, arch: str) -> str | None:
+    family = "virt-" if arch == ARM64 else "pc-q35-"
+    return named_for(setting, [family])
 
 
 def lacks_named(setting: str, offered: Collection[str]) -> bool:

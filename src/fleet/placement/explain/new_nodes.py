@@ -99,9 +99,8 @@ def _described(request: PlacementRequest, frame: FleetColumns, node: NodeRecord,
     size = Amounts(request.cpus, request.memory_mb, pools_gb.pop(DEFAULT_POOL, 0)) + spare
     sizes = {name: getattr(size, name) for name in CLUSTER_DIMENSIONS}
     machine = request.machine
-    is_new_guest = request.reason is Reason.CREATE and not request.external
-    if is_new_guest and frame.config.machine_type != machine_types.COMMON and node.arch != ARM64:
-        machine = frame.config.machine_type
+    if request.reason is Reason.CREATE and not request.external:
+        machine = machine_types.named_for_arch(frame.config.machine_type, node.arch) or machine
     optional = request.model_dump(
         include={"gpus", "gpu_kind", "gpu_profile", "region", "dedicated", "huge_pages_mb"}
     ) | {
