@@ -103,7 +103,7 @@ export function resumeButton() {
 }
 
 export function cancelButton() {
-  const effect = "No more waves begin, and the drains are cancelled. Moved instances do not return.";
+  const effect = "No more waves begin, and the drains are cancelled. Only pinned guests and siblings move back.";
   const dialog = {
     title: "Cancel the maintenance",
     confirm: "Cancel maintenance",
@@ -117,7 +117,7 @@ export function cancelButton() {
 const STAYS_CORDONED = "It stays cordoned, and its stopped guests stay off, until you uncordon it.";
 const SKIPS = {
   waiting: "The maintenance goes on without it, and its guests stay.",
-  draining: "Its drain is cancelled, and its stopped guests start. Moved instances do not return.",
+  draining: "Its drain is cancelled, and its stopped guests start. Only pinned guests and siblings move back.",
   ready: STAYS_CORDONED,
   returning: STAYS_CORDONED,
 };

@@ -11,6 +11,9 @@ import { badge, button, instanceLink, nodeLink, notice, table, when } from "./wi
 /** For work, "running" would look like the state of an instance. */
 export const workBadge = (state) => badge(state === "running" ? "in progress" : state);
 
+// compat(0.3.0): during an upgrade, its API may answer without `requested_kind`.
+const kindOf = (operation) => operation.requested_kind ?? operation.kind;
+
 function status(operation) {
   const { state, progress, step, attempts, error, finished_at: finished } = operation;
   const notes = [
@@ -59,7 +62,7 @@ function control({ uuid, kind, state, step, finished_at: finished, deadline_at: 
 
 export const operationTable = (operations, { withInstance = false } = {}) =>
   table(operations, (operation) => operation.uuid, {
-    Operation: ({ requested_kind: kind }) => el("b", kind.replaceAll("_", " ")),
+    Operation: (operation) => el("b", kindOf(operation).replaceAll("_", " ")),
     Instance:
       withInstance &&
       ((operation) => [
@@ -72,7 +75,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
     Action: operations.some(control) && control,
   });
 
-function progress(operation, { inDialog = true, kind = operation.requested_kind }) {
+function progress(operation, { inDialog = true, kind = kindOf(operation) }) {
   const { state, node, error } = operation;
   if (state === "done" && operation.step === "next_start")
     return notice("warn", "The running guest cannot take the disk until fleet next starts or reboots it.");
