@@ -16,8 +16,10 @@ from fleet.cli.refusal_text import remedy_lines
 from fleet.client import Client, Response
 from fleet.ledger.nodes import node_registry, spawns
 from fleet.ledger.records import deadlines, instances, tasks
+from fleet.model.backtest import BacktestRequest
 from fleet.model.request import InstanceRequest
 from fleet.model.task import TaskKind
+from fleet.services.backtest import window
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.tasks import make_room, planned_moves, rebalance, runner, steps
 from tests.faults.operation_steps import carry_on, running
@@ -351,6 +353,16 @@ def test_make_room_shows_the_moves_and_carries_them_out(fragmented: Cluster) -> 
     assert "make_room" not in fragmented.instance(created["uuid"]).request  # older daemons reject unknown fields
     assert "no moves" in fragmented.post("/instances", 507, **body)["detail"]
     assert len(instances.listing(fragmented.db, None, 9, name="large")) == 1
+
+
+def test_a_backtest_has_the_create_that_made_room(fragmented: Cluster) -> None:
+    created = fragmented.post("/instances", 202, **LARGE | {"name": "late"}, make_room=True)
+    fragmented.finish(created["task_id"])
+    now_us = fragmented.instance(created["uuid"]).updated_at_us + 1_000_000
+
+    past = window.read(fragmented.db, BacktestRequest(history_seconds=3600), ["n1", "n2"], now_us)
+
+    assert [request.refusal for request in past.requests if request.name == "late"] == [""]
 
 
 def test_the_room_is_held_until_the_task_ends(fragmented: Cluster) -> None:

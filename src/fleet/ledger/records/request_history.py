@@ -15,12 +15,16 @@ _ENDS_AT = """CASE WHEN NOT EXISTS (SELECT 1 FROM charges c WHERE c.instance_uui
 # Only a delete behind a copy has parameters. It can fail and leave its guest running.
 _STOPS_AT = """(SELECT MIN(o.created_at) FROM operations o WHERE o.instance_uuid = i.uuid AND o.kind = 'delete'
     AND (o.params IS NULL OR o.state = 'done')) AS stops_at"""
+# The task that makes room has the uuid of its instance.
+_TOOK_HELD_ROOM = """CASE WHEN EXISTS (SELECT 1 FROM tasks t WHERE t.id = d.instance_uuid) THEN NOT EXISTS (
+    SELECT 1 FROM decisions e WHERE e.instance_uuid = d.instance_uuid AND e.code = '' AND e.created_at < d.created_at
+) ELSE 0 END AS took_held_room"""
 _IS_REQUEST = "d.reason IN ('create', 'fork') AND d.created_at >= :since_us"
 ANY = Sql(f"SELECT 1 FROM decisions d WHERE {_IS_REQUEST} LIMIT 1")
 DECISIONS = Sql(f"""
     SELECT d.id, d.instance_uuid, d.created_at, d.reason, d.code, d.seed, d.request AS request_json,
         CASE WHEN d.code <> '' THEN d.changes END AS changes, i.node_id IS NOT NULL AS was_admitted,
-        {_STOPS_AT}, {_ENDS_AT}
+        {_TOOK_HELD_ROOM}, {_STOPS_AT}, {_ENDS_AT}
     FROM decisions d LEFT JOIN instances i ON i.uuid = d.instance_uuid
     WHERE {_IS_REQUEST} AND d.created_at <= :at AND (d.created_at < :at OR d.id < :id)
     ORDER BY d.created_at DESC, d.id DESC LIMIT :limit
@@ -53,6 +57,7 @@ class PastDecision:
     request_json: str
     changes: bytes  # only of a refusal
     was_admitted: bool  # by this decision or a later one
+    took_held_room: bool  # its request names the instance, as that of a redirect does
     stops_at_us: int | None  # when its delete was requested
     ends_at_us: int | None
 

@@ -75,7 +75,7 @@ def read(db: Database, asked: BacktestRequest, nodes: Collection[str], now_us: i
     is_cut = False
     for row in request_history.decisions_newest_first(db, since_us, now_us):
         body = json.loads(row.request_json)
-        is_redirect = row.reason == "create" and body.get("instance")
+        is_redirect = row.reason == "create" and body.get("instance") and not row.took_held_room
         if is_redirect or (row.code and row.was_admitted):  # another decision stands for this instance
             continue
         if row.code == "placement_busy":
