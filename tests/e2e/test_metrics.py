@@ -64,6 +64,7 @@ def scrape(caller: As) -> Series:
 def test_every_metric_that_is_described_is_in_scrape(admin: As) -> None:
     absent = {CERTIFICATE_EXPIRY, *(gauge.name for gauge in REPLICATION_GAUGES)}  # no TLS, and one database server
     absent.add("node_storage_pool_offline")  # no node has a further pool
+    absent |= {"scheduler_guests_halted", "scheduler_maintenance_trouble"}  # nothing needs attention
 
     assert metric_names() - {name for name, _ in scrape(admin)} == absent
 

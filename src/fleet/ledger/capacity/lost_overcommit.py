@@ -1,7 +1,7 @@
 """The guard for the overcommit that locked memory loses. It runs after the charges are written.
 
 The loss lowers the cluster's total. Unclaimed memory covers it, and where that is used up, the unused memory of the
-namespace's own claim. A hard claim cannot fill that part later, so the other claims keep their room.
+namespace's own claim. A hard claim cannot fill that part later, so claims without locked memory keep their room.
 """
 
 from collections import defaultdict

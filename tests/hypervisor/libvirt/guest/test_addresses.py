@@ -35,6 +35,7 @@ def addresses_with(host_packages):
         }
         domain = SimpleNamespace(
             isActive=lambda: True,
+            state=lambda: [libvirt.VIR_DOMAIN_RUNNING, libvirt.VIR_DOMAIN_RUNNING_BOOTED],
             agentSetResponseTimeout=lambda _seconds: None,
             interfaceAddresses=lambda source: answers[source](),
         )
