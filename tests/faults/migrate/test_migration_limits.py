@@ -80,9 +80,14 @@ def test_throttle_is_shown_and_a_finish_reaches_the_running_copy(site, monkeypat
 def test_a_finish_before_the_copy_is_kept(site, monkeypatch):
     operation = begin(site, *site.fill(1))
     pauses = []
-    before_the_copy(site, monkeypatch, lambda spec: pauses.append(spec.allowed_pause()))
+    before_the_copy(site, monkeypatch, lambda spec: pauses.append((spec.allowed_pause(), spec.buffered_disks)))
 
-    finish(site.context, site.operation(operation), 5)
+    def finish_and_receive(*_arguments, **_options):
+        finish(site.context, site.operation(operation), 5)
+        return ["root"]
+
+    monkeypatch.setattr(site.driver(site.operation(operation).node), "receive", finish_and_receive)
+    site.carry_out(operation, node="")  # a worker with a database account keeps the parameters of its lease
 
     assert carry_on(site, operation) is WorkResult.DONE
-    assert pauses == [5]
+    assert pauses == [(5, ("root",))]

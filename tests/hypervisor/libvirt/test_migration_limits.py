@@ -76,7 +76,7 @@ def test_migration_waits_for_the_backup_of_another_program_and_never_aborts_it(n
         if backups:
             backups.pop().abortJob()
 
-    a.driver.migrate(MigrationSpec(UUID, b.endpoint, progress=end_backup, bandwidth_mb=100, allowed_pause=lambda: 5))
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, progress=end_backup, allowed_pause=lambda: 5))
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
 
 

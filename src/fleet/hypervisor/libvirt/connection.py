@@ -43,6 +43,7 @@ from fleet.time_limit import in_thread
 T = TypeVar("T")
 
 CALL_SECONDS: Final = 15.0
+COPY_SECONDS: Final = 365 * 86_400  # a call's limit cannot grow, so the caller of a copy keeps a `CopyDeadline`
 CALLS_MAX: Final = 32
 CANCEL_POLL_SECONDS: Final = 0.5
 # Calls to a dead peer end only when the keep-alive closes the connection.

@@ -1,6 +1,7 @@
 """Sleep on libvirt: the activity counters of guests, and saving a guest's memory to a file."""
 
 import os
+import time
 from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
@@ -9,11 +10,12 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from fleet.hypervisor.libvirt import launch
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.domain_states import pause_reason
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.model import power_limits
-from fleet.model.driver_errors import HypervisorError, refused
+from fleet.model.copy_deadline import CopyDeadline
+from fleet.model.driver_errors import Fault, HypervisorError, refused
 from fleet.model.idleness import Activity
 from fleet.model.progress import Progress, ProgressReport, no_progress
 from fleet.storage.files import require_room
@@ -75,13 +77,17 @@ def save(
         return cancelled() and link.on_domain(uuid, lambda domain: domain.state()[0]) == lib.VIR_DOMAIN_RUNNING
 
     seconds = 2 * link.seconds_for(uuid, power_limits.SLEEP)  # the deadline of the operation comes first
-    saving = in_thread("save", lambda: link.on_domain(uuid, run, seconds, lane=Lane.JOB, cancelled=may_give_up))
+    deadline = CopyDeadline(time.monotonic(), seconds)
+    saving = in_thread("save", lambda: link.on_domain(uuid, run, COPY_SECONDS, lane=Lane.JOB, cancelled=may_give_up))
     while not wait([saving], POLL_SECONDS).done:
+        if time.monotonic() > deadline.ends_at:
+            raise HypervisorError(Fault.TIMED_OUT, "libvirt makes no progress in saving the guest's memory")
         with suppress(HypervisorError):  # the job has not begun, or has just ended
             job = link.on_domain(uuid, lambda domain: domain.jobStats(), lane=Lane.STEER) or {}
             if job.get("operation") != lib.VIR_DOMAIN_JOB_OPERATION_SAVE:  # it may be another program's backup
                 continue
             if total := job.get("data_total"):
+                deadline.observe((job["data_remaining"],), time.monotonic())
                 progress(ProgressReport.of_bytes("saving its memory", total - job["data_remaining"], total))
             if cancelled():
                 link.on_domain(uuid, lambda domain: domain.abortJob(), lane=Lane.STEER)

@@ -21,7 +21,7 @@ from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.disk_rules import lacks_disk
 from fleet.hypervisor.hardware_rules import hardware_on_arrival
 from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
-from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
+from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -39,7 +39,6 @@ from fleet.model.progress import ProgressReport
 from fleet.storage.guests import GuestStorage
 from fleet.time_limit import in_thread
 
-SEND_SECONDS: Final = 365 * 86_400  # a call's limit cannot grow, so `Convergence` ends a migration instead
 UNLIMITED_MB: Final = (2**63 - 1) // 2**20  # libvirt's default bandwidth
 POLL_SECONDS: Final = 0.5
 # The allowed downtime grows in steps, so that a busy guest converges.
@@ -83,7 +82,7 @@ class OutgoingMigration:
         call: Future[None] | None = None
         abort: HypervisorError | None = None
         pause_seconds = 0
-        send = partial(link.on_domain, uuid, self._migrate, SEND_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
+        send = partial(link.on_domain, uuid, self._migrate, COPY_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
         while (job := self._await_job(pause_seconds)) is not None:
             now = time.monotonic()
             is_sending = self._is_migration(job)

@@ -175,6 +175,9 @@ HAND_OVER = Sql(f"""
     WHERE uuid = :uuid AND state IN ('pending', 'running') AND node_id = :on_node AND lease_number = :lease_number
 """)
 SET_PARAMS = Sql("UPDATE operations SET params = :params WHERE uuid = :uuid")
+MERGE_PARAMS = Sql("""
+    UPDATE operations SET params = {merge_patch}(COALESCE(params, JSON_OBJECT()), :params) WHERE uuid = :uuid
+""")
 # Release 0.1.0 looks for the cancel of a migration in its step. So does the hand-over in `migrate.prepared`.
 REQUEST_CANCEL = Sql("""
     UPDATE operations SET cancel_requested_at = COALESCE(cancel_requested_at, {now}),
@@ -271,6 +274,7 @@ class NewParams:
 
     uuid: str
     params: Mapping[str, Any]
+    keeps_others: bool = False  # also those that were added since the caller read them
 
 
 OperationUpdate = OperationChange | Ending | Handover | CancelRequest | Retrying | NewParams
@@ -308,7 +312,8 @@ def change(target: Connection | Batch, wanted: OperationUpdate) -> None:
         case Retrying():
             RETRY.into(target, vars(wanted))
         case NewParams():
-            SET_PARAMS.into(target, uuid=wanted.uuid, params=to_json(wanted.params))
+            statement = MERGE_PARAMS if wanted.keeps_others else SET_PARAMS
+            statement.into(target, uuid=wanted.uuid, params=to_json(wanted.params))
         case Ending():
             in_doubt = f"{wanted.reason}; {RESTORE_IN_DOUBT}"[:ERROR_CHARACTERS_MAX]
             END.into(target, vars(wanted), error=wanted.reason[:ERROR_CHARACTERS_MAX], error_in_doubt=in_doubt)

@@ -414,7 +414,7 @@ def prepared(operation: HeldOperation, buffered_disks: list[Text] | None = None)
     instance = operation.instance() if buffered_disks else None
     if buffered_disks and instance:
         names = [disk.name for disk in instance.disks if disk.name in buffered_disks]
-        plan = Plan(changes=(NewParams(operation.leased.uuid, {**operation.leased.params, "buffered_disks": names}),))
+        plan = Plan(changes=(NewParams(operation.leased.uuid, {"buffered_disks": names}, keeps_others=True),))
     try:
         return operation.hand_over(reservation.source, plan, step=MigrationStep.COPY, unless_step=MigrationStep.CANCEL)
     except FencedOff:
