@@ -13,7 +13,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from tests.deploy.roots import REPOSITORY
-from tests.support import crowded_fleets, releases
+from tests.support import crowded_fleets
 from tests.support.quick_schema import migrate_quickly
 from tests.support.remedy_trials import Trial, serving, try_remedies
 
@@ -68,12 +68,14 @@ def test_remedies_work(site, tmp_path, seed):
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
 def test_all_remedies_work_and_no_fewer_refusals_have_one(site, tmp_path):
-    folder = releases.installed(BEFORE_REHEARSALS)
-    if folder is None:
+    folder = tmp_path / "earlier"
+    archive = ("git", "-C", REPOSITORY, "archive", "--output", f"{folder}.zip", BEFORE_REHEARSALS, "src", "tests")
+    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
         pytest.skip(f"git lacks the commit {BEFORE_REHEARSALS}")
+    shutil.unpack_archive(f"{folder}.zip", folder)
     ledger = shutil.copy(tmp_path / "empty.db", tmp_path / "earlier.db")
-    command = [sys.executable, "-P", "-m", "tests.support.remedy_trials", ledger]
-    environment = {**os.environ, "PYTHONPATH": f"{folder}:{REPOSITORY}"}
+    command = [sys.executable, "-P", REPOSITORY / "tests/support/remedy_trials.py", ledger]
+    environment = {**os.environ, "PYTHONPATH": f"{folder}/src:{folder}"}  # with the set-up code of that commit
     first_seed = int(os.environ.get("FLEET_TEST_SEED", "0"))
     now = []
     earlier = []
