@@ -337,7 +337,8 @@ def capacity(
         resource = noun_of(account["binds"])
         output.text(f"{result['on_nodes']} on the nodes, but {payer} allows {account['fits']}: limited by {resource}")
     elif result["binds"] in counted or limiter.startswith(POOL_PREFIX):
-        output.text(f"limited by {noun_of(result['binds'])} on most nodes")
+        nodes = "nodes that have capacity" if 0 < result["nodes_with_room"] < result["nodes"] else "nodes"
+        output.text(f"limited by {noun_of(result['binds'])} on most {nodes}")
     elif result["binds"]:
         in_words = f"most nodes {predicate(stage_words(result['binds']), count=2)}"
         output.text(in_words if output.is_brief else f"{result['binds']} excludes most nodes")
