@@ -362,7 +362,7 @@ def test_a_backtest_has_the_create_that_made_room(fragmented: Cluster) -> None:
 
     past = window.read(fragmented.db, BacktestRequest(history_seconds=3600), ["n1", "n2"], now_us)
 
-    assert [request.refusal for request in past.requests if request.name == "late"] == [""]
+    assert [request.refusal for request in past.history.requests if request.name == "late"] == [""]
 
 
 def test_the_room_is_held_until_the_task_ends(fragmented: Cluster) -> None:

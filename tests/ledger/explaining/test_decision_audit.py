@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import replace
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
+from fleet import bootstrap
+from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import decisions as stored
 from fleet.ledger.records.decisions import DecisionRow
@@ -86,7 +87,7 @@ def refused(db: Database, refusal: tuple[bytes, DecisionRow]) -> tuple[Context, 
     base, row = refusal
     stored.insert_base(db, row.base_id, None, base)
     db.unit(lambda conn: stored.insert(conn, row))
-    return cast(Context, SimpleNamespace(database=db)), row
+    return bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {}), row
 
 
 def test_record_of_ten_thousand_nodes_takes_few_kilobytes(refused: tuple[Context, DecisionRow]) -> None:
