@@ -67,7 +67,8 @@ def reserve(admin: As, namespace: str, *names: str) -> list[str]:
 
 def test_create_form_has_every_option_of_the_command_line(served: Served, page: Page) -> None:
     options = set(inspect.signature(spread(create), follow_wrapped=False).parameters)
-    options -= {"cli", "file", "dry_run", "wait", "wait_for_address", "wait_seconds"}  # not part of the request
+    # These are not part of the request.
+    options -= {"cli", "file", "dry_run", "exit_code", "wait", "wait_for_address", "wait_seconds"}
     page.sign_in("system", served.admin_key)
     page.visit("create")
 
