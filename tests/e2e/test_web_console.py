@@ -259,6 +259,8 @@ def test_custom_resource_is_requested_and_shown_with_its_count_and_quota(
     page.activate(f"Ask for 3 {name}")
     page.sees("It fits.")
     page.press("Enter")
+    page.sees(f"above its claim: 3 of 0 {name}")
+    page.activate("Close")
     page.sees(f"3\xa0{name}")
 
     for path, selector, text in (
