@@ -20,6 +20,7 @@ from fleet.model.task import DEADLINE_SECONDS, DEADLINE_SECONDS_MAX, Task
 _AS_READ = "node = :node AND task_id = :task_id AND state = :state [AND drain_id = :drain_id]"
 LIST = Sql("SELECT * FROM maintenance_nodes WHERE state IN :states ORDER BY node")
 GET = Sql("SELECT * FROM maintenance_nodes WHERE node = :node")
+TASK_ID = Sql("SELECT task_id FROM maintenance_nodes ORDER BY node LIMIT 1")
 ABANDONED = Sql("""
     SELECT m.* FROM maintenance_nodes m JOIN tasks t ON t.id = m.task_id
     WHERE m.state IN ('waiting', 'draining') AND t.state <> 'running'
@@ -53,6 +54,12 @@ def listing(source: Source, states: Collection[MaintenanceState] = tuple(Mainten
 
 def get(source: Source, node: str) -> Member | None:
     return next(iter(GET.load(Member, source, node=node)), None)
+
+
+def latest_task(source: Source) -> Task | None:
+    """A search by kind would read all later drains."""
+    task_id = TASK_ID.scalar(source)
+    return tasks.get(source, task_id) if task_id else None
 
 
 def in_maintenance(source: Source) -> set[str]:

@@ -8,9 +8,8 @@ from fleet.ledger.checks import maintenance_progress
 from fleet.ledger.checks.troubles import FAILURE_SECONDS
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import maintenance_nodes, node_registry
-from fleet.ledger.records import tasks
 from fleet.model.maintenance import IN_MAINTENANCE, IN_WAVE, MaintenanceState, Member
-from fleet.model.task import Task, TaskKind, TaskState
+from fleet.model.task import Task, TaskState
 from fleet.services.tasks.steps import listed
 
 STALL_SECONDS: Final = 1800  # more than patch.yml allows for a reboot
@@ -25,7 +24,7 @@ class MaintenanceTrouble:
 
 
 def find(db: Database) -> MaintenanceTrouble | None:
-    task = next(iter(tasks.listing(db, 1, kind=TaskKind.MAINTENANCE)), None)
+    task = maintenance_nodes.latest_task(db)
     if task is None:
         return None
     if task.finished_at is None or maintenance_nodes.listing(db, IN_WAVE):  # a ready node outlasts a cancel
