@@ -106,4 +106,7 @@ def test_busy_guest_is_throttled_and_stays_until_it_is_told_to_finish(nodes, tin
 
     assert 0 < max(report.throttle_percent for report in reports) < 50
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
+    if b.driver.abilities().emulated:
+        pytest.skip("the guest's health needs KVM: under emulation, plain libvirt also corrupts so busy a guest")
     assert UUID in page_of(b.driver)
+    assert b"Oops" not in b.driver.console(UUID, 0, 100_000).content
