@@ -198,7 +198,7 @@ def carry_out(site, request, remedy):
             case "migrate":
                 migrate(site, request.path.split("/")[2], node)
             case action:
-                raise AssertionError(f"nobody can carry out {action}")
+                raise AssertionError(f"the test cannot carry out {action}")
     if any("action" in change for change in remedy["change"]):
         site.restart()
     return request

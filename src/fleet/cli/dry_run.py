@@ -10,6 +10,6 @@ ExitCode = Annotated[bool, Option("--exit-code", help="In a dry run, exit with 1
 
 
 def require_dry_run(*, exit_code: bool, dry_run: bool) -> None:
-    """Whoever gives `--exit-code` means to ask, so the command must not act."""
+    """`--exit-code` asks for a verdict, so the command must not act."""
     if exit_code and not dry_run:
         raise Misused("--exit-code requires --dry-run")

@@ -13,7 +13,7 @@ STORAGE_OFFLINE = "storage_offline"  # a metric that has the cause, and is absen
 HARDWARE_PROBLEMS = "hardware_problems"  # a metric with a sentence for each entry that the node does not offer
 SPINDLES_BUSY = "disk_spindles_busy_ms_per_second"  # a metric: the rotating disks' part of `disk_busy_ms_per_second`
 HUGE_PAGES_MB = "memory_huge_pages_mb"  # a metric: the reserved pages, which ordinary guests cannot use
-IDLE_PAGES_MB = "memory_idle_pages_mb"  # a metric: the pages that nobody uses, and that `memory_available` leaves out
+IDLE_PAGES_MB = "memory_idle_pages_mb"  # a metric: the unused huge pages, which `memory_available` leaves out
 
 
 def storage_problem(metrics: Mapping[str, Any]) -> str | None:

@@ -73,7 +73,7 @@ class Stock:
         return []
 
     def _confined_vcpus(self, cell: int | None, needs: Sequence[Need], held: Sequence[Holding]) -> list[Holding]:
-        """Count the guest's shared vCPUs in its cell. The count refuses nobody."""
+        """Count the guest's shared vCPUs in its cell. The count refuses no request."""
         vcpus = sum(need.shared_vcpus for need in needs)
         counts = (supply for supply in self.supplies if supply.name == CELL_VCPUS and supply.cell == cell)
         return [count.holding(vcpus) for count in counts if 0 < vcpus <= available(count, held)]

@@ -1,4 +1,4 @@
-"""What the source's driver is told about bandwidth and pause, and what users learn of its throttle."""
+"""The bandwidth and pause that the source's driver gets, and what users learn of its throttle."""
 
 from itertools import count
 

@@ -1,4 +1,4 @@
-"""Reads the guests that stand still although nobody has asked fleet to stop them."""
+"""Reads the guests that have halted without a request to stop."""
 
 from dataclasses import dataclass
 from typing import Literal

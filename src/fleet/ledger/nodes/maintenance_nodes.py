@@ -195,7 +195,7 @@ def resume(conn: Connection, task: Task, wave: int) -> None:
 
 
 def call_back(conn: Connection, why: str) -> None:
-    """Skip the waiting nodes, and let the wave return. Nobody knows how far it has come, so each node must answer."""
+    """Skip the waiting nodes, and let the wave return. Its progress is unknown, so each node must answer."""
     SET_ALL.run(conn, to=MaintenanceState.SKIPPED, why=why, states=[MaintenanceState.WAITING])
     SET_ALL.run(conn, to=MaintenanceState.RETURNING, why=why, states=IN_WAVE)
     displaced_guests.store(conn, dict.fromkeys(displaced_guests.notes(conn)))

@@ -343,7 +343,7 @@ class _RemedySearch:
         start = self.scenario
         if "wait" in actions:
             ways.insert(0, self._waiting)
-            start = replace(start, survival=None)  # nobody knows which instances will have gone
+            start = replace(start, survival=None)  # fleet cannot know which instances will have gone
         scenario = start.after(edits)
         verdict = rehearse(scenario)
         for _ in range(obstacles_max):

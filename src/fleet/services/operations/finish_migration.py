@@ -31,6 +31,6 @@ def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by
 
 @operation_call("migrate.allowed_pause", OperationKind.MIGRATE, lane=Lane.POLL)
 def allowed_pause(operation: HeldOperation) -> int | None:
-    """Return seconds. None: nobody has told the migration to finish."""
+    """Return seconds. None: the migration has no request to finish."""
     current = operations.get(operation.db, operation.leased.uuid)
     return None if current is None else current.max_pause_seconds

@@ -159,7 +159,7 @@ def _foresee(ctx: Context, forecast: Forecast, guest: Displaced, destinations: S
     if node is None or uuid not in residents:
         return []
     task = _as_drain(Task(kind=TaskKind.DRAIN), node.name, destinations)
-    # As in a wave, nobody has seen a preview, so a move with a warning waits.
+    # As in a wave, no operator has seen a preview, so a move with a warning waits.
     moves = [replace(move, details={"planned": None}) for move in steps.new_moves(task, residents.values())]
     (own,) = (move for move in moves if move.instance_uuid == uuid)
     (alone,) = drain.foresee(ctx, task, Forecast(ctx), node, residents, own)
