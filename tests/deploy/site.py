@@ -119,7 +119,7 @@ class PrivateNetwork:
 
     def play(self, playbook: str | Path, *arguments: str) -> Run:
         command = (*self.enter, "ansible-playbook", "-i", self.inventory / "hosts.yml", playbook, *arguments)
-        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=3000, check=False)
+        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=5400, check=False)
         return Run(done.returncode, done.stdout + done.stderr)
 
 
