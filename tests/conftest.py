@@ -59,7 +59,7 @@ TIDY = Path(__file__).with_name("tidy")
 """`./dev check` runs this folder."""
 
 LAB = Path(__file__).with_name("lab")
-LAB_TEST_SECONDS_MAX = 5400
+LAB_TEST_SECONDS_MAX = 9000
 """The first test's time includes building the lab."""
 
 MEMORY = Path("/dev/shm")

@@ -214,8 +214,12 @@ def test_new_token_revokes_old_one_and_retry_returns_same_token(admin: As, serve
     assert all(re.fullmatch(r"system/admin-file\.\w+", one["by"]) for one in made)
 
 
-def test_node_cannot_look_up_instances_by_name(pair: Pair) -> None:
-    for name in ("web", "wub"):
+def test_node_cannot_look_up_instances_by_name(admin: As, pair: Pair, new_name: Names) -> None:
+    name_in_system = new_name("db")
+    body = {"name": name_in_system, "cpus": 1, "memory_mb": 64, "placement": {"node": pair.other}}
+    admin.post("/instances", body).raise_for_status()
+
+    for name in ("web", "wub", name_in_system):
         assert assert_problem(pair.caller.get(f"/operations?instance={name}"), 404, "not_found")["nearest"] == []
 
 

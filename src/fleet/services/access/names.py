@@ -21,8 +21,10 @@ N = TypeVar("N", bound=Named)
 
 def matches(ctx: Context, kind: str, scope: str | None, search: Callable[[str | None], Sequence[N]]) -> Sequence[N]:
     """`search` lists what has the name in a namespace, or in all for None. A `scope` of None is the admin's."""
-    own = search(scope or SYSTEM)
-    if own or scope is not None:
+    if scope is not None:  # a node's scope is the empty name, which matches no namespace
+        return search(scope)
+    own = search(SYSTEM)
+    if own:
         return own
     foreign = search(None)
     if foreign and ctx.configuration().strict_names:
