@@ -1,4 +1,4 @@
-"""One API shared by the end-to-end tests. Each test creates its own namespaces and nodes."""
+"""Each file has its own API, ledger and Redis, because the files that run before it differ from run to run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from fleet.cli.app import run
 from tests.e2e.served import As, Ended, Fleet, Names, Served, served_on
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     """A running `sf-api`. The ledger tests cover both databases; here `sqlite` is opt-in."""
     with served_on(request, tmp_path_factory.mktemp("served")) as running:

@@ -22,7 +22,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import cluster_config
-from tests.servers import free_port, fresh_database, wait_until
+from tests.servers import RedisServer, free_port, fresh_database, wait_until
 from tests.support.forked_daemons import ForkedDaemon
 from tests.support.quick_schema import migrate_quickly
 
@@ -155,8 +155,8 @@ class Served:
     ) -> None:
         """Register a node with a fresh sample, and with the report of its `worker`.
 
-        Tests share nodes: an unconstrained instance may be placed on any of them, beside other tests' charges and
-        expected load. A test that needs isolation gives its nodes a unique label and requests it.
+        A file's tests share nodes: an unconstrained instance may be placed on any of them, beside other tests' charges
+        and expected load. A test that needs isolation gives its nodes a unique label and requests it.
         """
         declared = {"name": name, "backend": "simulated", **({"labels": labels} if labels else {})}
         assert self._set_up("POST", "/nodes", declared).status_code in {200, 201}
@@ -235,8 +235,8 @@ def served_on(request: pytest.FixtureRequest, folder: Path, *, workers: int = 2)
             url = f"sqlite:///{folder / 'ledger.db'}"
         else:
             url = stack.enter_context(fresh_database(request.getfixturevalue("mariadb")))
-        redis_url = request.getfixturevalue("redis_server").url()
-        yield stack.enter_context(Served(folder, url, redis_url, workers=workers))
+        redis = stack.enter_context(RedisServer())  # its keys contain node ids, which repeat in each ledger
+        yield stack.enter_context(Served(folder, url, redis.url(), workers=workers))
 
 
 def somewhere() -> str:

@@ -13,7 +13,7 @@ HISTORY = ("simulate", "--history", "30d")
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A back-test reads all requests and nodes, so it cannot share its ledger with other files."""
+    """One API process, because a second process could see a changed node seconds late."""
     with served_on(request, tmp_path_factory.mktemp("served"), workers=1) as running:
         yield running
 

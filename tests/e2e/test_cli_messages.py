@@ -28,7 +28,7 @@ SMALL = "--cpus 1 --memory 128M"
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A cluster of its own, because suggestions depend on all names."""
+    """The suggestions depend on all of these names."""
     with served_on(request, tmp_path_factory.mktemp("messages"), workers=1) as running, running.admin() as admin:
         running.node("host-a", labels={"kind": "real"}, worker=WORKER)
         running.node("host-b", labels={"kind": "real"}, worker=WORKER)

@@ -45,7 +45,6 @@ def test_wait_follows_instance_until_it_runs(
     served: Served, process_environment: dict[str, str], tmp_path: Path, new_name: Names
 ) -> None:
     name, home = new_name("waited"), new_name("waits")
-    # Nodes that others left behind may be of a kind that this worker does not serve.
     served.node(home, labels={"waits": home})
     words = ["instance", "create", name, "--cpus", "1", "--memory", "64", "--label", f"waits={home}"]
     words += ["--wait", "--wait-seconds", "120", "--json"]

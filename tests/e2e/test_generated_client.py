@@ -17,7 +17,6 @@ SECONDS_MAX = 200
 
 @pytest.fixture
 def served(tmp_path: Path, redis_url: str) -> Iterator[Served]:
-    """An API of its own, because the client reads everything that the ledger holds."""
     with Served(tmp_path, f"sqlite:///{tmp_path}/ledger.db", redis_url, workers=1) as running:
         yield running
 

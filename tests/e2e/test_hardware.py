@@ -31,7 +31,7 @@ FAST = {"name": "db", "cpus": 3, "memory_mb": 1024, "dedicated": True, "custom_r
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """An API of its own, because these guests would block the rollback that other tests check."""
+    """One API process, because a second process could see a changed node seconds late."""
     with served_on(request, tmp_path_factory.mktemp("hardware"), workers=1) as running:
         yield running
 

@@ -27,7 +27,7 @@ Series = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A separate fleet with data for every metric."""
+    """A fleet with data for every metric."""
     with served_on(request, tmp_path_factory.mktemp("metrics")) as running:
         yield populated(running)
 

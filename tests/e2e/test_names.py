@@ -16,7 +16,7 @@ from tests.e2e.served import served_on
 
 @pytest.fixture(scope="module")
 def served(request, tmp_path_factory):
-    """A cluster of its own, because STRICT_NAMES would reach other tests."""
+    """A change of STRICT_NAMES applies at once."""
     with served_on(request, tmp_path_factory.mktemp("names"), workers=1) as running, running.admin() as admin:
         admin.put("/admin/config/SCHEDULER_CACHE_TIMEOUT", {"value": 0}).raise_for_status()
         running.node("n1")

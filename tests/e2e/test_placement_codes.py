@@ -13,7 +13,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import cluster_config
 from tests.e2e.served import METRICS, As, Served
-from tests.servers import MariaDBServer, RedisServer, fresh_database
+from tests.servers import MariaDBServer, fresh_database
 from tests.support.quick_schema import migrate_quickly
 
 SMALL = {"cpus": 1, "memory_mb": 64}
@@ -58,9 +58,9 @@ def node(admin: As, new_name: Callable[[str], str]) -> Iterator[Callable[..., st
 
 
 @pytest.mark.system
-def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Path, redis_server: RedisServer) -> None:
+def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Path, redis_url: str) -> None:
     with (
-        Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_server.url(), workers=1) as own,
+        Served(tmp_path, f"sqlite:///{tmp_path / 'ledger.db'}", redis_url, workers=1) as own,
         own.admin() as me,
     ):
         no_nodes = refused(me.post("/instances", SMALL), 503, "no_nodes")
@@ -81,14 +81,14 @@ def test_empty_unmeasured_or_ineligible_fleet_is_not_reported_full(tmp_path: Pat
 
 
 @pytest.mark.system
-def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path, redis_server: RedisServer) -> None:
+def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path, redis_url: str) -> None:
     url = f"sqlite:///{tmp_path / 'ledger.db'}"
     database = Database(url)
     migrate_quickly(database)
     # As written by `fleet ctl set-config` on a machine that had the package.
     cluster_config.store(database, "PLACEMENT_STRATEGY", "by-rack")
     database.close()
-    with Served(tmp_path, url, redis_server.url(), workers=1) as own, own.admin() as me:
+    with Served(tmp_path, url, redis_url, workers=1) as own, own.admin() as me:
         register(me, "plain", {})
         document = refused(me.post("/instances", SMALL), 503, "strategy_unavailable")
         explained = refused(me.post("/placements/explain", SMALL), 503, "strategy_unavailable")
@@ -198,12 +198,10 @@ def test_full_matching_node_is_reported_by_name_and_dimension(
 
 
 @pytest.mark.system
-def test_locked_candidates_report_busy_even_with_rules(
-    mariadb: MariaDBServer, redis_server: RedisServer, tmp_path: Path
-) -> None:
+def test_locked_candidates_report_busy_even_with_rules(mariadb: MariaDBServer, redis_url: str, tmp_path: Path) -> None:
     with (
         fresh_database(mariadb) as url,
-        Served(tmp_path, url, redis_server.url(), workers=1) as own,
+        Served(tmp_path, url, redis_url, workers=1) as own,
         own.admin() as me,
     ):
         register(me, "n", {})

@@ -20,7 +20,7 @@ POOLS = {"bulk": MEASURED, "fast": MEASURED | {"storage": "nfs-2"}}
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """An API of its own, because the tests read sums over all nodes. The pool `bulk` of node c is offline."""
+    """The pool `bulk` of node c is offline."""
     with served_on(request, tmp_path_factory.mktemp("pools"), workers=1) as running, running.admin() as admin:
         admin.call("PUT", "/admin/config/DISK_OVERCOMMIT_RATIO", {"value": 1}).raise_for_status()
         full = {"bulk": MEASURED | {"foreign_gb": 100}}

@@ -19,7 +19,7 @@ SMALL = ("--cpus", "1", "--memory", "64", "--disk", "1")
 
 @pytest.fixture(scope="module")
 def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """A separate fleet, because responses count all nodes. Two racks; `a2` and `b2` have more memory.
+    """Two racks; `a2` and `b2` have more memory.
 
     It has one API process, because a second one could see a new node up to three seconds late.
     """
