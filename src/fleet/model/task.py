@@ -109,6 +109,9 @@ class Task:
         moving = self.having(MoveState.MOVING)
         if moving:
             return all(move.disk_wait for move in moving)
+        if self.kind in {TaskKind.REBALANCE, TaskKind.MAKE_ROOM}:  # a postponed move holds up all later moves
+            unstarted = self.having(*UNSTARTED)
+            return not unstarted or unstarted[0].retry_at > 0
         return not self.having(MoveState.PLANNED)
 
     def having(self, *states: MoveState) -> list[Move]:

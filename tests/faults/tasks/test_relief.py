@@ -114,6 +114,37 @@ def test_tasks_that_only_wait_block_no_relief(fleet):
     assert states(fleet.finish(tick(fleet).id)) == ["done"]
 
 
+def postponed_move(fleet, source, destination):
+    guest = {"instance_uuid": fleet.context.new_uuid(), "name": "db", "namespace": "system"}
+    return Move(position=0, source=source, destination=destination, retry_at=1, **guest)
+
+
+@pytest.mark.parametrize("details", [{}, {"put_back": True}, {"relieve": True}])
+def test_a_node_is_relieved_beside_a_waiting_rebalance(fleet, details):
+    measure(fleet, 6)
+    store_task(fleet, TaskKind.REBALANCE, "", postponed_move(fleet, "n3", "n2"), **details)
+
+    assert tick(fleet).details == details
+
+    run = tasks.running(fleet.db, TaskKind.REBALANCE, "n1")
+    assert states(fleet.finish(run.id)) == ["done"]
+
+
+@pytest.mark.parametrize(("kind", "details"), [(TaskKind.REBALANCE, {"relieve": True}), (TaskKind.MAKE_ROOM, {})])
+def test_a_node_is_left_to_the_waiting_task_that_frees_it(fleet, kind, details):
+    measure(fleet, 6)
+    store_task(fleet, kind, "", postponed_move(fleet, "n1", "n2"), **details)
+    tick(fleet)
+    assert len(tasks.all_running(fleet.db)) == 1
+
+
+def test_a_relief_avoids_the_destination_of_a_task_that_waits_to_make_room(fleet):
+    measure(fleet, 6)
+    best = relief.preview(fleet.context, max_moves=1).moves[0].destination
+    store_task(fleet, TaskKind.MAKE_ROOM, "", postponed_move(fleet, "n4", best))
+    assert {best, tick(fleet).moves[0].destination} == {"n2", "n3"}
+
+
 def test_one_busy_guest_is_no_pressure_even_if_it_wants_more_than_its_node_has(fleet):
     fleet.fill(n2=[16, 1])
     measure(fleet, 6, threads=8)

@@ -9,7 +9,7 @@ A move's *relief* is the part of the excess that it removes. Each round takes on
 the most relief for each GiB that is copied. So a guest that is largely swapped out, and slow to move, comes last.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -89,16 +89,16 @@ class ReliefPlanner:
             [bool(short_of_memory(load, frame.config, ENDING_LEVEL)) for load in loads], dtype=np.bool_
         )
 
-    def plan(self, *, max_moves: int, rounds: int) -> ReliefPlan:
-        """Apply moves to the layout. The most overloaded node chooses first."""
-        sources = sorted(np.flatnonzero(self._cpu_demand.pressed).tolist(), key=self._percent, reverse=True)
-        everywhere = np.arange(len(self._layout.start))
+    def plan(self, *, max_moves: int, rounds: int, without: Collection[str] = ()) -> ReliefPlan:
+        """Apply moves to the layout, `without` some nodes. The most overloaded node chooses first."""
+        nodes = np.flatnonzero([name not in without for name in self._layout.nodes.names])
+        sources = sorted(nodes[self._cpu_demand.pressed[nodes]].tolist(), key=self._percent, reverse=True)
         obstacles: dict[str, Obstacle] = {}
         for _ in range(rounds):
             for source in sources.copy():
                 if len(self._moves) >= max_moves:
                     return ReliefPlan(self._moves, obstacles)
-                obstacle = self.relieve(source, np.flatnonzero(self._layout.movable), everywhere)
+                obstacle = self.relieve(source, np.flatnonzero(self._layout.movable), nodes)
                 if obstacle is None:
                     continue
                 sources.remove(source)

@@ -1,15 +1,19 @@
 """Relieving nodes under pressure: a rebalance with another plan, which `rebalance.step` carries out.
 
 A run has one plan. An automatic one moves one guest of each node, and leaves the rest to the next run.
+
+The ledger allows one running task for each kind and node. So beside a rebalance of the whole fleet that only waits, an
+automatic run relieves a single node, and is stored as a task of that node.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.nodes import loads
 from fleet.ledger.records import events, rebalancing, tasks
-from fleet.model.task import Task, TaskKind
+from fleet.model.task import UNSTARTED, MoveState, Task, TaskKind
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
 from fleet.placement.moves.relief import (
@@ -39,14 +43,16 @@ def planner(ctx: Context, layout: Layout, readings: Mapping[str, Reading]) -> Re
     return ReliefPlanner(layout, readings, strands)
 
 
-def preview(ctx: Context, *, max_moves: int, rounds: int | None = None, by: str = "") -> Task:
-    """`rounds` limits the moves of each node."""
+def preview(
+    ctx: Context, *, max_moves: int, rounds: int | None = None, by: str = "", without: Collection[str] = ()
+) -> Task:
+    """`rounds` limits the moves of each node. The nodes in `without` neither give up nor get a guest."""
     fingerprint = rebalancing.fingerprint(ctx.database)
     ctx.views.refresh()
     frame = ctx.views.peek().frame
     survey = planned_moves.Survey(ctx, frame, _resting(ctx))
     plan = planner(ctx, survey.layout, planned_moves.readings(ctx, frame)).plan(
-        max_moves=max_moves, rounds=rounds or max_moves
+        max_moves=max_moves, rounds=rounds or max_moves, without=without
     )
     moves = survey.moves(plan.moves)
     unrelieved = [
@@ -88,9 +94,24 @@ def _in_words(survey: planned_moves.Survey, node: str, obstacle: Obstacle) -> st
     return f"{obstacle.value} ({counts}); migrate or stop one yourself"
 
 
-def _goes_first(task: Task) -> bool:
-    """Only one rebalance runs at a time, and a task that makes room relies on its plan."""
-    return task.kind in {TaskKind.REBALANCE, TaskKind.MAKE_ROOM} or not task.only_waits
+def _claimed_nodes(task: Task) -> set[str]:
+    """Return the nodes that a waiting task is relieving already, or that its plan to make room relies on."""
+    unfinished = task.having(MoveState.MOVING, *UNSTARTED)
+    if task.kind is TaskKind.MAKE_ROOM:
+        return {node for move in unfinished for node in (move.source, move.destination) if node}
+    if task.details.get("relieve"):
+        return {task.node} if task.node else {move.source for move in unfinished}
+    return set()
+
+
+def _automatic_run(ctx: Context, waiting: Sequence[Task]) -> Task:
+    claimed = {node for task in waiting for node in _claimed_nodes(task)}
+    is_beside_rebalance = any(task.kind is TaskKind.REBALANCE and not task.node for task in waiting)
+    max_moves = 1 if is_beside_rebalance else AUTOMATIC_MOVES_MAX
+    run = preview(ctx, max_moves=max_moves, rounds=1, by=planned_moves.TIMER, without=claimed)
+    if is_beside_rebalance and run.moves:
+        return replace(run, node=run.moves[0].source)
+    return run
 
 
 class Timer:
@@ -107,10 +128,12 @@ class Timer:
         if not config.relieve_pressure or began < self._due_at:
             return
         self._due_at = began + CHECK_SECONDS
-        is_needed = loads.any_under_pressure(ctx.database, config.node_metrics_max_age_seconds)
-        if not is_needed or any(map(_goes_first, tasks.all_running(ctx.database))):
+        if not loads.any_under_pressure(ctx.database, config.node_metrics_max_age_seconds):
             return
-        task = preview(ctx, max_moves=AUTOMATIC_MOVES_MAX, rounds=1, by=planned_moves.TIMER)
+        running = tasks.all_running(ctx.database)
+        if not all(other.only_waits for other in running):
+            return
+        task = _automatic_run(ctx, running)
         if task.moves:
             steps.start(ctx, task)
         else:

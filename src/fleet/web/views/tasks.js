@@ -68,7 +68,8 @@ export const taskView = (id) =>
     const task = await get(`/tasks/${id}`);
     const tone = task.state === "failed" ? "bad" : "warn";
     const reason = task.reason && notice(tone, withCode(sentence(inPlainWords(task.reason))));
-    const cordoned = task.node && task.state === "done" && el("p", `This task left ${task.node} cordoned.`);
+    const emptiesNode = ["drain", "evacuate"].includes(task.kind);
+    const cordoned = emptiesNode && task.state === "done" && el("p", `This task left ${task.node} cordoned.`);
     const hint = task.kind === "maintenance" && task.state === "running" && maintenanceHint();
     const status = el("div.stack", { role: "status" }, reason, taskProgress(task), cordoned, hint);
     return [
