@@ -91,7 +91,7 @@ def test_stopped_guest_that_starts_after_the_drain_moves_too(site: Outage) -> No
     assert (n1(site).state, site.instance(uuid).state, site.instance(uuid).node in OTHERS) == ("ready", "running", True)
 
 
-def test_evacuation_gets_room_before_a_drain_and_a_waiting_create(site: Outage) -> None:
+def test_evacuation_gets_room_before_a_drain_a_wave_and_a_waiting_create(site: Outage) -> None:
     (drained,) = site.fill(1)
     lost = running(site, "n2")
     running(site, "n3")
@@ -106,6 +106,8 @@ def test_evacuation_gets_room_before_a_drain_and_a_waiting_create(site: Outage) 
     site.limit("n3", 2)
     WaitQueue(site.context, restart_plan.needed_nodes).advance()
     assert "an evacuation gets the room first on n3" in site.step(task).moves[0].why
+    wave = Planner(site.context).next_wave(["n3"], 1)
+    assert (wave.nodes, wave.blocked) == ([], {"n3": "an evacuation gets the room first"})
 
     assert site.run(evacuation).state == "done"
     assert [site.instance(uuid).node for uuid in (lost, drained, pending)] == ["n3", "n1", None]

@@ -15,7 +15,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.scheduling.reschedule import PLACEABLE
-from fleet.services.tasks import drain, steps
+from fleet.services.tasks import drain, restart_plan, steps
 from fleet.services.tasks.planned_moves import INSTANCES_PER_READ, Survey, readings
 
 
@@ -74,8 +74,10 @@ class Planner:
     def next_wave(
         self, waiting: Sequence[str], size: int, held: Collection[str] = (), apart: Apart | None = None
     ) -> Wave:
-        """Unmovable guests stay, and hold back no node."""
-        wave = self._waves.next(self._known(waiting), size, held, apart)
+        """Unmovable guests stay, and hold back no node. A node stays open while an evacuation needs its room."""
+        needed = sorted(restart_plan.needed_nodes(self._ctx).intersection(waiting))
+        wave = self._waves.next(self._known(waiting), size, {*held, *needed}, apart)
+        wave.blocked.update(dict.fromkeys(needed, restart_plan.EVACUATION_FIRST))
         wave.blocked.update({node: "it was removed" for node in waiting if node not in self._nodes.index})
         return wave
 
