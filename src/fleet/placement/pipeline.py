@@ -5,7 +5,7 @@ reason. The stage that drops the last node determines the refusal code.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -41,14 +41,25 @@ def decide(request: PlacementRequest, view: ClusterView, seed: int, *, explain: 
 
 
 def decide_on(
-    request: PlacementRequest, frame: FleetColumns, seed: int, *, explain: bool = False, known: Ordering | None = None
+    request: PlacementRequest,
+    frame: FleetColumns,
+    seed: int,
+    *,
+    explain: bool = False,
+    known: Ordering | None = None,
+    destinations: Mask | None = None,
 ) -> Decision:
-    """`known` is the order of another decision with this frame, seed and strategy. It only saves work."""
+    """`known` is the order of another decision with this frame, seed and strategy. It only saves work.
+
+    `destinations` replaces the request's list, so that a planner need not name every node for every move.
+    """
     if not 0 <= seed <= SEED_MAX:
         raise refusal_of([{"field": "seed", "message": f"{seed} is not within 0 to {SEED_MAX}"}])
     name = request.strategy or frame.config.placement_strategy
     strategy = strategy_named(name) if request.strategy else cluster_strategy(name)
     query = PlacementQuery.of(request, frame)
+    if destinations is not None:
+        query = replace(query, destinations=destinations)
     if refusal := cause.before_any_stage(query, frame):
         return _refused(refusal, DecisionTrace(query, frame, []), name, seed)
     if query.is_fork:  # forks skip all other stages; only the capacity guard applies

@@ -162,9 +162,6 @@ class Waves:
                 return
             remaining.difference_update(wave.nodes)
 
-    def _named(self, nodes: Mask) -> list[str]:
-        return [self._nodes.names[at] for at in np.flatnonzero(nodes).tolist()]
-
     def _guests(self, at: int) -> list[int]:
         return [int(guest) for guest in np.flatnonzero(self._layout.home == at)]
 
@@ -233,7 +230,8 @@ class Waves:
         return None
 
     def _tiers_for(self, unit: Unit, tiers: Ints, fit: Fit) -> Ints:
-        self._cpu_demand.recount()
+        if self._cpu_demand.of_guests[list(unit)].any():  # the sums matter only to a guest with a demand
+            self._cpu_demand.recount()
         is_clear = np.logical_and.reduce([self._cpu_demand.clear_with(guest) for guest in unit])
         is_clear &= ~sufficient_idle_disk.saturated(self._layout.frame)
         tiers = np.where(is_clear, tiers, Tier.BUSY)
@@ -249,20 +247,25 @@ class Waves:
 
     def _search(self, unit: Unit, nodes: Mask, tiers: Ints | None = None) -> Places | Stuck:
         """Find places that keep the unit's constraints, and those of the guests that rely on it."""
-        layout = self._layout
-        names = self._named(nodes)
-        members = [self._among(self._member(guest), names) for guest in unit]
+        frame = self._layout.frame
         seed = unit[0]
-        if self._is_plain(unit[0]):
-            (member,) = members
-            decision = decide_on(member.request, layout.frame.with_instances(member.neighbours), seed)
-            if decision.refused:
-                return Stuck(member.uuid, decision)
-            return {member.uuid: self._nodes.names[best_node(decision, self._failing, tiers)]}
-        departed = [replace(layout.residents[guest].record, node=None) for guest in unit]
-        relying = {self._index[broken.instance] for broken in layout.neighbourhood.newly_broken(*departed)}
-        fixed = [self._member(guest) for guest in sorted(relying)]
-        return plan_group(layout.frame, members, fixed, seed, self._failing, tiers)
+        dependants = self._dependants(unit)
+        if len(unit) > 1 or dependants:
+            members = [self._among(guest, nodes) for guest in unit]
+            fixed = [self._member(guest) for guest in dependants]
+            return plan_group(frame, members, fixed, seed, self._failing, tiers)
+        member = self._member(unit[0])
+        destinations = self._open_to(unit[0], nodes)
+        decision = decide_on(member.request, frame.with_instances(member.neighbours), seed, destinations=destinations)
+        if decision.refused:
+            return Stuck(member.uuid, decision)
+        return {member.uuid: self._nodes.names[best_node(decision, self._failing, tiers)]}
+
+    def _dependants(self, unit: Unit) -> list[int]:
+        """Return the other guests with a constraint that would not hold without the unit."""
+        records = [self._layout.residents[guest].record for guest in unit]
+        departed = [replace(record, node=None) for record in records if record.tags]
+        return sorted({self._index[broken.instance] for broken in self._layout.neighbourhood.newly_broken(*departed)})
 
     def _request(self, guest: int) -> PlacementRequest:
         resident = self._layout.residents[guest]
@@ -277,11 +280,19 @@ class Waves:
         seen.update(*map(layout.neighbours, requests.values()))
         return Member(self._uuids[guest], self._request(guest), layout.with_neighbours(layout.start, seen).instances)
 
-    def _among(self, member: Member, nodes: Sequence[str]) -> Member:
-        pin = self._layout.residents[self._index[member.uuid]].broken_pin
-        if pin and not self._ignore_pins:
-            nodes = [pin] if pin in nodes else []
-        return replace(member, request=member.request.model_copy(update={"destinations": nodes}))
+    def _among(self, guest: int, nodes: Mask) -> Member:
+        member = self._member(guest)
+        names = [self._nodes.names[at] for at in np.flatnonzero(self._open_to(guest, nodes)).tolist()]
+        return replace(member, request=member.request.model_copy(update={"destinations": names}))
+
+    def _open_to(self, guest: int, nodes: Mask) -> Mask:
+        """A guest that is away from its pin may only go there."""
+        pin = self._layout.residents[guest].broken_pin
+        if not pin or self._ignore_pins:
+            return nodes
+        if pin not in self._nodes.index:
+            return np.zeros_like(nodes)
+        return nodes & self._layout.start.mask(self._nodes.index[pin])
 
     def _lasting_obstacle(self, unit: Unit) -> str | None:
         layout = self._layout
