@@ -3,10 +3,11 @@
 import pytest
 
 from fleet.ledger.records import cluster_config
+from fleet.services.monitoring.rule_check import broken_constraints, last_count, store_count
 from fleet.services.operations.wait_queue import WaitQueue
 from fleet.services.tasks import drain, maintenance, restart_plan, steps
 from fleet.services.tasks.maintenance_plan import Planner
-from tests.faults.maintenance_steps import advance, n1, start_n1
+from tests.faults.maintenance_steps import advance, bring_back, n1, start_n1
 from tests.faults.operation_steps import power, running
 from tests.faults.sites import OTHERS, DrainRig, Outage, site_on_emptied_ledger
 from tests.support import placement_setup
@@ -76,6 +77,39 @@ def test_stopped_guest_stays_unless_an_active_guest_requires_it(site: Outage) ->
     advance(site)
 
     assert (n1(site).state, [site.homes(uuid) for uuid in (alone, db, web)]) == ("ready", [["n1"], ["n2"], ["n2"]])
+
+
+@pytest.mark.parametrize("placement", [{}, {"node": "n1"}])
+def test_stopped_dependant_stays_and_its_neighbour_returns(site: Outage, placement: dict[str, str]) -> None:
+    db, web = site.fill(1, tags={"role": "db"}) + site.fill(1, placement=placement, **BESIDE_DB)
+    site.stop(web)
+    site.work()
+    site.schedule("cordoned", "n3", "n4")
+    site.limit("n2", 1)
+
+    start_n1(site)
+    advance(site)
+    assert (n1(site).state, site.homes(db), site.homes(web)) == ("ready", ["n2"], ["n1"])
+    assert [broken.instance for broken in broken_constraints(site.db, site.context.configuration())] == [web]
+    store_count(site.db, site.lease, site.context.configuration())
+    assert last_count(site.db) == 0
+
+    bring_back(site)
+    advance(site, 3)
+    assert (maintenance.latest(site.context).task.state, site.homes(db)) == ("done", ["n1"])
+
+
+def test_dependant_that_stops_in_its_wave_holds_back_no_move(site: Outage) -> None:
+    db, web = site.fill(1, tags={"role": "db"}) + site.fill(1, **BESIDE_DB)
+    planner = Planner(site.context)
+    wave = planner.next_wave(["n1"], 1)
+    task = drain.start(site.context, planner.drain_of(wave, "n1"))
+    site.stop(web)
+    site.work()
+    site.schedule("cordoned", wave.destinations[db])
+
+    assert site.run(task).state == "done"
+    assert (site.instance(db).node in OTHERS, site.homes(web)) == (True, ["n1"])
 
 
 def test_stopped_guest_that_starts_after_the_drain_moves_too(site: Outage) -> None:

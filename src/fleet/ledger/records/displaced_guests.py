@@ -1,4 +1,4 @@
-"""Where pinned guests and siblings were before their wave.
+"""Where pinned guests, siblings, and the guests that a stopped guest requires were before their wave.
 
 The notes are a parameter of the latest maintenance, which retention keeps. The next maintenance takes them over.
 """
@@ -30,6 +30,7 @@ class Note:
     node: str
     siblings: int  # how many shared that node with it
     task_ids: Sequence[str] = ()  # the tries to put it back
+    required_by: Sequence[str] = ()  # the uuids of the stopped guests on that node that require it
 
 
 def notes(source: Source) -> dict[str, Note]:

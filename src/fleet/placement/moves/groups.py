@@ -6,7 +6,7 @@ alternative of an `any_of`. A group is a chain of such links. Its members need n
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.request import InstanceRequest
@@ -37,6 +37,17 @@ def requirements(requests: Mapping[str, InstanceRequest], config: ClusterConfig)
         matches = (index.carrying(request.namespace or "", tags) for tags in required_tags(request, config))
         required[uuid] = {other.uuid for match in matches for other in match} - {uuid}
     return required
+
+
+def left_behind(stopped: Collection[str], requests: Mapping[str, InstanceRequest], config: ClusterConfig) -> set[str]:
+    """Return the `stopped` instances that no active instance requires, directly or through other instances."""
+    required = requirements(requests, config)
+    staying = set(stopped)
+    leaving = requests.keys() - staying
+    while leaving:
+        leaving = {other for uuid in leaving for other in required[uuid] if other in staying}
+        staying -= leaving
+    return staying
 
 
 def find_groups(requests: Mapping[str, InstanceRequest], config: ClusterConfig) -> list[list[str]]:

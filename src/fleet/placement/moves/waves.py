@@ -20,7 +20,7 @@ from fleet.placement.choice import best_node
 from fleet.placement.columns import SCHEDULINGS, Ints, Mask
 from fleet.placement.moves.cpu_demand import CpuDemand, Reading
 from fleet.placement.moves.group_plan import Member, Places, Stuck, plan_group
-from fleet.placement.moves.groups import find_groups
+from fleet.placement.moves.groups import find_groups, left_behind, requirements
 from fleet.placement.moves.guests_by_node import GuestsByNode
 from fleet.placement.moves.layout import Layout
 from fleet.placement.moves.wave_reserve import WaveReserve
@@ -64,12 +64,13 @@ class Wave:
     nodes: list[str] = field(default_factory=list)
     destinations: dict[str, str] = field(default_factory=dict)  # by uuid
     blocked: dict[str, str] = field(default_factory=dict)  # why a node that was tried could not join
+    required_by: dict[str, list[str]] = field(default_factory=dict)  # the stopped dependants that a guest leaves
 
 
 class Waves:
     """Plans one wave after another on a layout. `names` and `staying`, which says why a guest stays, are by uuid.
 
-    A guest that is `off` moves only in a unit with an active guest. `failing` is as for `choose`.
+    A guest that is `off` moves only if a guest that moves requires it. `failing` is as for `choose`.
     With the `guests_by_node` of the same fleet, each wave keeps the failure reserve.
     """
 
@@ -104,10 +105,7 @@ class Waves:
         at = self._nodes.index[node]
         if node not in self._examined:
             self._examined.add(node)
-            for unit in self._units(at):
-                why = self._lasting_obstacle(unit)
-                if why:
-                    self._staying |= {self._uuids[guest]: why for guest in unit}
+            self._examine(at)
         uuids = (self._uuids[guest] for guest in self._guests(at))
         return {uuid: self._staying[uuid] for uuid in uuids if uuid in self._staying}
 
@@ -148,6 +146,7 @@ class Waves:
             moved = self._moved(guests)
             wave.nodes.append(names[at])
             wave.destinations.update(self._destinations(moved))
+            wave.required_by.update(self._required_by_stopped(guests))
             receiving[self._layout.home[moved]] = True
         self._layout.settle()
         return wave
@@ -165,10 +164,52 @@ class Waves:
     def _guests(self, at: int) -> list[int]:
         return [int(guest) for guest in np.flatnonzero(self._layout.home == at)]
 
-    def _units(self, at: int) -> list[Unit]:
-        """Return the guests that leave a node. Those with rules come first, and then the largest."""
-        leaving = [guest for guest in self._guests(at) if self._uuids[guest] not in self._staying]
-        leaving.sort(key=lambda guest: (-self._layout.sizes[guest, 1], -self._layout.sizes[guest, 0]))
+    def _examine(self, at: int) -> None:
+        """Note the guests that cannot move. The stopped guests are judged too, because they may start in the wave."""
+        leaving = self._leaving(at)
+        for unit in self._units(leaving):
+            if why := self._lasting_obstacle(unit):
+                self._staying |= {self._uuids[guest]: why for guest in unit}
+        movable = self._movable(at)
+        stopped = set(movable).difference(leaving)
+        if not stopped:
+            return
+        for unit in self._units(movable):
+            why = None if stopped.isdisjoint(unit) else self._lasting_obstacle(unit)
+            if why:
+                self._staying |= {self._uuids[guest]: why for guest in stopped.intersection(unit)}
+
+    def _movable(self, at: int) -> list[int]:
+        return [guest for guest in self._guests(at) if self._uuids[guest] not in self._staying]
+
+    def _leaving(self, at: int) -> list[int]:
+        movable = self._movable(at)
+        stopped = [self._uuids[guest] for guest in movable if self._is_off(guest)]
+        if not stopped:
+            return movable
+        requests = {self._uuids[guest]: self._request(guest) for guest in movable}
+        staying = left_behind(stopped, requests, self._layout.start.config)
+        return [guest for guest in movable if self._uuids[guest] not in staying]
+
+    def _is_off(self, guest: int) -> bool:
+        return self._uuids[guest] in self._off
+
+    def _required_by_stopped(self, guests: Sequence[int]) -> dict[str, list[str]]:
+        """Return for the guests of one node the stopped guests there that require them, all by uuid."""
+        stopped = [self._uuids[guest] for guest in guests if self._is_off(guest)]
+        if not stopped:
+            return {}
+        requests = {self._uuids[guest]: self._request(guest) for guest in guests}
+        required = requirements(requests, self._layout.start.config)
+        required_by: dict[str, list[str]] = {}
+        for dependant in stopped:
+            for uuid in required[dependant]:
+                required_by.setdefault(uuid, []).append(dependant)
+        return required_by
+
+    def _units(self, guests: Sequence[int]) -> list[Unit]:
+        """Split the guests of one node. Guests with rules come first, and then the largest."""
+        leaving = sorted(guests, key=lambda guest: (-self._layout.sizes[guest, 1], -self._layout.sizes[guest, 0]))
         requests = {self._uuids[guest]: self._request(guest) for guest in leaving if not self._is_plain(guest)}
         groups = find_groups(requests, self._layout.start.config)
         units: list[Unit] = [[self._index[uuid] for uuid in group] for group in groups]
@@ -217,9 +258,7 @@ class Waves:
 
     def _empty(self, at: int, tiers: Ints, fit: Fit) -> str | None:
         """Move the node's units away, or return why a unit finds no place."""
-        for unit in self._units(at):
-            if all(self._uuids[guest] in self._off for guest in unit):
-                continue
+        for unit in self._units(self._leaving(at)):
             places = self._search(
                 unit, self._reachable(unit) & (tiers != Tier.CLOSED), self._tiers_for(unit, tiers, fit)
             )
@@ -262,10 +301,12 @@ class Waves:
         return {member.uuid: self._nodes.names[best_node(decision, self._failing, tiers)]}
 
     def _dependants(self, unit: Unit) -> list[int]:
-        """Return the other guests with a constraint that would not hold without the unit."""
+        """Return the other guests whose constraints rely on the unit, except the stopped guests of its node."""
         records = [self._layout.residents[guest].record for guest in unit]
         departed = [replace(record, node=None) for record in records if record.tags]
-        return sorted({self._index[broken.instance] for broken in self._layout.neighbourhood.newly_broken(*departed)})
+        relying = {self._index[broken.instance] for broken in self._layout.neighbourhood.newly_broken(*departed)}
+        home = self._layout.home
+        return [guest for guest in sorted(relying) if not self._is_off(guest) or home[guest] != home[unit[0]]]
 
     def _request(self, guest: int) -> PlacementRequest:
         resident = self._layout.residents[guest]

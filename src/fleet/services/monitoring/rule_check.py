@@ -55,13 +55,10 @@ def broken_constraints(db: Database, config: ClusterConfig, namespace: str | Non
 def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> None:
     """The count feeds an alert, so it leaves out the guests that are away only until their wave ends."""
     in_wave = {member.node for member in maintenance_nodes.listing(db, IN_WAVE)}
-    expected = {
-        (uuid, constraint)
-        for uuid, note in displaced_guests.notes(db).items()
-        if note.node in in_wave
-        for constraint in (APART, pin_constraint(note.node))
-    }
-    found = broken_constraints(db, config)
+    notes = {uuid: note for uuid, note in displaced_guests.notes(db).items() if note.node in in_wave}
+    expected = {(uuid, constraint) for uuid, note in notes.items() for constraint in (APART, pin_constraint(note.node))}
+    left_behind = {uuid for note in notes.values() for uuid in note.required_by}
+    found = [broken for broken in broken_constraints(db, config) if broken.instance not in left_behind]
     by_namespace = Counter(broken.namespace for broken in found if (broken.instance, broken.constraint) not in expected)
     body = {"count": by_namespace.total(), "by_namespace": by_namespace}
     leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
@@ -83,7 +80,7 @@ def _joined_siblings(db: Database, namespace: str | None) -> Iterator[BrokenCons
     """Other preferences that do not hold are no fault: a service can have more replicas than there are nodes."""
     for guest in displaced.find(db, displaced_guests.notes(db), namespace):
         instance = guest.instance
-        if instance.pin:  # its pin is listed
+        if instance.pin or not guest.has_joined_siblings:  # its pin is listed, or the constraint that requires it
             continue
         names = instances.names_by_uuid(db, guest.beside[:NEIGHBOURS_SHOWN_MAX])
         yield BrokenConstraint(

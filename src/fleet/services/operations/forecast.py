@@ -1,6 +1,6 @@
 """Dry runs of migrations. They write nothing, and each sees the effect of the earlier ones."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -24,7 +24,9 @@ from fleet.services.scheduling.reschedule import ChargedInstance, move_request
 
 
 class Forecast:
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, ctx: Context, unprotected: Collection[str] = ()) -> None:
+        """No warning names a constraint of the instances with the `unprotected` uuids."""
+        self._unprotected = unprotected
         self._ctx = ctx
         self._began = ctx.elapsed()
         self._frame = ctx.views.peek().frame
@@ -79,7 +81,7 @@ class Forecast:
     def warnings(self, uuid: str) -> tuple[str, ...]:
         """Say what a foreseen move would leave behind, and which constraints of other instances it would break."""
         data_lost = (self._data_lost[uuid],) if uuid in self._data_lost else ()
-        breaks = self._breaks.get(uuid)
+        breaks = [broken for broken in self._breaks.get(uuid, ()) if broken.instance not in self._unprotected]
         if not breaks:
             return data_lost
         named = [broken.instance for broken in breaks[:WARNINGS_MAX]]

@@ -1,10 +1,11 @@
-"""The guests that a maintenance has *displaced*: away from their pin, or beside more siblings than before their wave.
+"""The guests that a maintenance has *displaced*.
 
+Such a guest is away from its pin or from a stopped guest that requires it, or beside more siblings than before.
 A note says only where a guest was. Whether it is still displaced follows from the ledger, so later changes count.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from fleet.ledger.db.database import Database
@@ -22,31 +23,41 @@ class Displaced:
     instance: InstanceView
     note: Note
     siblings: Mapping[str, str]  # their nodes, by uuid
+    is_required: bool  # by a guest that is still on its former node
 
     @property
     def beside(self) -> list[str]:
         """The uuids of the siblings on its node."""
         return sorted(uuid for uuid, node in self.siblings.items() if node == self.instance.node)
 
+    @property
+    def has_joined_siblings(self) -> bool:
+        return len(self.beside) > self.note.siblings
+
     def siblings_by_node(self, moved: Mapping[str, str]) -> Counter[str]:
         return Counter(moved.get(uuid, node) for uuid, node in self.siblings.items())
 
 
-def notes_for_wave(db: Database, nodes: Collection[str]) -> dict[str, Note]:
+def notes_for_wave(db: Database, nodes: Collection[str], required_by: Mapping[str, Sequence[str]]) -> dict[str, Note]:
     """A guest that is displaced already keeps its first note, and gets new tries."""
     earlier = {guest.instance.uuid: guest.note for guest in find(db, displaced_guests.notes(db))}
     notes = {}
     for instance, siblings in _with_siblings(db, rebalancing.charged_on(db, list(nodes))):
         if instance.uuid in earlier:
             notes[instance.uuid] = replace(earlier[instance.uuid], task_ids=())
-        elif instance.pin or siblings:
+        elif instance.pin or siblings or instance.uuid in required_by:
             beside = [uuid for uuid, node in siblings.items() if node == instance.node and uuid not in earlier]
-            notes[instance.uuid] = Note(instance.node or "", len(beside))
+            notes[instance.uuid] = Note(
+                instance.node or "", len(beside), required_by=required_by.get(instance.uuid, ())
+            )
     return notes
 
 
 def find(db: Database, notes: Mapping[str, Note], namespace: str | None = None) -> list[Displaced]:
-    guests = (Displaced(guest, notes[guest.uuid], siblings) for guest, siblings in _with_siblings(db, notes, namespace))
+    guests = (
+        Displaced(guest, notes[guest.uuid], siblings, _is_required(db, notes[guest.uuid]))
+        for guest, siblings in _with_siblings(db, notes, namespace)
+    )
     return list(filter(_is_displaced, guests))
 
 
@@ -55,10 +66,14 @@ def is_away_from_pin(db: Database, instance: InstanceView) -> bool:
     return note is not None and note.node == instance.broken_pin
 
 
+def _is_required(db: Database, note: Note) -> bool:
+    return bool(note.required_by) and not rebalancing.charged_on(db, [note.node]).isdisjoint(note.required_by)
+
+
 def _is_displaced(guest: Displaced) -> bool:
     if guest.instance.pin:
         return guest.instance.broken_pin == guest.note.node
-    return guest.instance.node != guest.note.node and len(guest.beside) > guest.note.siblings
+    return guest.instance.node != guest.note.node and (guest.is_required or guest.has_joined_siblings)
 
 
 def _with_siblings(

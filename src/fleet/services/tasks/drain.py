@@ -21,6 +21,7 @@ from fleet.model.node import NodeState, Scheduling
 from fleet.model.operation import OperationView
 from fleet.model.request import Reason
 from fleet.model.task import PARALLEL, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.placement.moves.groups import left_behind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_nodes
@@ -152,13 +153,13 @@ def step(ctx: Context, task: Task) -> None:
 
 
 def leaving(ctx: Context, task: Task, node_id: int) -> list[NodeResident]:
-    """In a maintenance, a stopped guest leaves only with a group that cannot go without it."""
+    """In a maintenance, a stopped guest leaves only if a guest that leaves requires it."""
     residents = drains.movable(ctx.database, node_id, task)
     staying = {resident.uuid for resident in residents if task.is_in_wave and resident.is_at_rest}
     if staying:
-        for group in group_moves.groups(ctx, task.node, [*task.moves, *steps.new_moves(task, residents)]):
-            if not staying.issuperset(group.moves):
-                staying.difference_update(group.moves)
+        groups = group_moves.groups(ctx, task.node, [*task.moves, *steps.new_moves(task, residents)])
+        requests = {uuid: request for group in groups for uuid, request in group.requests.items()}
+        staying = left_behind(staying, requests, ctx.configuration())
     return [resident for resident in residents if resident.uuid not in staying]
 
 
@@ -178,8 +179,14 @@ def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str
     parallel = task.details["parallel"]
     free = parallel - len(task.having(MoveState.MOVING))
     due = steps.due(task) if free > 0 else []
-    needed = restart_plan.needed_nodes(ctx) if due else set()
-    for unit in group_moves.units(ctx, task, due):
+    if not due:
+        return
+    needed = restart_plan.needed_nodes(ctx)
+    stopped: set[str] = set()  # they stay, and their constraints hold back no move
+    if task.is_in_wave:
+        everyone = drains.residents(ctx.database, node.node_id)
+        stopped = {guest.uuid for guest in everyone if guest.is_at_rest and guest.uuid not in residents}
+    for unit in group_moves.units(ctx, task, due, without=stopped):
         if free <= 0:
             return
         if isinstance(unit, Group):  # it may exceed `parallel`; its copies then wait for their turn on the node
@@ -193,7 +200,7 @@ def start_moves(ctx: Context, task: Task, node: NodeView, residents: Mapping[str
         among = choices[0]
         # A doubtful move gets a dry run first, because each real refusal stores a decision and an event.
         if move.state is MoveState.WAITING or len(choices) > 1 or node.state is NodeState.MISSING or needed:
-            foreseen, among = _foresee(ctx, task, Forecast(ctx), node, resident, move, needed=needed)
+            foreseen, among = _foresee(ctx, task, Forecast(ctx, stopped), node, resident, move, needed=needed)
         why = foreseen.why
         if foreseen.state is MoveState.PLANNED:
             try:
@@ -287,7 +294,7 @@ def _foresee(
                 return replace(move, state=MoveState.FAILED, why=error.detail), None
             if not isinstance(result, Refusal):
                 warnings = forecast.warnings(move.instance_uuid)  # they are true only of this node
-                if warnings and "planned" in move.details:  # nobody has seen them in a preview
+                if warnings and "planned" in move.details:  # no operator has seen them in a preview
                     return replace(move, state=MoveState.WAITING, why="; ".join(warnings)), None
                 planned = replace(move, state=MoveState.PLANNED, destination=result, why="; ".join(warnings))
                 return planned, [result] if warnings else among

@@ -14,7 +14,7 @@ another reconciler can continue, and a member that is tried again follows those 
 Members on a dead node and on a draining node would wait for each other, so the evacuation starts them together.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
 
@@ -59,11 +59,15 @@ class Leaver:
     make_plan: Callable[[Candidate, str], Plan]  # gets the id of the operation
 
 
-def units(ctx: Context, task: Task, moves: Sequence[Move]) -> list[Move | Group]:
-    """Return the moves in their order, with each group in place of the first of its members."""
+def units(ctx: Context, task: Task, moves: Sequence[Move], without: Collection[str] = ()) -> list[Move | Group]:
+    """Return the moves in their order, with each group in place of the first of its members.
+
+    The instances in `without` belong to no group.
+    """
     if not moves:
         return []
-    group_of = {uuid: group for group in groups(ctx, task.node, task.moves) for uuid in group.moves}
+    among = [move for move in task.moves if move.instance_uuid not in without]
+    group_of = {uuid: group for group in groups(ctx, task.node, among) for uuid in group.moves}
     found: list[Move | Group] = []
     seen: set[str] = set()
     for move in moves:

@@ -245,7 +245,7 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
     for node, member in candidates.items():
         maintenance_wave.explain(ctx, member, wave.blocked.get(node, ""))
     if wave.nodes:
-        notes = displaced.notes_for_wave(db, wave.nodes)
+        notes = displaced.notes_for_wave(db, wave.nodes, wave.required_by)
         drains = [replace(planner.drain_of(wave, node), id=ctx.new_uuid()) for node in wave.nodes]
         with suppress(Conflict, NodeNotFound):  # an operator has just drained or removed one; the next step plans again
             db.unit(lambda conn: maintenance_nodes.begin_wave(conn, task, number, drains, notes))

@@ -140,6 +140,8 @@ def _choices(guest: Displaced, nodes: Sequence[str], moved: Mapping[str, str]) -
     """Yield the sets of nodes that would help, its former node first."""
     if guest.instance.pin:
         better = [node for node in nodes if node == guest.instance.pin]
+    elif guest.is_required:
+        better = [node for node in nodes if node == guest.note.node]
     else:
         siblings_on = guest.siblings_by_node(moved)
         beside = siblings_on[guest.instance.node or ""]

@@ -199,3 +199,17 @@ def test_stopped_guests_of_a_full_fleet_stay() -> None:
     world = fleet_of(3, 4)
     wave = planner(world, off=set(world.residents)).next(names(world), 3)
     assert (wave.nodes, wave.destinations) == (names(world), {})
+
+
+def test_stopped_guest_moves_only_if_a_leaving_guest_requires_it() -> None:
+    world = fleet_of(2, 0)
+    chain = [world.add("n0", request_for(1, 1024, tags=["disk"]))]
+    for tag, required in (("db", "disk"), ("web", "db"), ("probe", "web")):
+        chain.append(world.add("n0", request_for(1, 1024, tags=[tag], affinity={"require_with_tag": [required]})))
+    disk, db, web, probe = chain
+    waves = planner(world, off={disk, db, probe})
+
+    assert waves.unmovable("n0") == {}
+    wave = waves.next(["n0"], 1)
+    assert wave.destinations == dict.fromkeys((disk, db, web), "n1")
+    assert wave.required_by[web] == [probe]
