@@ -246,7 +246,7 @@ def _choices(ctx: Context, task: Task, move: Move) -> list[Sequence[str] | None]
 
 
 def _is_pressed(ctx: Context, node: str) -> bool:
-    known = ctx.views.peek().frame.nodes
+    known = ctx.views.recent_frame().nodes
     return known.pressed is not None and node in known.index and bool(known.pressed[known.index[node]])
 
 
