@@ -57,6 +57,7 @@ def test_guests_go_elsewhere_when_their_planned_node_closes(site: DrainRig) -> N
     site.fill(1, **apart("web"))
     planner = Planner(site.context, ignore_pins=True)
     wave = planner.next_wave(["n1"], 1)
+    assert len(wave.destinations) == 3
     site.schedule("cordoned", *set(wave.destinations.values()))
 
     task = site.run(drain.start(site.context, planner.drain_of(wave, "n1")))

@@ -302,8 +302,7 @@ class Waves:
 
     def _dependants(self, unit: Unit) -> list[int]:
         """Return the other guests whose constraints rely on the unit, except the stopped guests of its node."""
-        records = [self._layout.residents[guest].record for guest in unit]
-        departed = [replace(record, node=None) for record in records if record.tags]
+        departed = [replace(self._layout.residents[guest].record, node=None) for guest in unit]
         relying = {self._index[broken.instance] for broken in self._layout.neighbourhood.newly_broken(*departed)}
         home = self._layout.home
         return [guest for guest in sorted(relying) if not self._is_off(guest) or home[guest] != home[unit[0]]]
