@@ -147,8 +147,8 @@ def test_a_tenth_at_once_needs_few_waves_and_moves(
 
     maintenance.start(ctx, nodes_at_once="10%")
     for _ in range(ROUNDS_MAX):
-        fleet.publish_if_due()
         for task in tasks.activity(maria):
+            fleet.publish_if_due()  # on a busy machine, a round of 100 drains can outlast a sample
             runner.advance(ctx, lease, task.id)
         fleet.assert_limits_and_rules()
         fleet.end_most_migrations()
