@@ -12,8 +12,9 @@ from fleet.client.file_body import FileBody
 from fleet.client.records import Image
 from fleet.client.routes import segment, without_none
 from fleet.client.session import Session, StrPath
+from fleet.client.waiting import DISK_WAIT_SECONDS
 
-ANSWER_SECONDS: Final = 1000  # longer than the API's own limit for reading a URL
+ANSWER_SECONDS: Final = 1000  # the API reads or syncs a whole file before it answers
 UPLOADS_MAX: Final = 3  # another client's failed `add` of the same file can delete an upload
 
 
@@ -60,10 +61,11 @@ class Images:
 
     def register(self, fields: Mapping[str, Any], files: Mapping[str, FileBody]) -> Image:
         """Send the body of `POST /images`, and upload those of `files`, by SHA-256, that the API lacks."""
+        timeout = DISK_WAIT_SECONDS if fields.get("url") or fields.get("initrd_url") else ANSWER_SECONDS
         uploads = 0
         while True:
             try:
-                return Image.of(self._session.request("POST", "/images", fields, timeout=ANSWER_SECONDS))
+                return Image.of(self._session.request("POST", "/images", fields, timeout=timeout))
             except ApiError as refusal:
                 missing = refusal.problem.get("not_uploaded")
                 if not missing or not set(missing) <= set(files) or uploads == UPLOADS_MAX:

@@ -6,7 +6,9 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +20,7 @@ from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from fleet.model.image import Firmware, ImageFile, ImageFormat
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.images import copies, image_store, registry
+from fleet.services.images import copies, image_store, registry, url_import
 from fleet.services.images.registry import NewImage, Source
 from tests.hypervisor.image_files import arm64_kernel, bzimage, digest, partitioned, qcow2, raw, serving
 
@@ -209,10 +211,25 @@ def test_refused_folder_is_not_left_open(ctx: Context, tmp_path: Path) -> None:
     assert folder not in [link.resolve() for link in Path("/proc/self/fd").iterdir()]
 
 
-def test_slow_url_is_accepted_only_with_digest(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "URL_SECONDS_MAX", 0)
+def test_slow_download_goes_on_but_a_trickle_ends(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = raw().ljust(8 * 2**20, b"x")
+    monkeypatch.setattr(registry, "HAND_OVER_SECONDS", 0)
+    clock = count(time.monotonic())  # each piece takes a second
+    monkeypatch.setattr(url_import, "time", SimpleNamespace(monotonic=clock.__next__))
+    with serving({"a.raw": disk}) as web:
+        source = Source(url=f"{web.url}/a.raw")
+        monkeypatch.setattr(url_import, "PIECE_BYTES", 1)
+        assert "has stalled" in refusal(ctx, file=source)
+
+        monkeypatch.setattr(url_import, "PIECE_BYTES", 1024)
+        registry.add(ctx, ADMIN, NewImage(name="a", file=source), None)
+
+    assert stored(ctx) == {digest(disk)}
+
+
+def test_slow_download_with_digest_is_left_to_the_nodes(ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry, "HAND_OVER_SECONDS", 0)
     with serving({"a.qcow2": qcow2()}) as web:
-        assert "takes too long" in refusal(ctx, file=Source(url=f"{web.url}/a.qcow2"))
         source = Source(url=f"{web.url}/a.qcow2", sha256="1" * 64)
         assert registry.add(ctx, ADMIN, NewImage(name="a", file=source), None).file.sha256 == "1" * 64
 

@@ -21,7 +21,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images
 from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile, open_local
-from fleet.services.images.url_import import URL_SECONDS_MAX, import_url
+from fleet.services.images.url_import import HAND_OVER_SECONDS, import_url
 from fleet.storage.formats.boot_sector import Readable
 from fleet.storage.formats.image_file import BadImage, Facts, check_new_initrd, read_new_facts
 
@@ -72,15 +72,15 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Ima
     sources = {"sha256": wanted.file, "initrd_sha256": wanted.initrd}
     uploads = {field: source.sha256 for field, source in sources.items() if source and not (source.path or source.url)}
     stored = list(uploads.values())
-    deadline = time.monotonic() + URL_SECONDS_MAX
+    hand_over_at = time.monotonic() + HAND_OVER_SECONDS
     try:
         images.require_free(ctx.database, wanted.name)
         _require_files(store, uploads)
-        file, facts = _import_file(store, wanted.file, wanted.name, stored, deadline)
+        file, facts = _import_file(store, wanted.file, wanted.name, stored, hand_over_at)
         arch = _checked_arch(wanted, facts)
         initrd = None
         if wanted.initrd is not None:
-            initrd, _ = _import_file(store, wanted.initrd, wanted.name, stored, deadline, is_initrd=True)
+            initrd, _ = _import_file(store, wanted.initrd, wanted.name, stored, hand_over_at, is_initrd=True)
         image = Image(
             id=ctx.new_uuid(),
             name=wanted.name,
@@ -115,7 +115,7 @@ def _require_files(store: ImageStore, wanted: Mapping[str, str]) -> None:
 
 
 def _import_file(
-    store: ImageStore, source: Source, name: str, stored: list[str], deadline: float, *, is_initrd: bool = False
+    store: ImageStore, source: Source, name: str, stored: list[str], hand_over_at: float, *, is_initrd: bool = False
 ) -> tuple[ImageFile, Facts]:
     """Inspect a file. One at a path or URL is copied into the store, and its digest is appended to `stored`."""
     label = source.path or PurePosixPath(urlsplit(source.url).path).name or source.url or name
@@ -129,7 +129,7 @@ def _import_file(
     field = f"initrd_{source.field}" if is_initrd else source.field
     try:
         if source.url:
-            imported, facts = import_url(store, source.url, source.sha256, facts_of, deadline)
+            imported, facts = import_url(store, source.url, source.sha256, facts_of, hand_over_at)
             stored.append(imported.sha256)
             return imported, facts
         if not source.path:

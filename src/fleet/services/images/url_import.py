@@ -12,26 +12,28 @@ from typing import Final
 from urllib.error import HTTPError
 
 from fleet.hypervisor.images.http import open_url
+from fleet.model.copy_deadline import GRACE_SECONDS, CopyDeadline
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile
 from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, ImageStore, PartialFile
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger
 
-URL_SECONDS_MAX: Final = 900  # for all files of an image; the command line waits a little longer
+HAND_OVER_SECONDS: Final = 900  # for all files of an image; compat(0.3.0): its clients wait only a little longer
 
 _log = get_logger(__name__)
 
 
 def import_url(
-    store: ImageStore, url: str, sha256: str, identify: Callable[..., Facts], deadline: float
+    store: ImageStore, url: str, sha256: str, identify: Callable[..., Facts], hand_over_at: float
 ) -> tuple[ImageFile, Facts]:
     """Download a file into the store.
 
-    The file is accepted without a copy if the store is full, or if `sha256` is given and the deadline passes. The first
-    node that downloads it supplies the copy then (`agent/image_copies.py`).
+    The file is accepted without a copy if the store is full, or if `sha256` is given and `hand_over_at` passes. The
+    first node that downloads it supplies the copy then (`agent/image_copies.py`).
     """
     remote = _RemoteFile(url, knows_digest=bool(sha256))
+    deadline = CopyDeadline(time.monotonic(), GRACE_SECONDS)
     with _download_errors(url), open_url(url, knows_digest=bool(sha256)) as answer:
         length = answer.length
         head = answer.read(HEAD_BYTES)
@@ -45,10 +47,14 @@ def import_url(
                 copy.write(piece)
                 if copy.size > FILE_BYTES_MAX:
                     raise BadImage(f"{url} is larger than any image that can be added")
-                if time.monotonic() > deadline and copy.size != length:
-                    if not (length and sha256):
-                        raise BadImage(f"{url} takes too long to read; give its SHA-256, and nodes compare it")
+                now = time.monotonic()
+                if sha256 and length and copy.size < length and now > hand_over_at:
                     return ImageFile(sha256, length, url), remote.facts(identify, head, length)
+                # Only a whole MiB counts as progress, or a trickle would hold one of the API's threads for ever.
+                remaining_mb = ((length or FILE_BYTES_MAX) - copy.size) // 2**20
+                deadline.observe((remaining_mb,), now)
+                if now > deadline.ends_at:
+                    raise BadImage(f"{url} has stalled after {copy.size} bytes; try again, or use another server")
             found = copy.digest.hexdigest()
             if length is not None and copy.size < length:
                 raise BadImage(f"{url} ended after {copy.size} of {length} bytes; try again")

@@ -10,7 +10,7 @@ import { openAction } from "../ui/dialog.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, notice } from "../ui/widgets.js";
 
-const IMPORT_MS = 3_600_000; // The API answers when it has read the whole file.
+const IMPORT_MS = 6 * 3_600_000; // The API answers when it has read the whole file.
 const NAME = { name: "name", label: "Name", required: true };
 const OPTIONS = [
   { name: "arch", label: "Architecture", placeholder: "detected", suggest: ["amd64", "arm64"] },
