@@ -8,7 +8,7 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.migration import UNLIMITED_MB
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domain import DomainState
 from fleet.model.driver_errors import HypervisorError
 from tests.hypervisor import host_pair
@@ -50,6 +50,28 @@ def test_bandwidth_limits_the_copy_of_a_disk(nodes):
         a.driver.migrate(replace(spec, cancelled=lambda: bool(speeds)))
 
     assert speeds == {2 * 2**20}
+
+
+@pytest.mark.soak
+def test_large_disk_gets_the_share_of_a_disk_that_is_copied(nodes):
+    a, b = nodes
+    guest = replace(GUEST, data_disks=(Disk("small", 1),), disk_gb=8)
+    a.driver.create(replace(guest, starts=False))
+    b.driver.receive(guest)
+    speeds = set()
+
+    def read_speed(report):
+        if report.remainder:
+            answer = import_libvirt()[1].qemuMonitorCommand(domain_on(a), '{"execute": "query-block-jobs"}', 0)
+            jobs = json.loads(answer)["return"]
+            if any(job["ready"] for job in jobs):
+                speeds.update(job["speed"] for job in jobs if not job["ready"])
+
+    spec = MigrationSpec(UUID, b.endpoint, running=False, bandwidth_mb=200, progress=read_speed)
+    with pytest.raises(HypervisorError, match="cancelled"):
+        a.driver.migrate(replace(spec, cancelled=lambda: 200 * 2**20 in speeds))
+
+    assert max(speeds) == 200 * 2**20
 
 
 def test_migration_waits_for_the_backup_of_another_program_and_never_aborts_it(nodes):

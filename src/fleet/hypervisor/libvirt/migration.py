@@ -24,6 +24,7 @@ from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
 from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
+from fleet.hypervisor.libvirt.disks.mirror_bandwidth import share_bandwidth
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
@@ -32,7 +33,7 @@ from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_na
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
 from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
-from fleet.model.disks import ROOT
+from fleet.model.disks import ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.hardware import Assignment
 from fleet.model.progress import ProgressReport
@@ -76,7 +77,7 @@ class OutgoingMigration:
         definition = link.on_domain(uuid, link.definition)
         if definition is None:
             return
-        copied_gb = sum(disk.size_gb for disk in definition.domain.disks if disk.pool not in self.spec.shared_pools)
+        copied_gb = sum(disk.size_gb for disk in self._copied_disks(definition))
         began = time.monotonic()
         convergence = Convergence(began, definition.domain.memory_mb / 1024 + copied_gb, self.spec.throttle_seconds)
         call: Future[None] | None = None
@@ -118,6 +119,9 @@ class OutgoingMigration:
                 time.sleep(POLL_SECONDS)
             else:
                 wait([call], POLL_SECONDS)
+
+    def _copied_disks(self, definition: ParsedDomain) -> list[Disk]:
+        return [disk for disk in definition.domain.disks if disk.pool not in self.spec.shared_pools]
 
     def _await_job(self, pause_seconds: int) -> Mapping[str, Any] | None:
         """QEMU does not answer while it sends the rest of a paused guest. None: the domain has left."""
@@ -165,8 +169,11 @@ class OutgoingMigration:
             return True
 
     def _steer(self, domain: Any, job: Mapping[str, Any], elapsed: float, pause_seconds: int) -> None:
-        if self.spec.bandwidth_mb and job.get("memory_total"):  # until now, it had the share of one disk
-            domain.migrateSetMaxSpeed(UNLIMITED_MB if pause_seconds else self.spec.bandwidth_mb)
+        limit_mb = self.spec.bandwidth_mb
+        if limit_mb and job.get("memory_total"):  # the memory starts with the share of one disk
+            domain.migrateSetMaxSpeed(UNLIMITED_MB if pause_seconds else limit_mb)
+        elif limit_mb and len(self._copied_disks(self.link.definition(domain))) > 1:
+            share_bandwidth(self.link.libvirt_qemu, domain, limit_mb)
         usual_ms = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
         domain.migrateSetMaxDowntime(max(usual_ms, pause_seconds * 1000))
 
@@ -229,7 +236,9 @@ class OutgoingMigration:
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
         }
-        if self.spec.bandwidth_mb:  # libvirt copies the disks side by side, each at this speed
+        if (
+            self.spec.bandwidth_mb
+        ):  # libvirt copies the disks side by side, each at this speed until `_steer` changes it
             parameters[lib.VIR_MIGRATE_PARAM_BANDWIDTH] = max(1, self.spec.bandwidth_mb // max(1, len(copied)))
         if copied:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC
