@@ -9,6 +9,22 @@ from tests.lab.lab import wait_for
 
 COMMON_MODEL = "qemu64"  # the emulator lacks some feature of each model of a real processor
 NEWER_FEATURE = "avx2"
+# Rewrites 48 MiB until /tmp/stop exists. A lost write leaves a gap in /tmp/rounds.
+DIRTY_MEMORY = """
+cd /tmp
+head -c 1048576 /dev/urandom >seed
+for copy in $(seq 8); do cat seed; done >source
+(
+  trap '' HUP
+  round=0
+  until [ -e stop ]; do
+    round=$((round + 1))
+    dd if=source of=target$((round % 6)) bs=1M conv=notrunc
+    echo $round >>rounds
+  done
+  echo $round >last
+) </dev/null >/dev/null 2>&1 &
+"""
 
 
 def cpu_flags(guest) -> list[str]:
@@ -88,3 +104,27 @@ def test_guest_of_the_newer_processor_is_refused_beforehand_and_moves_when_stopp
 
         assert NEWER_FEATURE not in cpu_flags(new)
         assert new.read() == "on h1"
+
+
+def test_throttled_guest_is_healthy_after_a_finish(lab):
+    with created(lab, "busy", "--node h2", memory="256M") as busy:
+        busy.wait_for_boot()
+        boot_id = busy.boot_id()
+        busy.run(DIRTY_MEMORY)
+        lab.fleet("instance migrate busy --to h1 --bandwidth 4")
+        [uuid] = [operation["uuid"] for operation in busy.operations() if operation["kind"] == "migrate"]
+
+        def is_throttled():
+            operation = lab.json(f"operation show {uuid}")
+            assert operation["finished_at"] is None, operation
+            return bool(operation["throttle_percent"])
+
+        wait_for(is_throttled, "the guest is throttled")
+        lab.fleet(f"operation finish {uuid}")
+        wait_for(lambda: lab.json(f"operation show {uuid}")["finished_at"], "the migration ends")
+
+        busy.assert_confined_kvm(lab.h1)
+        assert busy.boot_id() == boot_id
+        wait_for(lambda: busy.run("touch /tmp/stop; cat /tmp/last", check=False), "the load ends")
+        busy.run("set -e; cd /tmp; seq $(cat last) | cmp - rounds; for file in target*; do cmp source $file; done")
+        assert busy.run("dmesg | grep -E 'Oops|segfault|Bad page|general protection' || true") == ""
