@@ -195,9 +195,9 @@ class GuestWatcher:
         self._facts[guest.uuid] = facts
         if facts == guest.facts:
             return differed
-        # compat(0.3.0): its API drops the offset, and would get a call for each guest at each poll.
-        lacks_only_offset = facts == {SEED_OFFSET: info.seed_utc_offset_seconds, **guest.facts}
-        if lacks_only_offset and guest.uuid in self._reported:
+        # compat(0.3.0): its API drops these facts, and would get a call for each guest at each poll.
+        newer_facts = {name: facts[name] for name in (SEED_OFFSET, "io_thread") if name in facts}
+        if facts == {**newer_facts, **guest.facts} and guest.uuid in self._reported:
             return differed
         self.control.call(guests.report_facts, guest.node_id, guest.uuid, info)
         self._reported.add(guest.uuid)

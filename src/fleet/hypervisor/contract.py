@@ -176,6 +176,7 @@ class GuestInfo:
     macs: tuple[str, ...] | None = None  # compat(0.1.0): its workers send none
     host_name: str = ""  # in its seed
     seed_utc_offset_seconds: int | None = None
+    io_thread: bool = False  # a start on this node puts its disks on the I/O thread
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,6 +66,7 @@ def test_running_guest_takes_a_disk_moves_it_and_migrates(pair, monkeypatch, is_
 
     assert {thread_of(b, "virtio-disk0"), thread_of(b, "virtio-disk2")} == {"" if is_old else "/objects/iothread1"}
     assert command_line(b).count('"aio":"native"') == (0 if is_old else 2)
+    assert b.driver.guest(UUID).io_thread is not is_old
     if not is_old:
         a.driver.delete(UUID, pools=("default", "bulk"))
         a.driver.receive(replace(EMPTY, data_disks=(moved,)))

@@ -422,6 +422,7 @@ class LibvirtHypervisor(Hypervisor):
                 info,
                 cpu_features=self._cpu_features.of_guest(domain),
                 panic_device=known.has_panic_device,
+                io_thread=known.is_tunable and self._link.host(domain.connect()).has_safe_io_thread,
             )
 
         if uuid not in self._seeds:

@@ -55,6 +55,22 @@ FEATURES: Final = (
     ),
     _Feature(
         since="r0024",
+        # 0.3.0 would migrate the guest there with its disks on the thread, and a snapshot would crash it (ADR 52).
+        # A worker that still runs 0.3.0 reports no `io_thread`, but its machine types show the age of its QEMU.
+        name="disks on an I/O thread, beside a node with a QEMU before 9.1",
+        users=Sql("""
+            SELECT DISTINCT i.namespace, i.name, i.uuid FROM instances i JOIN (
+                SELECT DISTINCT JSON_EXTRACT(worker, '$.machines') AS machines FROM nodes
+                WHERE state <> 'deleted' AND INSTR(JSON_EXTRACT(worker, '$.machines'), '-9.1"') = 0
+            ) older ON INSTR(older.machines, JSON_EXTRACT(i.guest, '$.machine')) > 0
+            WHERE i.state <> 'deleted' AND (i.state <> 'stopped' OR i.sleeping = 1)
+                AND JSON_EXTRACT(i.guest, '$.io_thread') IS NOT NULL
+            ORDER BY i.namespace, i.name LIMIT :limit
+        """),
+        remedy="migrate the instance to such a node, or stop it until the rollback has ended",
+    ),
+    _Feature(
+        since="r0024",
         name="a limit on the bandwidth of migrations",
         users=Sql("""
             SELECT '' AS namespace, name, '' AS uuid FROM config

@@ -428,6 +428,8 @@ def facts_of(guest: GuestInfo | None) -> Mapping[str, Any] | None:
         facts["cpu_features"] = cpu_features.as_fact(guest.cpu_features)
     if guest.panic_device:
         facts["panic_device"] = True
+    if guest.io_thread:
+        facts["io_thread"] = True
     return facts
 
 

@@ -25,6 +25,7 @@ from fleet.hypervisor.libvirt.xml.disks import (
 )
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE, add, metadata_of, remove
 from fleet.hypervisor.libvirt.xml.hardware import ALL_CPUS, Gpus, SharedCpus
+from fleet.hypervisor.libvirt.xml.tuning import is_tunable
 from fleet.model.domain import Domain, DomainRecord, DomainState
 from fleet.model.driver_errors import refused
 from fleet.model.network import NetworkKind, NodeNetwork
@@ -60,6 +61,7 @@ class ParsedDomain:
     next_cpus: int  # 0: never resized
     machine: str
     has_panic_device: bool
+    is_tunable: bool
     networks: tuple[tuple[str, str], ...]  # type and MAC address of each interface
     forwarded_from: str  # the host address that forwards ports to its first `user` network, if any
     files: frozenset[Path]
@@ -277,6 +279,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         next_cpus=next_cpus,
         machine="" if kind is None else kind.get("machine", ""),
         has_panic_device=domain.find("devices/panic") is not None,
+        is_tunable=is_tunable(domain),
         networks=tuple(
             (interface.get("type", ""), address.get("address", ""))
             for interface in domain.iterfind("devices/interface")
