@@ -5,6 +5,7 @@
 | `dedicated-cpus` | physical core, a unit | its CPUs: `8,40` | its threads |
 | `huge-pages-mb:2`, `:1024` | cell | the cell: `0` | MiB in pages of that size |
 | `cell-memory-mb` | cell with dedicated cores | the cell | MiB outside huge pages, less the cell's reserve |
+| `cell/reserve-mb` | cell with dedicated cores | the cell | that reserve |
 | `cell/vcpus` | cell with pages and shared threads | the cell | those threads times `VCPUS_PER_THREAD_MAX` |
 | `locked-memory-mb` | node | | MiB that guests may lock outside huge pages |
 | a name of the device file | IOMMU group, a unit | its devices: `8086:154c@0000:03:02.0,…` | its devices |
@@ -13,6 +14,7 @@ A part describes its hardware in full. Hardware that has changed is therefore an
 what its guest must find on the host.
 
 No request needs `cell/vcpus`. It only counts the vCPUs that huge pages confine to each cell, so that they spread.
+No charge holds `cell/reserve-mb`. It says how far guests that move may overdraw `cell-memory-mb`.
 """
 
 from collections import defaultdict
@@ -22,7 +24,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from fleet.model import capacity, custom_resources
 from fleet.model.gpu_inventory import GPUS
-from fleet.model.resources import CELL_MEMORY, CELL_VCPUS, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts
+from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, CELL_VCPUS, CORES, HUGE_PAGES, LOCKED_MEMORY, Amounts
 from fleet.model.supply import Holding, Need, Supply, needs_keeping, resource_of, totals_of
 
 PAGE_SIZES: Final = {"2M": 2, "1G": 1024}  # MiB by name
@@ -83,14 +85,17 @@ class HardwareOffer:
     cells: tuple[CellOffer, ...] = ()
     groups: tuple[DeviceGroup, ...] = ()  # those without a cell
 
-    def less_reserves(self, reserved_mb: int, overhead_mb: int) -> Self:
-        """Take each cell's reserve off its memory. `reserved_mb` is the reservation of the whole node."""
+    def supplies_keeping_reserves(self, reserved_mb: int, overhead_mb: int) -> list[Supply]:
+        """Split each cell's reserve off its memory. `reserved_mb` is the reservation of the whole node."""
         all_cells_mb = sum(cell.memory_mb for cell in self.cells)
         cells = []
+        reserves = []
         for cell in self.cells:
             reserve_mb = capacity.cell_reserve_mb(cell.memory_mb, all_cells_mb, reserved_mb, overhead_mb)
             cells.append(replace(cell, memory_mb=cell.memory_mb - reserve_mb))
-        return replace(self, cells=tuple(cells))
+            if cell.cores and reserve_mb:
+                reserves.append(Supply(CELL_RESERVE, reserve_mb, part=str(cell.number), cell=cell.number))
+        return replace(self, cells=tuple(cells)).supplies() + reserves
 
     def supplies(self) -> list[Supply]:
         supplies = [_device_unit(group, None) for group in self.groups]
@@ -211,6 +216,15 @@ def is_replaceable(item: Need | Holding) -> bool:
 def is_lost(supply: Supply) -> bool:
     """Whether its holders cannot rely on it. Memory outside pages can be overdrawn: it spills into other cells."""
     return supply.used > supply.total and not (supply.name == CELL_MEMORY and supply.total)
+
+
+def with_open_reserves(supplies: Sequence[Supply]) -> list[Supply]:
+    """Return a node's supplies as a guest that moves finds them: the memory of each cell includes its reserve."""
+    reserves_mb = {supply.part: supply.total for supply in supplies if supply.name == CELL_RESERVE}
+    return [
+        supply._replace(total=supply.total + reserves_mb.get(supply.part, 0)) if supply.name == CELL_MEMORY else supply
+        for supply in supplies
+    ]
 
 
 def is_device(item: Supply | Holding) -> bool:

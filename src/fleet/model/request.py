@@ -36,7 +36,7 @@ from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.network import NETWORKS_MAX
 from fleet.model.request_traits import Domain, Fork, Ranking, Role, Tenant, Trait, traits_of
-from fleet.model.resources import AMOUNT_MAX, CORES, Amounts
+from fleet.model.resources import AMOUNT_MAX, CELL_MEMORY, CORES, Amounts
 from fleet.model.rules import Node, parse_rules, rules_form, trim_tags
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, SHUTDOWN_SECONDS_MAX
 from fleet.model.sizes import MAX_CPUS_MAX, MAX_MEMORY_MB_MAX
@@ -525,6 +525,8 @@ class PlacementRequest(InstanceRequest):
     @property
     def resource_needs(self) -> tuple[Need, ...]:
         needs = super().resource_needs
+        if self.dedicated and self.reason in {Reason.MIGRATE, Reason.EVACUATE}:
+            needs = tuple(need._replace(may_use_reserve=need.name == CELL_MEMORY) for need in needs)
         if not self.threads_per_core and not self.device_names:
             return needs
         unit_sizes = {CORES: self.threads_per_core}

@@ -30,6 +30,7 @@ EXCLUSIVE_DIMENSIONS = ("cpus", "memory_mb")  # a guest can have these outside t
 CORES = "dedicated-cpus"
 HUGE_PAGES = "huge-pages-mb"
 CELL_MEMORY = "cell-memory-mb"
+CELL_RESERVE = "cell/reserve-mb"
 CELL_VCPUS = "cell/vcpus"
 LOCKED_MEMORY = "locked-memory-mb"
 POOL_PREFIX = "pool/"  # before the name of a storage pool; no custom resource has a slash

@@ -22,7 +22,8 @@ class Stock:
     def supplies_for(self, need: Need) -> list[Supply]:
         if is_gpu(need.name):
             return gpu_inventory.supplies_for(self.gpus, need)
-        return [supply for supply in self.supplies if need.accepts(supply)]
+        supplies = hardware.with_open_reserves(self.supplies) if need.may_use_reserve else self.supplies
+        return [supply for supply in supplies if need.accepts(supply)]
 
     def applicable(self, needs: Sequence[Need]) -> list[Need]:
         """Leave out the needs whose `only_with` is not met on this node."""
@@ -42,6 +43,10 @@ class Stock:
 
     def fit(self, needs: Sequence[Need], held: Sequence[Holding] = (), holder: str = "") -> tuple[Holding, ...] | None:
         """Meet all needs, in the best cell. `holder` is the instance, if it may have GPUs here already."""
+        if any(need.may_use_reserve for need in needs):
+            outside_reserves = self.fit([need._replace(may_use_reserve=False) for need in needs], held, holder)
+            if outside_reserves is not None:
+                return outside_reserves
         needs = self.applicable(needs)
         supplies = [supply for need in needs for supply in self.supplies_for(need)]
         local = {need.name for need in needs if need.local}

@@ -29,6 +29,7 @@ class Need(NamedTuple):
     unit_size: int = 0  # if set, only units of this total will do
     only_with: tuple[str, ...] = ()  # if set, it applies only where the node passes one of these resources through
     shared_vcpus: int = 0  # of huge pages: the vCPUs that they confine to the shared threads of their cell
+    may_use_reserve: bool = False  # of the memory of a cell, for a guest that moves
 
     @property
     def resource(self) -> str:

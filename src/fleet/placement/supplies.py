@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from fleet.model.hardware import with_open_reserves
 from fleet.model.supply import Holding, Need, Supply, with_shared_use
 from fleet.placement.columns import Ints, Mask
 
@@ -112,7 +113,9 @@ class SupplyTable:
         return {supply.name for supplies in self.by_node.values() for supply in supplies if supply.declared_by}
 
     def _columns(self, need: Need) -> _Columns:
-        sort = Need(need.name, 0, only_units=need.only_units, unit_size=need.unit_size)
+        sort = Need(
+            need.name, 0, only_units=need.only_units, unit_size=need.unit_size, may_use_reserve=need.may_use_reserve
+        )
         columns = self._cached.get(sort)
         if columns is None:
             nothing = np.zeros((1, self.size), dtype=np.int64)
@@ -128,6 +131,8 @@ class SupplyTable:
 
     def _written(self, sort: Need, before: _Columns, nodes: Mapping[int, Sequence[Supply]]) -> _Columns:
         """Return a copy of the columns with the figures of these nodes."""
+        if sort.may_use_reserve:
+            nodes = {at: with_open_reserves(supplies) for at, supplies in nodes.items()}
         named = ((at, supply) for at, supplies in nodes.items() for supply in supplies if supply.name == sort.name)
         found = [(at, supply) for at, supply in named if sort.accepts(supply)]
         rows = [0 if supply.cell is None else supply.cell + 1 for _, supply in found]

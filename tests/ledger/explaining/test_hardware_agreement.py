@@ -10,6 +10,7 @@ from fleet.ledger.records import decisions
 from fleet.model.hardware import HardwareOffer
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.sample import HUGE_PAGES_MB, SampleIn
+from fleet.placement import stocks
 from fleet.placement.explain.brief import brief_of
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.query import PlacementQuery
@@ -21,6 +22,7 @@ from fleet.services.operations.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.resize import resize_instance
 from fleet.services.scheduling import survival_proof
 from fleet.services.scheduling.place import Refusal
+from fleet.services.scheduling.reschedule import move_request
 from fleet.services.tasks import loss_report
 from tests.support import fleet_setup, placement_setup
 from tests.support.cell_offers import DEVICE, cell, device_groups
@@ -137,6 +139,21 @@ def test_unclaimed_memory_or_the_own_claim_must_cover_the_lost_overcommit(db, cl
     (smaller,) = refusal.remedies[0].change
     placement_setup.refused(placement_setup.create(ctx, DEDICATED, memory_mb=smaller["to"] + 1))
     placement_setup.created(ctx, DEDICATED, memory_mb=smaller["to"])
+
+
+def test_guest_inside_the_reserve_of_its_cell_can_leave_for_an_equal_cell(db):
+    body = {**DEDICATED, "memory_mb": 4000}
+    ctx = placement_setup.context(db)
+    node(ctx, "n1", cell(0, 2, memory_mb=4000))
+    uuid = placement_setup.created(ctx, body).uuid
+    ctx = placement_setup.context(db, instance_overhead_mb="100")
+    node(ctx, "n2", cell(0, 2, memory_mb=4000))
+    frame = ctx.views.view(needs=InstanceRequest(**body).needs).cluster.frame
+
+    placement_setup.refused(placement_setup.create(ctx, body))
+    for reason in (Reason.MIGRATE, Reason.EVACUATE):
+        _, request = move_request(ctx, uuid, reason)
+        assert stocks.fitting(frame, request.needs).tolist() == [False, True]
 
 
 def test_batch_sees_and_stores_the_falling_limit(db):

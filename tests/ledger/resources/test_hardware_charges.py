@@ -17,7 +17,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import cluster_config, events, instances, namespaces, sleepy
 from fleet.model.admission import Admitted, AlreadyPlaced, Stage
 from fleet.model.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
-from fleet.model.request import InstanceRequest
+from fleet.model.request import PlacementRequest
 from fleet.model.resources import Amounts
 from fleet.model.sample import SampleIn
 from tests.support import claim_setup, fleet_setup, gpu_setup
@@ -48,7 +48,7 @@ def node(db, name="n1", backend="libvirt", **sample):
 
 
 def ask(node_id, body, **more):
-    request = InstanceRequest(**{"cpus": 2, "memory_mb": 1000, **body})
+    request = PlacementRequest(**{"cpus": 2, "memory_mb": 1000, **body})
     wanted = fleet_setup.ask(node_id, resources=request.resource_needs, gpus=request.gpu_request, claim_hard=True)
     return replace(wanted, amounts=request.amounts(), **more)
 
@@ -332,6 +332,23 @@ def test_reserve_of_a_cell_refuses_new_guests_and_takes_nothing_from_others(db):
     assert verify(db).differences == ()
     fleet_setup.delete(db, uuid)
     assert admit(db, ask(node_id, {"dedicated": True, "memory_mb": CELL_LIMIT - 99})).failing_stage is Stage.RESOURCES
+
+
+@pytest.mark.parametrize(("other_cell_mb", "cell"), [(4500, 0), (5500, 1)])
+def test_move_uses_the_reserve_of_a_cell_only_if_no_other_cell_fits(db, other_cell_mb, cell):
+    source = node(db, cells=(replace(CELL_0, memory_mb=9000),))
+    destination = node(db, "n2", cells=(CELL_0, replace(CELL_1, memory_mb=other_cell_mb)))
+    too_small = node(db, "n3", cells=(replace(CELL_0, memory_mb=4499),))
+    body = {"dedicated": True, "memory_mb": 4500}
+    created = ask(source, body)
+    uuid = admitted(db, created)
+    move = ask(destination, {**body, "reason": "migrate"}, instance_uuid=uuid, held=created.amounts)
+
+    assert fleet_setup.begin(db, replace(move, node_id=too_small)).failing_stage is Stage.RESOURCES
+    assert isinstance(fleet_setup.begin(db, move), Admitted)
+
+    assert Assignment.of(charges.on_node(db, uuid, destination).holdings).cell == cell
+    fleet_setup.assert_exact(db)
 
 
 def test_confined_vcpus_follow_a_resize_and_spread_a_batch(db):

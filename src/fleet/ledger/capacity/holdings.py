@@ -17,6 +17,7 @@ from fleet.ledger.nodes import supplies
 from fleet.ledger.plan import GuardRefused
 from fleet.model.admission import Charge, Stage
 from fleet.model.gpu_inventory import NO_GPUS, is_gpu, profile_of
+from fleet.model.hardware import with_open_reserves
 from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.stock import Stock
 from fleet.model.supply import NO_NODE, CounterKey, Holding, Need, Supply, counter_of, use_of, with_shared_use
@@ -50,6 +51,7 @@ class LockedStocks:
         self._conn = conn
         self._defers = defers
         self._unsent = Batch(conn)
+        self._opens_reserves = any(need.may_use_reserve for _, need in needs)  # a move is never part of a batch
         wanted = {(node_id, name) for node_id, need in needs for name in (need.name, *need.only_with)}
         choosing_cell = {node_id for node_id, need in needs if need.local}  # that choice looks at the cards too
         cards = gpus.of_nodes(conn, choosing_cell | {node_id for node_id, name in wanted if is_gpu(name)})
@@ -68,7 +70,8 @@ class LockedStocks:
     def take(self, node_id: int, holder: str, holdings: Sequence[Holding], before: Use, *, guarded: bool) -> bool:
         """Add to the counters what the holdings exceed `before` by. False: a guard refused, and nothing has changed."""
         stock = self.of_node(node_id)
-        totals = {counter_of(node_id, supply): supply.total for supply in stock.supplies}
+        offered = with_open_reserves(stock.supplies) if self._opens_reserves else stock.supplies
+        totals = {counter_of(node_id, supply): supply.total for supply in offered}
         added = use_of([(node_id, holdings)]) - before
         # GPUs have guards of their own, and the next admission reads the locked memory from its row.
         can_wait = self._defers and not any(is_gpu(key.name) or key.name == LOCKED_MEMORY for key in added)

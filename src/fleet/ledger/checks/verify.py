@@ -14,7 +14,7 @@ from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.records.instances import ROOT_POOL, move_of
 from fleet.model.disks import DEFAULT_POOL, disks_from_json, gb_by_pool, with_root
-from fleet.model.resources import DIMENSIONS, POOL_PREFIX
+from fleet.model.resources import CELL_MEMORY, CELL_RESERVE, DIMENSIONS, POOL_PREFIX
 from fleet.model.storage_pools import pool_of
 
 WITHOUT_INSTANCE = Sql("""
@@ -52,11 +52,14 @@ USING_POOLS = Sql(f"""
     ORDER BY i.uuid
 """)
 COUNTERS = Sql(f"SELECT n.name, {node_rows.COUNTERS} FROM {node_rows.TABLES} ORDER BY n.id")
+# A guest may be inside the reserve of its cell, so only the whole cell is a limit.
 SUPPLIES_OVER = Sql(f"""
     SELECT n.name AS node, o.* FROM (
         SELECT node_id, 'gpus' AS name, profile AS part, used, total FROM node_gpu_pools
-        UNION ALL SELECT r.node_id, r.name, r.part, COALESCE(s.used, r.used), r.total
-        FROM node_resources r {supplies.WITH_SHARED}) o
+        UNION ALL SELECT r.node_id, r.name, r.part, COALESCE(s.used, r.used), r.total + COALESCE(kept.total, 0)
+        FROM node_resources r {supplies.WITH_SHARED}
+        LEFT JOIN node_resources kept ON r.name = '{CELL_MEMORY}'
+            AND kept.node_id = r.node_id AND kept.name = '{CELL_RESERVE}' AND kept.part = r.part) o
     JOIN nodes n ON n.id = o.node_id WHERE o.used > o.total ORDER BY o.node_id, o.name, o.part
 """)
 

@@ -16,7 +16,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import supplies
-from fleet.model.resources import CELL_VCPUS, DIMENSIONS
+from fleet.model.resources import CELL_RESERVE, CELL_VCPUS, DIMENSIONS
 
 IDS_PER_PAGE = 2500
 _LONG_TEXT: Final = "group_concat_max_len = 16777216"  # MariaDB cuts a longer text
@@ -141,7 +141,7 @@ def _page(conn: Connection, first: int, last: int, samples: SampleCache) -> Page
     names = dict(zip(ids, nodes["name"], strict=True))
     sums: dict[str, dict[str, tuple[int, int]]] = {}
     for node_id, resource, total, used in map(from_json, SUPPLY_SUMS.scalars(conn, first=first, last=last)):
-        if node_id in names and resource != CELL_VCPUS:  # its total is no limit
+        if node_id in names and resource not in {CELL_RESERVE, CELL_VCPUS}:  # their totals are no limits
             sums.setdefault(resource, {})[names[node_id]] = (total, used)
     return Page(nodes, sums)
 

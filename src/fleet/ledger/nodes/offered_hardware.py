@@ -31,7 +31,7 @@ def declare(conn: Connection, node: Record, sample: SampleIn, config: ClusterCon
     known = supplies.of_nodes(conn, [node["id"]]).get(node["id"], ())
     measured = measured_of(sample.metrics, config)
     offer = sample.hardware or HardwareOffer()
-    offered = offer.less_reserves(measured.memory_reserved_mb or 0, config.instance_overhead_mb).supplies()
+    offered = offer.supplies_keeping_reserves(measured.memory_reserved_mb or 0, config.instance_overhead_mb)
     conflicts = _conflicts(offered, known)
     offered = [supply for supply in offered if supply not in conflicts]
     locked = _locked_memory(known, measured)
