@@ -74,6 +74,18 @@ def overcommit_figure(
     )
 
 
+def other_claims_figure(*, added_loss_mb: int, unclaimed_mb: int, lost_by_other_mb: int) -> DimensionFigure:
+    """Compare a new loss with unclaimed memory alone, if a larger deficit would take room from another hard claim.
+
+    Each hard claim leaves the cluster's deficit unused, up to its own loss. `lost_by_other_mb` is the largest such loss.
+    `unclaimed_mb` includes the request.
+    """
+    before_mb = unclaimed_mb + added_loss_mb
+    deficit_before_mb = max(0, -before_mb)
+    limit_mb = max(0, before_mb) if lost_by_other_mb > deficit_before_mb else None
+    return DimensionFigure.of("memory_mb", limit=limit_mb, used=0, requested=added_loss_mb)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bill:
     """What one growth costs. In a resize, amounts and resources may be negative."""
@@ -132,6 +144,7 @@ class Payer:
     unclaimed: Headroom
     idle_of_others: Mapping[str, int]  # what the claims of other namespaces reserve and do not use
     ram_ratio: Decimal
+    locked_by_other_mb: int = 0  # the most that the namespace of another hard claim has locked
 
     @property
     def stage(self) -> Stage:
@@ -185,7 +198,14 @@ class Payer:
             unclaimed_mb=unclaimed_mb,
             requested_mb=bill.taken.memory_mb,
         )
-        lacking = {"memory_mb": -unclaimed_mb - charged.idle.memory_mb}
+        lost_by_other_mb = lost_overcommit_mb(self.locked_by_other_mb, self.ram_ratio)
+        if not figure.exceeded:
+            figure = other_claims_figure(
+                added_loss_mb=bill.lost_mb, unclaimed_mb=unclaimed_mb, lost_by_other_mb=lost_by_other_mb
+            )
+        # A higher total would first go to the other claim, so it must then end the whole deficit.
+        own_part_mb = 0 if bill.lost_mb and lost_by_other_mb else charged.idle.memory_mb
+        lacking = {"memory_mb": -unclaimed_mb - own_part_mb}
         return Denial(Stage.CLUSTER, (figure,), lacking) if figure.exceeded else None
 
     def beside(self, reserve: Mapping[str, int]) -> Headroom:

@@ -1,6 +1,7 @@
 """Advice takes account of claims, quotas, stranded instances, and what the refused command can do."""
 
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -142,6 +143,27 @@ def test_own_claim_covers_the_lost_overcommit_in_a_fully_claimed_cluster(site, s
 
     assert advice(post(site, "", cpus=1, memory_mb=1001))[0] == "Ask for 1000 MiB of memory instead of 1001."
     accepted(post(site, "", cpus=1, memory_mb=1000))
+    fleet_setup.assert_exact(site.db)
+
+
+@pytest.mark.parametrize(("unclaimed_mb", "fits"), [(0, 1), (2000, 0), (3000, 0), (4000, 1)])
+def test_locked_memory_takes_no_room_from_another_hard_claim(site, unclaimed_mb, fits):
+    """The other guest loses 2000 MiB. Only without unclaimed memory does its own claim cover them."""
+    set_up(site, [cell(0, 4)], ram_overcommit_ratio="3")
+    fleet_setup.claim(site.db, limit=(0, 23_000 - unclaimed_mb, 0), namespace="idle")
+    fleet_setup.claim(site.db, limit=(4, 4000, 0), namespace="other")
+    claim(site, 2, 3000)
+    (node,) = fleet_setup.rows(site.db, "SELECT id FROM nodes")
+    of_other = partial(fleet_setup.ask, node["id"], namespace="other", claim_hard=True, disk_gb=0)
+    fleet_setup.admitted(site.db, of_other(cpus=0, memory_mb=1000, resources=InstanceRequest(**DEDICATED).needs))
+    site.restart()
+
+    assert count(site, DEDICATED)["fits"] == fits
+    answer = post(site, "", **DEDICATED)
+    print("SEEN", answer.json().get("detail"), [r["advice"] for r in answer.json().get("remedies", [])])
+    assert answer.is_success == bool(fits)
+
+    fleet_setup.admitted(site.db, of_other(cpus=1, memory_mb=3000 if unclaimed_mb else 1000))
     fleet_setup.assert_exact(site.db)
 
 

@@ -1,7 +1,13 @@
 """The guard for the overcommit that locked memory loses. It runs after the charges are written.
 
 The loss lowers the cluster's total. Unclaimed memory covers it, and where that is used up, the unused memory of the
-namespace's own claim. A hard claim cannot fill that part later, so claims without locked memory keep their room.
+namespace's own claim. Unclaimed memory is then negative: the cluster has a deficit.
+No row says which claim has caused it.
+
+| a growth under a hard claim | is refused if |
+|---|---|
+| takes memory | the claim's unused memory would cover neither the deficit nor the loss of its namespace |
+| adds to the deficit | the first rule would then hold back more of another claim |
 """
 
 from collections import defaultdict
@@ -18,7 +24,7 @@ from fleet.ledger.plan import GuardRefused, Rollback
 from fleet.ledger.records import cluster_config
 from fleet.model.admission import Refused, Stage
 from fleet.model.capacity import lost_overcommit_mb
-from fleet.model.payer import overcommit_figure
+from fleet.model.payer import other_claims_figure, overcommit_figure
 from fleet.model.resources import LOCKED_MEMORY, Amounts
 
 READ_CLUSTER = Sql("SELECT * FROM cluster_capacity WHERE id = 1")
@@ -50,17 +56,25 @@ def check_claims(conn: Connection, paid: Mapping[Admission, Payment], unclaimed_
     """`unclaimed_mb` is what the growths leave."""
     if unclaimed_mb >= 0:
         return
+    added_loss_mb = sum(admission.supplied.lost_for_good.memory_mb for admission in paid)
     for uuid, admissions in _by_claim(paid).items():
         claim = claim_charges.READ.one(conn, uuid=uuid)
+        ratio = cluster_config.load(conn).ram_overcommit_ratio
         locked_mb = quotas.held(conn, claim["namespace"])[LOCKED_MEMORY]
         taken = sum((admission.growth.paid + admission.supplied.lost_for_good for admission in admissions), Amounts())
         figure = overcommit_figure(
             limit_mb=claim["limit_memory_mb"],
             used_mb=claim["used_memory_mb"],
-            lost_mb=lost_overcommit_mb(locked_mb, cluster_config.load(conn).ram_overcommit_ratio),
+            lost_mb=lost_overcommit_mb(locked_mb, ratio),
             unclaimed_mb=unclaimed_mb,
             requested_mb=taken.memory_mb,
         )
+        if not figure.exceeded and added_loss_mb and admissions[0].is_claim_hard:
+            figure = other_claims_figure(
+                added_loss_mb=added_loss_mb,
+                unclaimed_mb=unclaimed_mb,
+                lost_by_other_mb=lost_overcommit_mb(quotas.most_locked_by_other_mb(conn, claim["namespace"]), ratio),
+            )
         if figure.exceeded:
             raise Rollback(Refused(admissions[0].growth.node_id, Stage.CLUSTER, (figure,)))
 

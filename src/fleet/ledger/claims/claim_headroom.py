@@ -36,4 +36,5 @@ def headroom_of(db: Database, namespace: str, config: ClusterConfig) -> Payer:
         unclaimed=cluster.unclaimed(row),
         idle_of_others=idle.as_dict(),
         ram_ratio=config.ram_overcommit_ratio,
+        locked_by_other_mb=quotas.most_locked_by_other_mb(db, namespace) if claim and claim.is_hard else 0,
     )

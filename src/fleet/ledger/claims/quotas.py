@@ -5,7 +5,7 @@ second to get the lock sees both.
 """
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import Final
 
@@ -13,6 +13,8 @@ from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.claims.claim_charges import COVERS
 from fleet.ledger.db.statements import Record, Source, Sql, to_json
 from fleet.model.gpu_inventory import GPUS
+from fleet.model.hardware import locked_mb_of
+from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.supply import totals_of
 
 LOCK = Sql(f"SELECT namespace, limit_resources FROM namespace_claims WHERE uuid = :uuid AND {COVERS} {{for_update}}")
@@ -28,6 +30,14 @@ CHARGES = Sql(f"""
             CASE WHEN role = 'incoming' OR LENGTH(holdings) > {GROUPED_CHARACTERS_MAX} THEN charges.id END) g
     JOIN charges c ON c.id = g.id
     LEFT JOIN charges p ON c.role = 'incoming' AND p.instance_uuid = c.instance_uuid AND p.role = 'primary'
+""")
+LOCKING_UNDER_OTHER_CLAIMS = Sql(f"""
+    SELECT c.namespace, c.instance_uuid, c.holdings FROM charges c
+    JOIN namespace_claims k ON k.active_namespace = c.namespace AND k.expires_at > {{now}}
+    WHERE c.node_id IN :nodes AND c.namespace <> :namespace AND INSTR(c.holdings, '{LOCKED_MEMORY}') > 0
+""")
+LOCKING_NODES = Sql(f"""
+    SELECT n.id FROM nodes n JOIN node_resources r ON r.node_id = n.id AND r.name = '{LOCKED_MEMORY}' WHERE r.used > 0
 """)
 
 
@@ -53,6 +63,19 @@ def held(source: Source, namespace: str) -> Counter[str]:
         for name, amount in added.items():
             totals[name] += row["alike"] * amount
     return totals
+
+
+def most_locked_by_other_mb(source: Source, namespace: str) -> int:
+    """Return the most memory that another namespace with a claim has locked, as `held` counts it."""
+    node_ids = LOCKING_NODES.scalars(source)
+    if not node_ids:
+        return 0
+    by_namespace: dict[str, Counter[str]] = defaultdict(Counter)
+    for row in LOCKING_UNDER_OTHER_CLAIMS.all(source, nodes=node_ids, namespace=namespace):
+        by_instance = by_namespace[row["namespace"]]
+        uuid = row["instance_uuid"]
+        by_instance[uuid] = max(by_instance[uuid], locked_mb_of(holdings_of(row["holdings"])))
+    return max((by_instance.total() for by_instance in by_namespace.values()), default=0)
 
 
 def _totals(gpus: int, holdings: str | None) -> Counter[str]:
