@@ -63,7 +63,7 @@ class CellAnswer(ResponseModel):
 class NodeHardware(ResponseModel):
     cells: list[CellAnswer]
     locked_memory: HardwarePart | None = Field(description="Outside huge pages; it is never overcommitted")
-    problems: list[str] = Field(description="Why the node does not offer something that its settings name")
+    problems: list[str] = Field(description="Why the node withholds hardware, and which guests are bound to a cell")
 
 
 class InstanceHardware(ResponseModel):

@@ -22,11 +22,26 @@ def judge(setup: Setup, host: HostFacts, domains: Sequence[Domain] | None) -> Ju
     """A problem withholds only what it affects. `domains` is None if they are unknown."""
     cores, core_problems = judge_cores(setup, host.cells, domains or ())
     groups, device_problems = judge_devices(setup, host, domains or ())
-    problems = core_problems + device_problems
+    problems = core_problems + device_problems + _bound_guests(host, domains or ())
     if domains is None and (cores or groups):
         text = "no core or device is offered while the node's guests are unknown; check that libvirt answers"
         return Judgement([], {}, [*problems, Problem(text, is_invalid=False)])
     return Judgement(cores, groups, problems)
+
+
+def _bound_guests(host: HostFacts, domains: Sequence[Domain]) -> list[Problem]:
+    """compat(0.3.0): it binds a guest's memory to its cell, and libvirt cannot undo that while the process lives."""
+    if len([cell for cell in host.cells if cell.memory_mb]) < 2:
+        return []
+    bound = [domain for domain in domains if domain.is_bound_to_cell and domain.state.holds_capacity]
+    return [
+        Problem(
+            f"{domain.name} ({domain.uuid}) is bound to cell {domain.hardware.cell}, so the kernel can kill it when "
+            f"that cell is full; {'stop and start it' if domain.has_devices else 'migrate it, or stop and start it'}",
+            is_invalid=False,
+        )
+        for domain in sorted(bound, key=lambda domain: domain.uuid)
+    ]
 
 
 def refusals(

@@ -83,7 +83,7 @@ export const NODES = {
     `The node has sent no sample${phrase(" for ", duration)(seconds)}`,
   "empty metrics from database for node": ({ failed }) => `The node could measure nothing${failures(failed)}`,
   "refreshing metrics for node failed": ({ failed }) => `The node could not measure some figures${failures(failed)}`,
-  "hardware not offered": ({ reason }) => `The node keeps some of its hardware back${because(reason)}`,
+  "hardware not offered": ({ reason }) => `The node reports a hardware problem${because(reason)}`,
   "node storage offline": ({ reason }) => `The node's storage is offline${because(reason)}`,
   "node storage online": () => "The node's storage is online again",
   "storage pool offline": ({ pool, reason }) => `The pool${named(pool)} is offline${because(reason)}`,

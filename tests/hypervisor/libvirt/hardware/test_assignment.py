@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from uuid import uuid4
 from xml.etree import ElementTree as ET
 
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.hypervisor.hardware_rules import hardware_on_arrival, require_assignable
 from fleet.hypervisor.libvirt.hardware.check import core_problems, device_problems, page_problems
-from fleet.hypervisor.libvirt.hardware.confinement import shared_cpus_of
+from fleet.hypervisor.libvirt.hardware.confinement import Confinement, shared_cpus_of
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
@@ -149,6 +150,37 @@ def test_guest_with_live_or_saved_state_needs_hardware_of_the_same_kind(old, new
         hardware_on_arrival(domain, MigrationSpec(EMPTY.uuid, MigrationEndpoint(uri=""), hardware=new), is_saved=False)
     with pytest.raises(HypervisorError):
         require_assignable(domain, replace(EMPTY, cpus=3, hardware=new), has_process=False, is_saved=True)
+
+
+def test_strict_binding_is_seen_and_ends_with_the_next_definition():
+    xml = xml_of(CORES).replace("preferred", "strict")
+
+    assert read_definition(xml).domain.is_bound_to_cell
+    assert not read_definition(with_hardware(xml, CORES, NO_GPUS, ALL_CPUS)).domain.is_bound_to_cell
+
+
+def test_restricted_guest_gets_all_cells_once_it_runs(tree, host_packages, request, monkeypatch):
+    lib = load_binding(host_packages)
+    monkeypatch.setattr(Confinement, "_has_job", lambda *_: False)  # libvirt's test driver has no jobs
+    monkeypatch.setattr(Confinement, "_pin", lambda *_, **__: None)  # other tests share its domains
+    driver = open_driver(TEST_DRIVER, tree.root)
+    spec = replace(EMPTY, uuid=str(uuid4()), starts=False)
+    driver.create(spec)
+    request.addfinalizer(lambda: driver.delete(spec.uuid))
+    connection = lib.open(TEST_DRIVER)
+    xml = connection.lookupByUUIDString(spec.uuid).XMLDesc(0)
+    domain = connection.defineXML(with_hardware(xml, PAGES, NO_GPUS, SharedCpus("0", are_remote=True)))
+
+    def cells_after_a_round(scope: int) -> str:
+        open_driver(TEST_DRIVER, tree.root).confine_guests()  # a new driver depends on no event
+        return domain.numaParameters(scope)["numa_nodeset"]
+
+    domain.create()
+    domain.suspend()
+    assert cells_after_a_round(lib.VIR_DOMAIN_AFFECT_LIVE) == "1"
+    domain.resume()
+    assert cells_after_a_round(lib.VIR_DOMAIN_AFFECT_LIVE) == "0-1"
+    assert cells_after_a_round(lib.VIR_DOMAIN_AFFECT_CONFIG) == "1"
 
 
 def test_older_gpu_guest_leaves_ksm_at_its_next_start_and_refuses_another_card(tree, host_packages, request):

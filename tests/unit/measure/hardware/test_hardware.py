@@ -262,6 +262,19 @@ def test_lines_of_the_check_pass_the_check(server, tmp_path):
     assert findings(FLEET_NODE_DEDICATED_CPUS="1")[0].verdict is Verdict.FAILED
 
 
+@pytest.mark.parametrize(
+    ("cell_count", "state", "named"), [(2, DomainState.RUNNING, 1), (2, OFF, 0), (1, DomainState.RUNNING, 0)]
+)
+def test_running_guest_that_is_bound_to_one_of_several_cells_is_named(tmp_path, cell_count, state, named):
+    tree = SysfsTree(tmp_path, {number: [(number,)] for number in range(cell_count)})
+    domains = [replace(PAGED, state=state, is_bound_to_cell=True), replace(PAGED, uuid="other")]
+
+    findings = check_hardware(load_settings(tmp_path / "config", {}), domains, (), tree.root)
+
+    warnings = [finding.found for finding in findings if finding.verdict is Verdict.WARNING]
+    assert [text.partition(",")[0] for text in warnings] == ["g (u) is bound to cell 0"] * named
+
+
 SIMULATED = {"name": "n", "cpu_threads": 8, "cpu_cores": 4, "cells": 2, "memory_mb": 8192, "disk_gb": 100}
 
 

@@ -3,6 +3,9 @@
 Those are the online CPUs, less the dedicated set and the cores that any domain holds. A guest gets them in its
 definition before each start. In between, `apply` changes only pins and metadata: it runs beside the guest's operations,
 and defining the domain anew could undo a resize, or bring back a domain that has just been deleted.
+
+A guest with huge pages in a cell without shared CPUs starts with a cgroup that allows only the memory of that cell.
+Once it runs, it has all its pages. `apply` then allows every cell, so that a full cell cannot kill its emulator.
 """
 
 import os
@@ -69,6 +72,12 @@ class Confinement:
             except HypervisorError as error:
                 if error.fault is not Fault.NO_SUCH_DOMAIN:
                     failure = HypervisorError(error.fault, f"domain {uuid} cannot move to CPUs {cpus}: {error.detail}")
+        for uuid, cells in self._link.call(self._restricted).items():
+            try:
+                self._link.on_domain(uuid, partial(self._allow_cells, cells=cells), lane=Lane.GUEST)
+            except HypervisorError as error:
+                if error.fault is not Fault.NO_SUCH_DOMAIN:
+                    failure = HypervisorError(error.fault, f"domain {uuid} stays bound to its cell: {error.detail}")
         if failure is not None:
             raise failure
 
@@ -136,6 +145,23 @@ class Confinement:
                 domain.pinIOThread(thread, mask, scope)
             domain.pinEmulator(mask, scope)
         self._link.changed(domain.UUIDString())
+
+    def _restricted(self, connection: Any) -> dict[str, str]:
+        """Return the list of all cells with memory for each active guest that may use only its own cell, by uuid."""
+        active = self._link.definitions(connection, self._link.libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+        uuids = [guest.domain.uuid for guest in active if guest.is_restricted_to_cell]
+        if not uuids:
+            return {}
+        with file_errors(UNREADABLE, transient=True):
+            cells = [cell.number for cell in read_cells(sysfs.ROOT) if cell.memory_mb]
+        return dict.fromkeys(uuids, cpu_list_text(cells)) if len(cells) > 1 else {}
+
+    def _allow_cells(self, domain: Any, cells: str) -> None:
+        """The stored definition keeps the one cell, from which the next start must take its pages."""
+        lib = self._link.libvirt
+        if domain.state()[0] == lib.VIR_DOMAIN_RUNNING and not self._has_job(domain):
+            domain.setNumaParameters({lib.VIR_DOMAIN_NUMA_NODESET: cells}, lib.VIR_DOMAIN_AFFECT_LIVE)
+            self._link.changed(domain.UUIDString())
 
     def _has_job(self, domain: Any) -> bool:
         """`controlInfo` never waits, but shows a migration or a copy only while a short call is under way too."""

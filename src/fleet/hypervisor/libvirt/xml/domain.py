@@ -71,6 +71,7 @@ class ParsedDomain:
     gpus: Gpus
     cpu_lists: frozenset[str]  # those of its threads
     is_confined: bool  # fleet has set them to the shared CPUs
+    is_restricted_to_cell: bool  # by its cgroup
 
 
 def domain_xml(
@@ -235,6 +236,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
     hardware = hardware_xml.hardware_in(metadata)
     pci_addresses = hardware_xml.pci_addresses_in(domain)
     cpu_lists = hardware_xml.cpu_lists_in(domain)
+    memory_mode = hardware_xml.memory_mode_in(domain, hardware.cell)
     # Only the balloon of a resized guest lowers the charge, and none frees locked memory.
     if "next_memory_mb" in metadata and not hardware and not pci_addresses:
         memory_mb = -(-int(domain.findtext("currentMemory") or memory_mb * 1024) // 1024)
@@ -273,6 +275,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         hardware=hardware,
         device_ports=ports_in(domain, hardware.addresses),
         allowed_cpus=hardware_xml.union_of(cpu_lists),
+        is_bound_to_cell=memory_mode == "strict",
     )
     return ParsedDomain(
         domain=defined,
@@ -299,6 +302,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         gpus=hardware_xml.gpus_in(domain),
         cpu_lists=cpu_lists,
         is_confined=hardware_xml.is_confined(domain),
+        is_restricted_to_cell=memory_mode == "restrictive",
     )
 
 

@@ -129,7 +129,7 @@ def _put_cell(domain: ET.Element, hardware: Assignment, shared: SharedCpus) -> N
         # Ordinary guests can fill any cell. Under `strict`, the kernel would then kill a guest although other cells
         # have room, even a guest with huge pages: the emulator's own memory is bound too (docs/adr/0051).
         # With either mode, libvirt 9.0 has QEMU allocate huge pages on the cell's CPUs, and QEMU exits if it may use
-        # none of them. `restrictive` binds the memory through the cgroup alone.
+        # none of them. `restrictive` binds the memory through the cgroup alone, which `Confinement` opens later.
         mode = "restrictive" if shared.are_remote and not hardware.cores else "preferred"
         add(add(domain, "numatune"), "memory", mode=mode, nodeset=str(hardware.cell))
     if hardware.page_size_mb:
@@ -183,6 +183,12 @@ def pci_addresses_in(domain: ET.Element) -> tuple[str, ...]:
 def _address_of(hostdev: ET.Element) -> str:
     [address] = hostdev.findall("source/address")
     return "{:04x}:{:02x}:{:02x}.{:x}".format(*(int(address.get(part, "0"), 16) for part in _PCI_PARTS))
+
+
+def memory_mode_in(domain: ET.Element, cell: int | None) -> str | None:
+    """Return libvirt's mode that ties the memory to exactly this cell, if any."""
+    memory = None if cell is None else domain.find(f"numatune/memory[@nodeset='{cell}']")
+    return None if memory is None else memory.get("mode")
 
 
 def is_confined(domain: ET.Element) -> bool:
