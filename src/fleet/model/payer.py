@@ -77,8 +77,8 @@ def overcommit_figure(
 def other_claims_figure(*, added_loss_mb: int, unclaimed_mb: int, lost_by_other_mb: int) -> DimensionFigure:
     """Compare a new loss with unclaimed memory alone, if a larger deficit would take room from another hard claim.
 
-    Each hard claim leaves the cluster's deficit unused, up to its own loss. `lost_by_other_mb` is the largest such loss.
-    `unclaimed_mb` includes the request.
+    Each hard claim leaves the cluster's deficit unused, up to its own loss. `lost_by_other_mb` is the largest of
+    these losses. `unclaimed_mb` includes the request.
     """
     before_mb = unclaimed_mb + added_loss_mb
     deficit_before_mb = max(0, -before_mb)

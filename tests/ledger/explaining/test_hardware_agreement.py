@@ -146,6 +146,8 @@ def test_guest_inside_the_reserve_of_its_cell_can_leave_for_an_equal_cell(db):
     ctx = placement_setup.context(db)
     node(ctx, "n1", cell(0, 2, memory_mb=4000))
     uuid = placement_setup.created(ctx, body).uuid
+    fleet_setup.execute(db, "UPDATE instances SET state = 'stopped'")
+    fleet_setup.execute(db, "DELETE FROM operations")
     ctx = placement_setup.context(db, instance_overhead_mb="100")
     node(ctx, "n2", cell(0, 2, memory_mb=4000))
     frame = ctx.views.view(needs=InstanceRequest(**body).needs).cluster.frame

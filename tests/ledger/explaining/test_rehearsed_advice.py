@@ -160,7 +160,6 @@ def test_locked_memory_takes_no_room_from_another_hard_claim(site, unclaimed_mb,
 
     assert count(site, DEDICATED)["fits"] == fits
     answer = post(site, "", **DEDICATED)
-    print("SEEN", answer.json().get("detail"), [r["advice"] for r in answer.json().get("remedies", [])])
     assert answer.is_success == bool(fits)
 
     fleet_setup.admitted(site.db, of_other(cpus=1, memory_mb=3000 if unclaimed_mb else 1000))
