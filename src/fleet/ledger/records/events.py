@@ -1,6 +1,6 @@
 """Audit events. Each object has a timeline, and each event is also logged once its transaction has committed."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -28,6 +28,10 @@ INSERT = Insert("""
 LAST_BEFORE = Sql("SELECT id FROM events WHERE at < :at ORDER BY at DESC, id DESC LIMIT 1")
 FIRST_AFTER = Sql("SELECT id FROM events WHERE at > :at ORDER BY at, id LIMIT 1")
 NEXT_ACTOR = Sql("SELECT done_by FROM events WHERE done_by > :after AND done_by < :end ORDER BY done_by LIMIT 1")
+LATEST_MESSAGE = Sql("""
+    SELECT message FROM events WHERE object_type = :object_type AND object_id = :object_id AND message IN :among
+    ORDER BY id DESC LIMIT 1
+""")
 # The rows that an index selects: one timeline, the events of one actor, or all.
 _SCOPE = """FROM events WHERE id >= :low AND id <= :high
     [AND object_type = :scope_type AND object_id = :scope_id] [AND done_by = :actor]"""
@@ -141,6 +145,11 @@ def log_only(object_type: str, object_id: str, message: str, payload: Mapping[st
 def listing(db: Database, object_type: str, object_id: str, **paging: Any) -> list[EventView]:
     """Return events of one object. `paging` has the keywords of `search`."""
     return search(db, EventFilter(object_type=object_type, object_id=object_id), **paging).events if object_id else []
+
+
+def latest_message(db: Database, object_type: str, object_id: str, *, among: Sequence[str]) -> str | None:
+    message: str | None = LATEST_MESSAGE.scalar(db, object_type=object_type, object_id=object_id, among=among)
+    return message
 
 
 def search(

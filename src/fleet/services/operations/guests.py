@@ -23,17 +23,11 @@ from fleet.model.operation import OperationView
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import power, restart, sleep, snapshot_schedule
 from fleet.services.operations.held_operation import Id, facts_of, record_of
+from fleet.services.operations.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
 from fleet.services.operations.submit import submit
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever
 ABILITIES_CHARACTERS_MAX: Final = 32_768  # every cluster view contains them
-STOPPED: Final = {
-    StopCause.GUEST: "guest powered itself off",
-    StopCause.FORCED: "guest was stopped on its node",
-    StopCause.CRASHED: "guest crashed",
-    StopCause.PANICKED: "guest kernel panicked",
-}
-OOM_KILLED: Final = "guest was killed because its node ran out of memory"
 FAILURES: Final = frozenset({StopCause.CRASHED, StopCause.PANICKED})
 
 
@@ -126,10 +120,10 @@ def report_state(
     start = None
     if running and instance.state is InstanceState.STOPPED:
         change = replace(change, to_state=InstanceState.RUNNING)
-        event = Event("instance", uuid, "guest was started on its node", where)
+        event = Event("instance", uuid, STARTED_ON_NODE, where)
     elif not running and instance.sleeping != (cause == StopCause.SAVED):
         change = replace(change, to_state=InstanceState.STOPPED, sleeping=not instance.sleeping)
-        event = Event("instance", uuid, STOPPED[StopCause.FORCED] if instance.sleeping else sleep.ASLEEP, where)
+        event = Event("instance", uuid, STOPPED_BY[StopCause.FORCED] if instance.sleeping else sleep.ASLEEP, where)
     elif running or instance.state is InstanceState.STOPPED or cause is None:
         return
     elif cause == StopCause.HOST:
@@ -137,7 +131,7 @@ def report_state(
         payload = {"operation": start.uuid, "force": False, "cause": "its node was restarted"}
         event = Event("instance", uuid, "instance start requested", payload)
     else:
-        message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED[cause]
+        message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED_BY[cause]
         error = message if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
         event = Event("instance", uuid, message, where, "error" if error else "info")
@@ -195,12 +189,12 @@ def report_panic(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, has
     )
     if has_rebooted or _has_recent_panic(scope, uuid):
         return submit(scope.ctx, Plan(changes=(change,)))
-    event = Event("instance", uuid, STOPPED[StopCause.PANICKED], {"node": instance.node}, "error")
+    event = Event("instance", uuid, STOPPED_BY[StopCause.PANICKED], {"node": instance.node}, "error")
     return submit(scope.ctx, Plan(changes=(change,), events=(event,)))
 
 
 def _has_recent_panic(scope: NodeScope, uuid: str) -> bool:
-    message = STOPPED[StopCause.PANICKED]
+    message = STOPPED_BY[StopCause.PANICKED]
     wanted = events.EventFilter(
         object_type="instance", object_id=uuid, message=message, since_seconds=PANIC_EVENT_SECONDS
     )

@@ -24,7 +24,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.operations import stalls
+from fleet.services.operations import power_events, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -49,9 +49,9 @@ from fleet.services.operations.submit import (
 
 POWERED: Final = frozenset({InstanceState.RUNNING, InstanceState.STOPPED})
 RESULTS: Final = {
-    OperationKind.START: (InstanceState.RUNNING, "instance started"),
-    OperationKind.STOP: (InstanceState.STOPPED, "instance stopped"),
-    OperationKind.REBOOT: (InstanceState.RUNNING, "instance rebooted"),
+    OperationKind.START: (InstanceState.RUNNING, power_events.STARTED),
+    OperationKind.STOP: (InstanceState.STOPPED, power_events.STOPPED),
+    OperationKind.REBOOT: (InstanceState.RUNNING, power_events.REBOOTED),
 }
 HARD_REBOOT_DEADLINE_SECONDS: Final = 600  # a node that returns hours later must not reboot the guest
 _POWER_KINDS: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "stop", "sleep")))
@@ -75,14 +75,16 @@ def change_power(
     if kind is OperationKind.STOP:
         maintenance_guests.forget(ctx.database, uuid)
         if accepted.operation_id is None:
-            _acknowledge_error(ctx, uuid, by)
+            _acknowledge_stop(ctx, uuid, by)
     return accepted
 
 
-def _acknowledge_error(ctx: Context, uuid: str, by: str) -> None:
-    """The stop of a guest that has crashed says that it may stay off, so it no longer needs attention."""
+def _acknowledge_stop(ctx: Context, uuid: str, by: str) -> None:
+    """The stop of a guest that has crashed or powered itself off says that it may stay off."""
     instance = own_instance(ctx.database, uuid, None)
-    if instance.error is None or instance.shown_state != InstanceState.STOPPED:
+    if instance.shown_state != InstanceState.STOPPED:
+        return
+    if instance.error is None and power_events.unrequested_stop(ctx.database, uuid) is None:
         return
     state, message = RESULTS[OperationKind.STOP]
     change = InstanceChange(uuid=uuid, states={state}, as_of_us=instance.updated_at_us, to_state=state)
