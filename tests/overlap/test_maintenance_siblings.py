@@ -7,7 +7,7 @@ import pytest
 from fleet.model.errors import Conflict
 from fleet.services.tasks import maintenance
 from tests.overlap.patched_fleet import PatchedFleet
-from tests.overlap.steps import nodes
+from tests.overlap.steps import nodes, operators
 
 
 @pytest.fixture
@@ -110,6 +110,55 @@ def test_a_sibling_that_its_owner_has_stopped_holds_nothing_up(fleet):
     fleet.begin(exclude=["n2", "n3"])
     fleet.run(5)
     assert states(fleet) == "finished"
+
+
+def test_a_sibling_that_has_powered_itself_off_is_down_until_its_owner_stops_it(fleet):
+    nodes.shut_down(fleet, "db3")
+    fleet.watch()
+    fleet.begin(exclude=["n2", "n3"])
+    fleet.run(3)
+    assert states(fleet) == "left_out"
+    assert "one/db3 on n3 does not run (guest powered itself off)" in why(fleet, "n1")
+    fleet.power("db3", "stop")
+    fleet.begin(exclude=["n2", "n3"])
+    fleet.run(5)
+    assert states(fleet) == "finished"
+
+
+def test_an_evacuation_does_not_hide_that_a_sibling_has_crashed(fleet):
+    nodes.halt(fleet, "db3", "crash")
+    fleet.watch()
+    nodes.power_off(fleet, "n3")
+    operators.evacuate(fleet, "n3")
+    fleet.lead()
+    assert fleet.db.rows("SELECT uuid FROM instances WHERE state = 'lost'")
+    (member,) = fleet.begin(exclude=["n2", "n3"], dry_run=True).members
+    assert "one/db3 on n3 does not run (guest crashed)" in member.why
+
+
+def test_reboots_renew_the_settle_time_only_three_times(fleet):
+    fleet.begin(exclude=["n3"])
+    fleet.run(6, seconds=1)
+    for _ in range(4):
+        assert states(fleet) == "finished waiting"
+        fleet.power("db1", "reboot")
+        fleet.work()
+        fleet.run(2, seconds=20)
+    assert states(fleet) == "finished left_out"
+    assert "one/db1 on n1 keeps rebooting" in why(fleet, "n2")
+
+
+def test_a_ready_node_says_so_while_it_is_missing(fleet):
+    fleet.begin()
+    for _ in range(4):
+        fleet.lead()
+        fleet.work()
+    nodes.power_off(fleet, "n1")
+    fleet.run(2, seconds=300)
+    assert "`fleet maintenance skip n1`" in why(fleet, "n1")
+    nodes.power_on(fleet, "n1")
+    fleet.lead()
+    assert (states(fleet), why(fleet, "n1")) == ("ready waiting waiting", "")
 
 
 @pytest.mark.parametrize("queued_stops", [0, 1])

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.services.tasks import maintenance, steps
+from fleet.services.tasks import maintenance
 from fleet.services.tasks.maintenance_siblings import StopCheck
 from tests.overlap.ledger import TENANTS
 from tests.overlap.patched_fleet import PatchedFleet
@@ -20,7 +20,8 @@ TROUBLED_ROUNDS = 20
 ROUNDS_MAX = 150
 QUIET_ROUNDS = 5  # of `CALM_SECONDS`: longer than any wait that ends by itself
 CALM_SECONDS = 61
-TROUBLES = ("failed start", "failed start", "death", "death", "return", "crash", "pause", "panic", "stop", "start")
+GUEST_TROUBLES = ("failed start", "failed start", "crash", "pause", "panic", "power-off", "stop", "start")
+TROUBLES = (*GUEST_TROUBLES, "death", "death", "return")
 
 
 def populate(fleet, draw):
@@ -44,6 +45,8 @@ def cause(fleet, draw, trouble):
     elif trouble == "return":
         for node in dead_nodes(fleet):
             nodes.power_on(fleet, node)
+    elif trouble == "power-off":
+        nodes.shut_down(fleet, name)
     elif trouble in {"stop", "start"}:
         fleet.power(name, trouble)
     else:
@@ -76,7 +79,7 @@ def awaited_members(fleet, shown):
     assert awaited, shown.task.reason
     for member in awaited:
         if member.node in dead:
-            assert member.why or member.state == "ready", member
+            assert member.why, member
         else:
             lacks_destination = dead and any(name in member.why for name in fleet.uuids)
             assert lacks_destination or any(name in member.why for name in down + dead), f"{member.node}: {member.why}"
@@ -84,12 +87,11 @@ def awaited_members(fleet, shown):
 
 
 def tell_to_go_on(fleet, shown):
-    for task in fleet.running_tasks():
-        if task["id"] in shown.task.reason:  # it puts guests back
-            ends = {node for move in steps.get(fleet.ctx, task["id"]).moves for node in (move.source, move.destination)}
-            assert ends.intersection(dead_nodes(fleet)), shown.task.reason
-            steps.cancel(fleet.ctx, task["id"])
-            return
+    if shown.task.reason.startswith("guests return first"):
+        problem, _, node = shown.task.reason.partition("`fleet maintenance proceed ")
+        assert any(name in problem for name in dead_nodes(fleet)), shown.task.reason
+        maintenance.proceed(fleet.ctx, node.partition("`")[0])  # the oracle waives no sibling for this
+        return
     for member in awaited_members(fleet, shown):
         if "maintenance proceed" in member.why:
             fleet.proceed(member.node)

@@ -6,6 +6,7 @@ One direction suffices, because the first replica of a service is often created 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import chain
 
 from fleet.model.affinity import AffinitySpec
 from fleet.model.neighbour_rules import Search, Tag, matching_tags
@@ -13,13 +14,16 @@ from fleet.model.rules import Node, Operator, Resource, leaves
 
 APART = "apart from its siblings"  # as the rule check names the constraint
 
+# The uuids of an instance's siblings, and its own if it avoids its own tags. All replicas of a service thus share one
+# group, and the work for that group is done once.
+Group = frozenset[str]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kin:
     """The part of an instance that decides who its siblings are."""
 
     uuid: str
-    namespace: str
     tags: Mapping[str, str]
     avoids: frozenset[Search]
 
@@ -34,35 +38,37 @@ def avoided_by(rules: tuple[Node, ...], affinity: AffinitySpec | None) -> frozen
     return frozenset(searches | {Search(frozenset({(entry.key, entry.value)})) for entry in entries})
 
 
-def are_siblings(first: Kin, second: Kin) -> bool:
-    if first.namespace != second.namespace or first.uuid == second.uuid:
-        return False
-    return _avoids(first, second) or _avoids(second, first)
-
-
-def _avoids(instance: Kin, other: Kin) -> bool:
-    return any(search.matches(other.tags) for search in instance.avoids)
-
-
 class SiblingIndex:
-    """Finds siblings without comparing all pairs."""
+    """Finds the siblings among the instances of one namespace, without comparing pairs."""
 
     def __init__(self, instances: Iterable[Kin]) -> None:
-        self._having: defaultdict[tuple[str, Tag], list[Kin]] = defaultdict(list)
-        self._avoiding: defaultdict[tuple[str, Tag], list[Kin]] = defaultdict(list)
-        for instance in instances:
+        self._instances = {instance.uuid: instance for instance in instances}
+        self._avoiding: defaultdict[Search, set[str]] = defaultdict(set)
+        having: defaultdict[Tag, set[str]] = defaultdict(set)
+        for instance in self._instances.values():
             for tag in matching_tags(instance.tags):
-                self._having[instance.namespace, tag].append(instance)
-            for tag in _avoided_tags(instance):
-                self._avoiding[instance.namespace, tag].append(instance)
+                having[tag].add(instance.uuid)
+            for search in instance.avoids:
+                self._avoiding[search].add(instance.uuid)
+        self._matching: defaultdict[Search, set[str]] = defaultdict(set)
+        self._matched_by: defaultdict[str, set[Search]] = defaultdict(set)
+        for search in self._avoiding:
+            candidates = [having[tag] for tag in search.tags]
+            for uuid in min(candidates, key=len) if candidates else ():
+                if search.matches(self._instances[uuid].tags):
+                    self._matching[search].add(uuid)
+                    self._matched_by[uuid].add(search)
+        self._groups: dict[tuple[frozenset[Search], frozenset[Search]], Group] = {}
 
-    def of(self, instance: Kin) -> set[str]:
-        """Return the uuids of its siblings."""
-        groups = [self._having[instance.namespace, tag] for tag in _avoided_tags(instance)]
-        groups += [self._avoiding[instance.namespace, tag] for tag in matching_tags(instance.tags)]
-        candidates = {other.uuid: other for group in groups for other in group}
-        return {uuid for uuid, other in candidates.items() if are_siblings(instance, other)}
-
-
-def _avoided_tags(instance: Kin) -> set[Tag]:
-    return {tag for search in instance.avoids for tag in search.tags}
+    def group_of(self, uuid: str) -> Group:
+        """Empty: the instance has no sibling."""
+        if uuid not in self._instances:
+            return frozenset()
+        avoids = self._instances[uuid].avoids
+        matched_by = frozenset(self._matched_by[uuid])
+        if (avoids, matched_by) not in self._groups:
+            avoided = [self._matching[search] for search in avoids]
+            avoiding = [self._avoiding[search] for search in matched_by]
+            self._groups[avoids, matched_by] = frozenset(chain(*avoided, *avoiding))
+        group = self._groups[avoids, matched_by]
+        return frozenset() if group == {uuid} else group

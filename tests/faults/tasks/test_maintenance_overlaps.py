@@ -192,7 +192,7 @@ def test_a_node_that_dies_keeps_its_state_and_goes_on_after_its_return(site: Out
     samples.mark_missing(site.db, 100)
     advance(site, 2)
     assert n1(site).state == state
-    assert bool(n1(site).why) == (state != "ready")
+    assert n1(site).why
     assert bool(outages.read(site.db).outages) == (state in {"waiting", "draining"})
     site.revive()
     site.publish("n1")

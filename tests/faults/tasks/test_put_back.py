@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.ledger.nodes import samples
 from fleet.ledger.records import displaced_guests
 from fleet.model.update import InstanceUpdate
 from fleet.services.monitoring.rule_check import broken_constraints, last_count, store_count
@@ -98,6 +99,24 @@ def test_guest_whose_owner_removes_the_pin_stays(site: Outage, away: str) -> Non
     update_instance(site.context, away, None, InstanceUpdate.model_validate({"placement": {"node": None}}))
     bring_back(site)
     assert (maintenance.latest(site.context).task.state, broken(site), site.states("n1")) == ("done", [], {})
+
+
+def test_proceed_ends_a_return_only_once_its_node_is_missing(site: Outage, away: str) -> None:
+    bring_back(site)
+    returns = put_back.advance(site.context)
+    assert returns
+    site.step(returns)
+    maintenance.proceed(site.context, "n1")
+    assert steps.get(site.context, returns.id).state == "running"
+
+    source = site.instance(away).node
+    site.kill(source)
+    samples.mark_missing(site.db, 100)
+    task = site.step(maintenance.latest(site.context).task)
+    assert f"missing nodes: {source}; `fleet maintenance proceed n1`" in task.reason
+    maintenance.proceed(site.context, "n1")
+
+    assert (site.step(task).state, broken(site)) == ("done", [(away, "placement.node n1")])
 
 
 def test_cancelled_return_is_not_repeated(site: Outage, away: str) -> None:

@@ -18,7 +18,7 @@ OF_NAMESPACE = Sql(f"""
 
 def of_namespace(source: Source, namespace: str) -> list[Kin]:
     return [
-        Kin(uuid=row["uuid"], namespace=namespace, tags=json.loads(row["tags"] or "{}"), avoids=_avoided(row["rules"]))
+        Kin(uuid=row["uuid"], tags=json.loads(row["tags"] or "{}"), avoids=_avoided(row["rules"]))
         for row in OF_NAMESPACE.all(source, namespace=namespace, states=LIVE)
     ]
 

@@ -14,49 +14,51 @@ from fleet.ledger.records import displaced_guests, instances, kin, rebalancing
 from fleet.ledger.records.displaced_guests import Note
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState
-from fleet.model.siblings import SiblingIndex
+from fleet.model.siblings import Group, SiblingIndex
 from fleet.services.tasks.planned_moves import INSTANCES_PER_READ
+
+GroupByNode = Mapping[str, Sequence[str]]  # the sorted uuids of a `Group` on each node
 
 
 @dataclass(frozen=True, slots=True)
 class Displaced:
     instance: InstanceView
     note: Note
-    siblings: Mapping[str, str]  # their nodes, by uuid
+    group: GroupByNode
     is_required: bool  # by a guest that is still on its former node
 
     @property
     def beside(self) -> list[str]:
         """The uuids of the siblings on its node."""
-        return sorted(uuid for uuid, node in self.siblings.items() if node == self.instance.node)
+        return [uuid for uuid in self.group.get(self.instance.node or "", ()) if uuid != self.instance.uuid]
 
     @property
     def has_joined_siblings(self) -> bool:
         return len(self.beside) > self.note.siblings
 
     def siblings_by_node(self, moved: Mapping[str, str]) -> Counter[str]:
-        return Counter(moved.get(uuid, node) for uuid, node in self.siblings.items())
+        own = self.instance.uuid
+        return Counter(moved.get(uuid, node) for node, uuids in self.group.items() for uuid in uuids if uuid != own)
 
 
 def notes_for_wave(db: Database, nodes: Collection[str], required_by: Mapping[str, Sequence[str]]) -> dict[str, Note]:
     """A guest that is displaced already keeps its first note, and gets new tries."""
     earlier = {guest.instance.uuid: guest.note for guest in find(db, displaced_guests.notes(db))}
     notes = {}
-    for instance, siblings in _with_siblings(db, rebalancing.charged_on(db, list(nodes))):
+    for instance, group in _with_groups(db, rebalancing.charged_on(db, list(nodes))):
         if instance.uuid in earlier:
             notes[instance.uuid] = replace(earlier[instance.uuid], task_ids=())
-        elif instance.pin or siblings or instance.uuid in required_by:
-            beside = [uuid for uuid, node in siblings.items() if node == instance.node and uuid not in earlier]
-            notes[instance.uuid] = Note(
-                instance.node or "", len(beside), required_by=required_by.get(instance.uuid, ())
-            )
+        elif instance.pin or group or instance.uuid in required_by:
+            node = instance.node or ""
+            beside = [uuid for uuid in group.get(node, ()) if uuid != instance.uuid and uuid not in earlier]
+            notes[instance.uuid] = Note(node, len(beside), required_by=required_by.get(instance.uuid, ()))
     return notes
 
 
 def find(db: Database, notes: Mapping[str, Note], namespace: str | None = None) -> list[Displaced]:
     guests = (
-        Displaced(guest, notes[guest.uuid], siblings, _is_required(db, notes[guest.uuid]))
-        for guest, siblings in _with_siblings(db, notes, namespace)
+        Displaced(guest, notes[guest.uuid], group, _is_required(db, notes[guest.uuid]))
+        for guest, group in _with_groups(db, notes, namespace)
     )
     return list(filter(_is_displaced, guests))
 
@@ -76,19 +78,30 @@ def _is_displaced(guest: Displaced) -> bool:
     return guest.instance.node != guest.note.node and (guest.is_required or guest.has_joined_siblings)
 
 
-def _with_siblings(
+def _with_groups(
     db: Database, uuids: Collection[str], namespace: str | None = None
-) -> Iterator[tuple[InstanceView, dict[str, str]]]:
-    """Yield each placed instance with the nodes of its siblings, by uuid."""
+) -> Iterator[tuple[InstanceView, GroupByNode]]:
+    """Yield each placed instance with its group of siblings."""
     by_namespace = defaultdict(list)
     for page in chunks(sorted(uuids), INSTANCES_PER_READ):
         for instance in instances.listing(db, namespace, len(page), uuids=page):
             if instance.node and instance.state not in {InstanceState.DELETING, InstanceState.DELETED}:
                 by_namespace[instance.namespace].append(instance)
     for name, guests in by_namespace.items():
-        relatives = {relative.uuid: relative for relative in kin.of_namespace(db, name)}
-        index = SiblingIndex(relatives.values())
+        relatives = kin.of_namespace(db, name)
+        index = SiblingIndex(relatives)
         homes = displaced_guests.homes(db, name) if relatives else {}
+        located: dict[Group, GroupByNode] = {}
         for guest in guests:
-            siblings = index.of(relatives[guest.uuid]) if guest.uuid in relatives else ()
-            yield guest, {uuid: homes[uuid] for uuid in siblings if uuid in homes}
+            group = index.group_of(guest.uuid)
+            if group not in located:
+                located[group] = _by_node(group, homes)
+            yield guest, located[group]
+
+
+def _by_node(group: Group, homes: Mapping[str, str]) -> GroupByNode:
+    by_node: dict[str, list[str]] = {}
+    for uuid in sorted(group):
+        if uuid in homes:
+            by_node.setdefault(homes[uuid], []).append(uuid)
+    return by_node

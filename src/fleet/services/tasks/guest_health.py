@@ -12,6 +12,7 @@ from fleet.model.operation import OperationView
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import domains_if_answering
+from fleet.services.operations.power_events import unrequested_stop
 
 OPERATIONS_READ: Final = 50
 _BOOTING: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "evacuate")))
@@ -22,7 +23,7 @@ _UNPLACED: Final = frozenset({InstanceState.PENDING, InstanceState.DELETING, Ins
 @dataclass(frozen=True, slots=True)
 class Down:
     why: str  # continues a sentence that begins with the instance
-    may_pass: bool = False  # soon, and without anybody's help
+    may_pass: bool = False  # soon, and without an operator's help
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,16 +41,17 @@ class GuestHistory:
 
     @property
     def failure(self) -> str | None:
-        """Why a stopped guest is not off on purpose. A start can fail without leaving an error in its instance."""
+        """The error that keeps a stopped guest off. A start can fail without leaving an error in its instance."""
         last = self.last_power_change
         if self.instance.error or last is None or last.kind not in _BOOTING or last.state is not OperationState.FAILED:
             return self.instance.error
         return last.error if self.instance.updated_at_us <= (last.finished_at or 0) else None
 
-    @property
-    def booted_at_us(self) -> int:
+    def boots_after(self, at_us: int) -> list[int]:
+        """Return when each later boot finished."""
         done = [operation for operation in self.operations if operation.state is OperationState.DONE]
-        return max((operation.finished_at or 0 for operation in done if operation.kind in _BOOTING), default=0)
+        boots = [operation.finished_at or 0 for operation in done if operation.kind in _BOOTING]
+        return [booted_at_us for booted_at_us in boots if booted_at_us > at_us]
 
     def unfinished(self, *kinds: OperationKind) -> list[OperationView]:
         return [operation for operation in self.operations if operation.kind in kinds and operation.finished_at is None]
@@ -75,12 +77,13 @@ class GuestHealth:
         return self._guests[uuid]
 
     def down(self, guest: GuestHistory) -> Down | None:
-        """None: it runs, or it is off or asleep on purpose."""
+        """None: it runs, sleeps, or is off on request."""
         instance = guest.instance
         if instance.state is InstanceState.LOST:
-            was_off = instance.lost_from in {InstanceState.STOPPED, SLEEPING}
+            if instance.lost_from == InstanceState.STOPPED:
+                return self._off_without_request(instance)
             is_coming = bool(guest.unfinished(OperationKind.EVACUATE))
-            return None if was_off else Down("was lost with its node", may_pass=is_coming)
+            return None if instance.lost_from == SLEEPING else Down("was lost with its node", may_pass=is_coming)
         is_starting = instance.state is InstanceState.CREATING or bool(guest.unfinished(*_BOOTING))
         if instance.node_missing and (is_starting or instance.state is InstanceState.RUNNING):
             return Down("has a node that is missing")
@@ -89,10 +92,14 @@ class GuestHealth:
         if instance.state is InstanceState.ERROR:
             return Down("is in state error") if instance.node else None
         if instance.state is InstanceState.STOPPED:
-            return Down(f"does not run ({guest.failure})") if guest.failure else None
+            return Down(f"does not run ({guest.failure})") if guest.failure else self._off_without_request(instance)
         if instance.pause_reason or instance.panicked:
             return Down("has panicked" if instance.panicked else "is paused")
         return self._ask_node(guest) if self._asks_nodes and not instance.external else None
+
+    def _off_without_request(self, instance: InstanceView) -> Down | None:
+        cause = None if instance.sleeping else unrequested_stop(self._ctx.database, instance.uuid)
+        return Down(f"does not run ({cause})") if cause else None
 
     def _ask_node(self, guest: GuestHistory) -> Down | None:
         node_id = guest.instance.node_id

@@ -158,6 +158,11 @@ def proceed(ctx: Context, node: str, *, by: str = "") -> None:
     """Let a node go on without the guests that it waits for now. A guest that fails later holds it up again."""
     member = _member(ctx, node)
     task = steps.get(ctx, member.task_id)
+    stuck = _stuck_returns(ctx, task)
+    if stuck:  # no sibling is waived, because the operator has not yet seen which siblings are down
+        with suppress(Conflict):  # it has just ended
+            steps.cancel(ctx, stuck.id, by=by)
+        return
     is_left_out = member.state is MaintenanceState.LEFT_OUT
     if member.state is MaintenanceState.SKIPPED or (is_left_out and task.state is not TaskState.RUNNING):
         remedy = "start another one for it, with --ignore-down-siblings if a sibling is down"
@@ -173,6 +178,14 @@ def proceed(ctx: Context, node: str, *, by: str = "") -> None:
         awaited = [obstacle.sibling for obstacle in check.obstacles().get(node, ())]
     if awaited or is_left_out:
         ctx.database.unit(lambda conn: maintenance_nodes.waive(conn, member, awaited, by))
+
+
+def _stuck_returns(ctx: Context, task: Task) -> Task | None:
+    """Return the put-back that the maintenance waits for, if a missing node holds it up."""
+    if task.state is not TaskState.RUNNING or maintenance_nodes.listing(ctx.database, IN_WAVE):
+        return None
+    returns = tasks.running(ctx.database, TaskKind.REBALANCE)
+    return returns if returns and put_back.missing_nodes(ctx, returns) else None
 
 
 def _has_driver(ctx: Context, node: str) -> bool:
@@ -204,19 +217,31 @@ def step(ctx: Context, task: Task) -> None:
     progress = Maintenance(task, members)
     if progress.wave_to_resume is not None:
         pause = "`fleet maintenance resume` goes on" if progress.is_paused else "its guests settle before the pause"
-        reason = f"wave {progress.wave_to_resume} has finished; {pause}"
-        if reason != task.reason:
-            ctx.database.unit(lambda conn: tasks.set_reason(conn, task, reason))
+        _explain(ctx, task, f"wave {progress.wave_to_resume} has finished; {pause}")
         return
     waiting = [member for member in members if member.state is MaintenanceState.WAITING]
     if waiting and task.read_at < task.params.get(PLAN_AT, 0):
         return
-    if returns := put_back.advance(ctx):
-        ctx.database.unit(lambda conn: tasks.set_reason(conn, task, f"guests return first; see task {returns.id}"))
+    returns = put_back.advance(ctx)
+    if returns:
+        _explain(ctx, task, _why_returns_wait(ctx, returns, next_node=(waiting or members)[0].node))
     elif not waiting:
         steps.finish(ctx, task, TaskState.DONE, _summary(ctx, members))
     else:
         _begin_wave(ctx, task, waiting, number=1 + max(member.wave or 0 for member in members))
+
+
+def _explain(ctx: Context, task: Task, reason: str) -> None:
+    if reason != task.reason:
+        ctx.database.unit(lambda conn: tasks.set_reason(conn, task, reason))
+
+
+def _why_returns_wait(ctx: Context, returns: Task, next_node: str) -> str:
+    missing = put_back.missing_nodes(ctx, returns)
+    if not missing:
+        return f"guests return first; `fleet task cancel {returns.id}` ends the moves that it waits for"
+    remedy = f"`fleet maintenance proceed {next_node}` leaves the guests where they are"
+    return f"guests return first, but task {returns.id} waits for missing nodes: {steps.listed(missing)}; {remedy}"
 
 
 def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int) -> None:

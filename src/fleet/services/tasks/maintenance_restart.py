@@ -1,6 +1,6 @@
 """Starts the guests that a maintenance has stopped, and follows each until it runs.
 
-A start that has failed is not repeated: its operation has made all its attempts, so somebody must remove the cause.
+A start that has failed is not repeated: its operation has made all its attempts, so the cause must be removed first.
 """
 
 from collections.abc import Iterable
@@ -43,7 +43,7 @@ def _advance_guest(ctx: Context, uuid: str, health: GuestHealth, siblings: Sibli
                 queue_power_change(ctx, uuid, None, OperationKind.START, by=BY)
         return
     down = health.down(guest)
-    if down is None and siblings.of(guest.instance):
+    if down is None and siblings.group_of(guest.instance):
         db.unit(partial(maintenance_guests.note_restart, uuid=uuid))
     elif down is None or not (down.may_pass or _is_under_way(ctx)):
         maintenance_guests.forget(db, uuid)

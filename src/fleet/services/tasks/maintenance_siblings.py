@@ -6,8 +6,12 @@
 | should run and does not, for another reason        | down     | is left out once no other node can go             |
 | is starting, or its node does not confirm it       | doubtful | likewise, but not within `DOUBT_SECONDS`          |
 | runs again, but not yet for the settle time        | settling | waits                                             |
+
+Each further boot begins the settle time anew. After more than `REBOOTS_MAX`, the maintenance's stop no longer counts as
+the cause, and a sibling that has not settled is down. So reboots can neither prolong the wait nor cost a second guest.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto
@@ -19,13 +23,14 @@ from fleet.ledger.records import kin, maintenance_guests, tasks
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState
 from fleet.model.maintenance import RESTARTED, WAIVED, Options
-from fleet.model.siblings import Kin, SiblingIndex
+from fleet.model.siblings import Group, SiblingIndex
 from fleet.model.task import Task
 from fleet.services.base.context import Context
 from fleet.services.tasks import steps
 from fleet.services.tasks.guest_health import GuestHealth, GuestHistory
 
 DOUBT_SECONDS: Final = 120
+REBOOTS_MAX: Final = 3
 
 
 class Cause(IntEnum):
@@ -51,15 +56,11 @@ class Siblings:
     def __init__(self, db: Database) -> None:
         self._db = db
         self._indexes: dict[str, SiblingIndex] = {}
-        self._kin: dict[str, Kin] = {}
 
-    def of(self, instance: InstanceView) -> set[str]:
+    def group_of(self, instance: InstanceView) -> Group:
         if instance.namespace not in self._indexes:
-            found = kin.of_namespace(self._db, instance.namespace)
-            self._indexes[instance.namespace] = SiblingIndex(found)
-            self._kin |= {relative.uuid: relative for relative in found}
-        own = self._kin.get(instance.uuid)
-        return self._indexes[instance.namespace].of(own) if own else set()
+            self._indexes[instance.namespace] = SiblingIndex(kin.of_namespace(self._db, instance.namespace))
+        return self._indexes[instance.namespace].group_of(instance.uuid)
 
 
 class StopCheck:
@@ -76,34 +77,39 @@ class StopCheck:
         self._drained = maintenance_nodes.drained(db, task.id)
         siblings = siblings or Siblings(db)
         self._homes: dict[str, str] = {}
-        self._siblings_by_node: dict[str, set[str]] = {}
+        self._nodes_by_group: defaultdict[Group, set[str]] = defaultdict(set)
         for guest in guests:
             if guest.node and guest.state in {InstanceState.RUNNING, InstanceState.CREATING}:
                 self._homes[guest.uuid] = guest.node
-                self._siblings_by_node.setdefault(guest.node, set()).update(siblings.of(guest))
+                self._nodes_by_group[siblings.group_of(guest)].add(guest.node)
 
     def apart(self) -> dict[str, set[str]]:
         """Return for each node the nodes that may not share its wave."""
-        return {
-            node: {self._homes[uuid] for uuid in uuids if uuid in self._homes} - {node}
-            for node, uuids in self._siblings_by_node.items()
-        }
+        rivals: dict[str, set[str]] = {}
+        for group, nodes in self._nodes_by_group.items():
+            homes = {self._homes[uuid] for uuid in group if uuid in self._homes}
+            for node in nodes:
+                rivals.setdefault(node, set()).update(homes - {node})
+        return rivals
 
     def obstacles(self) -> dict[str, list[Obstacle]]:
         """Return the nodes that may not go now, each with its deciding obstacle first."""
-        by_node: dict[str, list[Obstacle]] = {}
-        judged: dict[str, Obstacle | None] = {}
-        for node, uuids in self._siblings_by_node.items():
-            waived = self._task.params.get(WAIVED, {}).get(node, ())
-            for uuid in sorted(uuids.difference(waived)):
-                sibling = self._health.read(uuid)
-                if sibling is None or sibling.instance.node == node:
+        by_node: defaultdict[str, set[Obstacle]] = defaultdict(set)
+        for group, nodes in self._nodes_by_group.items():
+            for sibling in filter(None, map(self._health.read, sorted(group))):
+                if not any(self._counts_for(node, sibling) for node in nodes):  # its node need not be asked
                     continue
-                if uuid not in judged:
-                    judged[uuid] = self._judge(sibling)
-                if obstacle := judged[uuid]:
-                    by_node.setdefault(node, []).append(obstacle)
-        return {node: sorted(obstacles) for node, obstacles in by_node.items()}
+                obstacle = self._judge(sibling)
+                if obstacle is None:
+                    continue
+                for node in nodes:
+                    if self._counts_for(node, sibling):
+                        by_node[node].add(obstacle)
+        return {node: sorted(by_node[node]) for node in sorted(by_node)}
+
+    def _counts_for(self, node: str, sibling: GuestHistory) -> bool:
+        waived = self._task.params.get(WAIVED, {}).get(node, ())
+        return sibling.instance.node != node and sibling.instance.uuid not in waived
 
     def _judge(self, sibling: GuestHistory) -> Obstacle | None:
         instance = sibling.instance
@@ -111,17 +117,22 @@ class StopCheck:
         subject = f"the sibling {sibling.name}" + (f" on {instance.node}" if instance.node else "")
         down = self._health.down(sibling)
         restarted_at_us = self._task.params.get(RESTARTED, {}).get(uuid)
+        reboots = sibling.boots_after(restarted_at_us) if restarted_at_us else []
+        keeps_rebooting = len(reboots) > REBOOTS_MAX
         if down or uuid in self._stopped_on:
             why = f"{subject} {down.why if down else 'is stopped for maintenance'}"
-            if restarted_at_us or self._stopped_on.get(uuid) in self._drained:
+            if (restarted_at_us and not keeps_rebooting) or self._stopped_on.get(uuid) in self._drained:
                 return Obstacle(cause=Cause.STOPPED, why=why, sibling=uuid)
             cause = Cause.DOUBTFUL if down and down.may_pass else Cause.DOWN
             return None if self._options.ignore_down_siblings else Obstacle(cause=cause, why=why, sibling=uuid)
         if restarted_at_us is None or instance.state is not InstanceState.RUNNING:
             return None
-        ends_at_us = self._options.settled_at_us(max(restarted_at_us, sibling.booted_at_us))
+        ends_at_us = self._options.settled_at_us(max(reboots, default=restarted_at_us))
         if ends_at_us <= self._task.read_at:
             return None
+        if keeps_rebooting:
+            why = f"{subject} keeps rebooting"
+            return None if self._options.ignore_down_siblings else Obstacle(cause=Cause.DOWN, why=why, sibling=uuid)
         why = f"{subject} runs again, and gets {self._options.settle_seconds} s to settle"
         return Obstacle(cause=Cause.SETTLING, why=why, sibling=uuid, ends_at_us=ends_at_us)
 

@@ -76,14 +76,26 @@ def _advance_node(ctx: Context, member: Member, node: NodeView | None, siblings:
     elif node.scheduling is Scheduling.ENABLED:
         skip(ctx, member, "it was uncordoned")
     elif node.scheduling is Scheduling.DRAINING and member.state is MaintenanceState.DRAINING:
-        stuck = drain.having(MoveState.WAITING) if drain else []
-        why = f"{stuck[0].name} waits: {stuck[0].why}" if stuck else "its guests are moving away"
+        why = _why_missing(node) or _why_draining(drain)
     elif member.state is MaintenanceState.DRAINING:
         why = _make_ready(ctx, member, node, drain, siblings)
+    elif member.state is MaintenanceState.READY:
+        why = _why_missing(node) or ""
     elif member.state is MaintenanceState.RETURNING:
         why = _reopen(ctx, member, node, siblings)
     if why is not None:
         explain(ctx, member, why)
+
+
+def _why_missing(node: NodeView) -> str | None:
+    if node.state is not NodeState.MISSING:
+        return None
+    return f"it does not respond; if it does not come back, `fleet maintenance skip {node.name}` goes on without it"
+
+
+def _why_draining(drain: Task | None) -> str:
+    stuck = drain.having(MoveState.WAITING) if drain else []
+    return f"{stuck[0].name} waits: {stuck[0].why}" if stuck else "its guests are moving away"
 
 
 def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None, siblings: Siblings) -> str | None:
@@ -180,7 +192,7 @@ def _hold(ctx: Context, member: Member, uuid: str) -> bool:
 def _reopen(ctx: Context, member: Member, node: NodeView, siblings: Siblings) -> str | None:
     """Return what a returning node waits for."""
     if node.sample_at_us is None or node.sample_at_us <= member.state_at_us:
-        return "it has sent no new sample yet"
+        return _why_missing(node) or "it has sent no new sample yet"
     if node.state is not NodeState.ACTIVE:
         return f"it is in state {node.state}"
     if domains_if_answering(ctx, node.node_id) is None:

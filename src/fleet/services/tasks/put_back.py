@@ -21,6 +21,7 @@ from fleet.ledger.records import displaced_guests, rebalancing, tasks
 from fleet.ledger.records.displaced_guests import Note
 from fleet.model.errors import Conflict
 from fleet.model.maintenance import IN_WAVE, MaintenanceState
+from fleet.model.node import NodeState
 from fleet.model.task import PARALLEL, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.operations.forecast import Forecast
@@ -66,6 +67,15 @@ def advance(ctx: Context) -> Task | None:
     with suppress(Conflict):  # an operator has just started a rebalance
         db.unit(lambda conn: displaced_guests.begin_return(conn, task, notes))
     return tasks.running(db, TaskKind.REBALANCE)
+
+
+def missing_nodes(ctx: Context, task: Task) -> list[str]:
+    """Return the missing nodes that hold up a put-back. An operator's own rebalance has none."""
+    if not task.details.get("put_back"):
+        return []
+    names = {name for move in task.having(MoveState.MOVING) for name in (move.source, move.destination) if name}
+    nodes = node_registry.named(ctx.database, sorted(names)) if names else []
+    return sorted(node.name for node in nodes if node.state is NodeState.MISSING)
 
 
 def step(ctx: Context, task: Task) -> None:
