@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fleet.model.errors import Conflict
-from fleet.services.tasks import maintenance
+from fleet.services.tasks import maintenance, steps
 from fleet.services.tasks.maintenance_siblings import StopCheck
 from tests.overlap.ledger import TENANTS
 from tests.overlap.patched_fleet import PatchedFleet
@@ -59,13 +59,18 @@ def dead_nodes(fleet):
     return [name for name, node in fleet.nodes.items() if not node.host.is_on]
 
 
+def returning_guests(fleet):
+    put_backs = [steps.get(fleet.ctx, task["id"]) for task in fleet.running_tasks() if task["kind"] == "rebalance"]
+    return [(task.id, move.name, move.state, move.attempts) for task in put_backs for move in task.moves]
+
+
 def run_until_quiet(fleet):
     history = []
     for _ in range(ROUNDS_MAX):
         fleet.run(1, CALM_SECONDS)
         shown = fleet.shown()
-        history.append(shown.members)
-        if shown.task.state != "running" or history[-QUIET_ROUNDS:] == [shown.members] * QUIET_ROUNDS:
+        history.append((shown.members, returning_guests(fleet)))
+        if shown.task.state != "running" or history[-QUIET_ROUNDS:] == [history[-1]] * QUIET_ROUNDS:
             return shown
     raise AssertionError(f"it neither ends nor rests: {shown}")
 
