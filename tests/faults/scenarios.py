@@ -101,6 +101,27 @@ class Migrate(Scenario):
         self.post(f"/instances/{self.uuid}/migrate", node=DESTINATION)
 
 
+class FinishMigration(Scenario):
+    home = DESTINATION
+    pause = "worker_before_hypervisor_receive"
+
+    def prepare(self) -> None:
+        super().prepare()
+        reached = self.cluster.hold(self.pause)
+        self.operation = self.post(f"/instances/{self.uuid}/migrate", node=DESTINATION)["operation_id"]
+        self.cluster.wait(reached, "the migration begins")
+
+    def request(self) -> None:
+        self.post(f"/operations/{self.operation}/finish", max_pause_seconds=30)
+        self.cluster.release(self.pause)
+
+    def check(self, *, done: bool) -> None:
+        super().check(done=done)
+        operation = operations.get(self.rig.db, self.operation)
+        assert operation is not None
+        assert (operation.state, operation.max_pause_seconds) == ("done", 30)
+
+
 class Delete(Scenario):
     def request(self) -> None:
         self.cluster.request("DELETE", f"/instances/{self.uuid}")

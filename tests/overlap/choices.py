@@ -162,6 +162,10 @@ def operations_to_cancel(world: World) -> list[str]:
     return [row["name"] for row in rows if row["kind"] != "delete" and not row["cancel_requested_at"]]
 
 
+def open_migrations(world: World) -> list[str]:
+    return [row["name"] for row in world.operations("pending", "running") if row["kind"] == "migrate"]
+
+
 def failed_operations(world: World) -> list[str]:
     return [row["name"] for row in world.operations("failed") if not KINDS[row["kind"]].instead_of_retry]
 

@@ -19,6 +19,8 @@ from tests.overlap import hardware
 from tests.overlap.guests import Guest
 from tests.overlap.host_disks import HostDisks
 
+THROTTLED_POLLS_MAX = 3
+
 
 @dataclass
 class Transfer:
@@ -74,11 +76,16 @@ class HostMigrations(HostDisks):
     def migrate(self, spec: MigrationSpec):
         uuid = spec.uuid
         has_begun = False
+        throttled_polls = 0
         failure = None
         while uuid in self.guests:
             if failure is None and spec.cancelled():
                 failure = HypervisorError(Fault.CANCELLED, "cancelled")
-            if uuid in self.transfers:
+            if failure is None and self._is_throttling(uuid) and not spec.allowed_pause():
+                throttled_polls += 1
+                if throttled_polls == THROTTLED_POLLS_MAX:
+                    failure = refused("the guest changes its memory faster than it is copied")
+            elif uuid in self.transfers:
                 if failure is None or self.transfers[uuid].has_switched:
                     self.advance_transfer(uuid)
                 else:
@@ -92,6 +99,10 @@ class HostMigrations(HostDisks):
                     self.halt(uuid, StopCause.FORCED)
                 raise failure or refused("the migration failed")
             self.poll("migrating")
+
+    def _is_throttling(self, uuid: str) -> bool:
+        transfer = self.transfers.get(uuid)
+        return transfer is not None and transfer.original.is_busy and transfer.original.state is DomainState.RUNNING
 
     def _begin_transfer(self, spec: MigrationSpec) -> None:
         destination = self.peers[spec.endpoint.uri]

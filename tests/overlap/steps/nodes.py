@@ -83,6 +83,15 @@ def shut_down(world, name):
             node.host.halt(uuid, StopCause.GUEST)
 
 
+@step(0, choices.guests)
+def dirty_memory(world, name):
+    """From now on, a live migration of the guest needs a `finish`, unless a `transfer` lets it converge."""
+    instance = instance_named(world, name)
+    guest = node_named(world, instance.node).host.guests.get(instance.uuid)
+    require(guest)
+    guest.is_busy = True
+
+
 @step(1.5, choices.guests, one_of("pause", "pause", "crash", "panic"))
 def halt(world, name, how):
     """An operator suspends the guest with virsh, its process dies, or its kernel panics."""

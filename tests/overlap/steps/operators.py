@@ -13,6 +13,7 @@ from fleet.model.resources import Amounts
 from fleet.services.access import claims
 from fleet.services.backtest.comparison import compare
 from fleet.services.inventory import nodes
+from fleet.services.operations import finish_migration
 from fleet.services.operations.cancel import cancel as cancel_operation
 from fleet.services.operations.retry import retry as retry_operation
 from fleet.services.recovery import domain_audit, lost_node, removed_node
@@ -62,6 +63,11 @@ def cancel(world, name):
     operation = operation_named(world, name, "pending", "running")
     cancel_operation(world.ctx, operation, by=ADMIN.by)
     world.losses.cancel(operation.uuid)
+
+
+@step(0, choices.open_migrations)
+def finish(world, name):
+    finish_migration.finish(world.ctx, operation_named(world, name, "pending", "running"), 30, by=ADMIN.by)
 
 
 @step(4, choices.failed_operations, is_optional=False)

@@ -22,6 +22,7 @@ def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by
         require_feature(db, instance.node, Feature.MIGRATION_LIMITS)
     event = event_of(operation, "migration finish requested", by, max_pause_seconds=max_pause_seconds)
     is_stored = migration.request_finish(db, operation.uuid, max_pause_seconds, event)
+    ctx.fault("api_after_finish_commit")
     current = operations.get(db, operation.uuid) or operation
     if not is_stored:
         state = "being cancelled" if current.finished_at is None else current.state
