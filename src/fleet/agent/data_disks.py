@@ -60,9 +60,7 @@ def _prepare(attempt: OperationAttempt, job: DiskJob, disk: Disk) -> None:
     elif kind is OperationKind.RESIZE_DISK and job.running:
         resize.keep_restart(attempt, job.equipment, [disk])
     elif kind is OperationKind.ADD_DISK and not is_repeat and _is_defined(attempt, disk):
-        raise refused(
-            f"the domain has a disk {disk.name} that the ledger lacks; the admin sees it with `fleet ctl audit-domains`"
-        )
+        raise refused(f"the domain has a disk {disk.name} that the ledger lacks; see `fleet ctl audit-domains`")
 
 
 def _change_file(attempt: OperationAttempt, disk: Disk) -> bool:

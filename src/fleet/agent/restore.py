@@ -66,10 +66,7 @@ def _require_added_disks_absent(attempt: OperationAttempt, source: DiskSource) -
     domain = attempt.domain()
     for disk in domain.data_disks if domain else ():
         if disk.name in source.disks and disk.name not in before["sizes_gb"]:
-            raise refused(
-                f"the domain has a disk {disk.name} that the ledger lacks; "
-                "the admin sees it with `fleet ctl audit-domains`"
-            )
+            raise refused(f"the domain has a disk {disk.name} that the ledger lacks; see `fleet ctl audit-domains`")
 
 
 def _mark_replacing(attempt: OperationAttempt) -> None:

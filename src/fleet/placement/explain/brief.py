@@ -74,14 +74,6 @@ def as_sentence(text: str) -> str:
     return f"{first} {rest}."
 
 
-def lack_of_own_node(decision: Decision) -> str | None:
-    """For a refused growth in place. None: the node lacks more than amounts."""
-    trace = decision.evidence
-    assert isinstance(trace, DecisionTrace)
-    home = trace.query.resize_home
-    return _lack_text(trace, home) if _closest_node(trace) == home else None
-
-
 def _lack_text(trace: DecisionTrace, at: int) -> str | None:
     """Return `lacks 3 vCPUs`. If it lacks only one thing, add how much of that is free."""
     query = trace.query

@@ -15,7 +15,4 @@ def has_feature(db: Database, node_name: str | None, feature: Feature) -> bool:
 def require_feature(db: Database, node_name: str | None, feature: Feature) -> None:
     if has_feature(db, node_name, feature):
         return
-    raise Conflict(
-        f"the worker of the instance's node lacks the feature `{feature}`; the admin must upgrade it",
-        feature=str(feature),
-    )
+    raise Conflict(f"the worker of the instance's node lacks the feature `{feature}`; upgrade it", feature=str(feature))

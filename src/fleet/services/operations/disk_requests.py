@@ -194,7 +194,7 @@ def check(db: Database, uuid: str, namespace: str | None, wanted: DiskRequest) -
 def require_changeable(instance: InstanceView) -> None:
     require_machine(instance)
     if instance.origin is Origin.ADOPTED:
-        raise Conflict("fleet does not manage the definition of an adopted guest; the admin changes disks with virsh")
+        raise Conflict("fleet does not manage the definition of an adopted guest; change its disks with virsh")
     if instance.state not in POWERED:
         problem = f"the instance is {instance.state}; only a running or stopped one can change its disks"
         raise Conflict(problem, state=str(instance.state))

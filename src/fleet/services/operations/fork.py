@@ -179,7 +179,7 @@ def _require_forkable(db: Database, source: InstanceView) -> None:
     node = node_registry.get(db, source.node or "")
     if node is not None and node.worker is not None:
         if not node.worker.get("forks"):  # compat(0.1.0): workers of builds before it
-            raise Conflict(f"the worker of node {node.name} is too old to fork; the admin must upgrade it")
+            raise Conflict(f"the worker of node {node.name} is too old to fork; upgrade it")
         if source.image and not source.image_id:
             raise Conflict(f"the instance has no record of its image {source.image}, so it cannot be forked")
 

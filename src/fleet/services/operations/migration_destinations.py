@@ -23,7 +23,7 @@ def require_movable(instance: InstanceView, node: str | None = None) -> None:
     require_machine(instance)
     if instance.origin is Origin.ADOPTED:
         raise Conflict(
-            "fleet does not manage the disks of an adopted guest; the admin moves it with virsh, and its charge follows"
+            "fleet does not manage the disks of an adopted guest; move it with virsh, and its charge follows"
         )
     if instance.is_on_pin and node is None:
         remedy = "the admin moves it and its pin with migrate --to or drain --ignore-pins"

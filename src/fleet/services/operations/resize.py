@@ -199,7 +199,7 @@ class _Request:
         if instance.origin is Origin.ADOPTED:
             raise Conflict("fleet does not manage the definition of an adopted guest, so it cannot resize it")
         if not node.resizes:  # compat(0.1.0): workers of builds before it
-            raise Conflict(f"the worker of node {instance.node} is too old to resize guests; the admin must upgrade it")
+            raise Conflict(f"the worker of node {instance.node} is too old to resize guests; upgrade it")
         if self.adds_resources:
             require_feature(self.ctx.database, instance.node, Feature.CUSTOM_RESOURCES)
 

@@ -293,7 +293,7 @@ def reserve(
     sizes = {ROOT: size_bytes, **(data_size_bytes or {})}
     if sizes.keys() != snapshot.disk_contents.keys():
         problem = f"the node has copied the disks {', '.join(sizes)} instead of {', '.join(snapshot.disk_contents)}"
-        raise Conflict(f"{problem}; the admin must upgrade its worker and all control hosts")
+        raise Conflict(f"{problem}; upgrade its worker and all control hosts")
     sized = snapshot.with_contents({name: Content(size) for name, size in sizes.items()})
     checks.require_plausible_sizes(sized)
     store = proven_store(ctx)

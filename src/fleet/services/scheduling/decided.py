@@ -42,7 +42,6 @@ class Applicant:
     excluded: Collection[int] = ()  # ids of nodes that must not be chosen
     charged: Amounts | None = None  # overrides the request, because an existing instance keeps its original overhead
     keeps_refusal: bool = True  # false for automatic retries, which would flood the ledger with decisions
-    purpose: str | None = None  # the reason of its stored decision; None: that of the request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,7 +159,7 @@ class Decided:
             id=applicant.decision_id,
             instance_uuid=applicant.instance_uuid,
             namespace=applicant.request.namespace or "",
-            reason=str(applicant.purpose or applicant.request.reason),
+            reason=str(applicant.request.reason),
             outcome="refused" if node_id is None else "placed",
             code=code,
             node_id=node_id,

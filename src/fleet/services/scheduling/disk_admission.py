@@ -12,11 +12,9 @@ from fleet.model.admission import Stage
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_identity import DiskIds
 from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
-from fleet.model.lifecycle import OperationKind
 from fleet.model.request import PlacementRequest, Reason, parse_placement_request
 from fleet.model.resources import Amounts
 from fleet.placement import stocks
-from fleet.placement.explain.brief import lack_of_own_node
 from fleet.placement.explain.edits import updated
 from fleet.placement.explain.explanation import of_own_node, reasons_of_one_node
 from fleet.placement.explain.rehearsal import Verdict, rehearse
@@ -65,9 +63,7 @@ def admit_plan(
         guards = replace(on.guards, rules=None)  # rules apply only to a new node
         return replace(plan, guards=guards, decision=on.decision)
 
-    is_move = plan.operation is not None and plan.operation.kind is OperationKind.MOVE_DISK
-    purpose = OperationKind.MOVE_DISK if is_move else None
-    chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan, purpose=purpose)
+    chosen = reschedule.place_again(ctx, current, request, current.charge.amounts + added, make_plan)
     if isinstance(chosen, Refusal):
         return disk_refusal(ctx, current, request, chosen, names_nodes=names_nodes)
     if isinstance(chosen, Chosen) and chosen.decision_id is None:  # another request has just added as much
@@ -97,8 +93,6 @@ def disk_refusal(
         added = gb_by_pool(request.disks) - gb_by_pool(current.instance.disks)
         amounts = " and ".join(f"{size_gb} GiB more in pool {pool}" for pool, size_gb in added.items())
         why = reasons_of_one_node(counts, refusal.short_resources)
-        if refusal.decision and (lack := lack_of_own_node(refusal.decision)):
-            why += f"; it {lack}"
         refusal = replace(refusal, detail=f"the instance's node {current.node} cannot give it {amounts}: {why}")
     return _with_nodes_with_room(ctx, current, request, refusal) if names_nodes else refusal
 
@@ -111,7 +105,7 @@ def _with_nodes_with_room(
     if is_of_fleet or refusal.code == "placement_busy":
         return refusal
     names = _nodes_with_room(ctx, current, request)
-    advice = "a migration alone would not help"
+    advice = "no other node can take the instance with these disks"
     if names:
         advice = f"there is room on {', '.join(names)}, so the admin can migrate the instance there first"
     return replace(refusal, detail=f"{refusal.detail}; {advice}", extra={**refusal.extra, "nodes_with_room": names})

@@ -287,26 +287,16 @@ def _placed_events(
 
 
 def place_again(
-    ctx: Context,
-    current: ChargedInstance,
-    request: PlacementRequest,
-    amounts: Amounts,
-    make_plan: Planner,
-    *,
-    purpose: str | None = None,
+    ctx: Context, current: ChargedInstance, request: PlacementRequest, amounts: Amounts, make_plan: Planner
 ) -> Chosen | Refusal | Outdated:
     """Apply the plan for the best node that admits it. Outdated: the instance or its queue has changed."""
     uuid = current.instance.uuid
-    applicant = Applicant(
-        request=request, instance_uuid=uuid, decision_id=ctx.new_uuid(), charged=amounts, purpose=purpose
-    )
+    applicant = Applicant(request=request, instance_uuid=uuid, decision_id=ctx.new_uuid(), charged=amounts)
     placed = place(ctx, applicant, make_plan)
     if isinstance(placed, Outdated):
         return placed
     if isinstance(placed, Refusal):
-        placed_event.record_refused(
-            ctx.database, uuid, placed, reason=str(purpose or request.reason), from_node=current.node
-        )
+        placed_event.record_refused(ctx.database, uuid, placed, reason=str(request.reason), from_node=current.node)
         return placed
     # An existing charge is ours if our decision was stored, because one transaction writes both.
     is_ours = placed.is_new or decisions.get(ctx.database, placed.decision_id) is not None
