@@ -62,6 +62,7 @@ def with_parts(
         views=views,
         neighbours=NeighbourCache(database, time.monotonic),
         guest_cache=GuestCache(database, views, time.monotonic),
+        advice_guest_cache=GuestCache(database, views, time.monotonic),
         failing=FailingNodes(database, time.monotonic),
         error_limit=ErrorLimit(database, time.monotonic),
         wake=wake,

@@ -78,6 +78,7 @@ class World:
             views=views,
             neighbours=NeighbourCache(self.db, self.clock),
             guest_cache=GuestCache(self.db, views, self.clock),
+            advice_guest_cache=GuestCache(self.db, views, self.clock),
             failing=FailingNodes(self.db, self.clock),
             error_limit=ErrorLimit(self.db, self.clock),
             wake=lambda wake_up: self.put_missing([wake_up]),

@@ -160,6 +160,8 @@ def try_remedies(site, request, *, until_one_works=False):
         failure = None
         try:
             changed = carry_out(site, request, remedy)
+            if changed.kind == "resize":
+                require_new_size(site, changed)
             accepted(site.send(changed))
         except Rejected as rejection:
             failure = str(rejection)
@@ -167,6 +169,15 @@ def try_remedies(site, request, *, until_one_works=False):
         if until_one_works and failure is None:
             break
     return trials
+
+
+def require_new_size(site, resize):
+    instance = site.admin("GET", resize.path.removesuffix("/resize"))
+    wanted = dict(resize.body)
+    resources = instance["custom_resources"] | wanted.get("custom_resources", {})
+    wanted["custom_resources"] = {name: amount for name, amount in resources.items() if amount}
+    if all(instance[name] == value for name, value in wanted.items()):
+        raise Rejected("the instance has that size already")
 
 
 def carry_out(site, request, remedy):
@@ -256,7 +267,7 @@ def register(site, name, shape, has_devices_beside_cores):
     groups = [1] * counts.pop(DEVICE, 0)
     cores = shape["cpus"] if shape.get("dedicated") else 0
     pages_mb = {shape["huge_pages_mb"]: shape["memory_mb"]} if "huge_pages_mb" in shape else {}
-    memory_mb = overhead_mb + (0 if pages_mb else shape["memory_mb"]) + 1  # its limit is rounded down
+    memory_mb = max(1, overhead_mb) if pages_mb else overhead_mb + shape["memory_mb"]
     near = groups if has_devices_beside_cores else []
     cells = [cell(0, -(-cores // 2), memory_mb=memory_mb, pages_mb=pages_mb, groups=near)]
     cells += [cell(1, memory_mb=0, groups=groups)] if groups and not near else []

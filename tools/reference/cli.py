@@ -29,6 +29,7 @@ as a pipe gets it. With `--exit-code`, a dry run exits with 1 in these cases:
 |---|---|
 | `instance create`, `explain` | no node fits now, or a claim, the cluster or the failure reserve refuses |
 | `instance create --make-room` | the same, unless moves would make room |
+| `explain --reason migrate` | no node fits, or the guest cannot move, for example because it is pinned |
 | `node evacuate` | an instance would stay lost, or has no destination |
 | `maintenance start` | a node is in no wave |
 | `rebalance` | a constraint stays broken, or a node is not relieved |

@@ -152,8 +152,8 @@ class Explanation(Record):
 
     @property
     def fits(self) -> bool:
-        """Whether a node has room, and the namespace's claim allows it."""
-        return not (self.code or self.charged_to.get("refuses"))
+        """Whether a node has room, the namespace's claim allows it, and a guest that is to migrate can move."""
+        return not (self.code or self.charged_to.get("refuses") or self.raw.get("obstacle"))
 
 
 @dataclass(frozen=True, kw_only=True)

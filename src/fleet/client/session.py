@@ -232,12 +232,15 @@ class Session:
         return self._patiently(request, self._with_token)
 
     def fetch_remedies(self, refusal: ApiError) -> bool:
-        """Add the remedies that a busy API has left out of a refusal. Return whether it has added them."""
+        """Add the remedies and the brief that a busy API has left out of a refusal. Return whether it did so."""
         decision_id = refusal.problem.get("decision_id")
         if not decision_id or "remedies" in refusal.problem:
             return False
         with suppress(ClientError, KeyError):
-            refusal.problem["remedies"] = self.get(f"/decisions/{decision_id}")["record"]["remedies"]
+            record = self.get(f"/decisions/{decision_id}")["record"]
+            refusal.problem["remedies"] = record["remedies"]
+            if "brief" in record:
+                refusal.problem["brief"] = record["brief"]
         return "remedies" in refusal.problem
 
     def token(self, *, refused: str | None = None) -> str:

@@ -66,9 +66,9 @@ def run_demo(client: AdminClient, console: Console, *, guest: bool) -> bool:
         decision = client.request("POST", "/placements/explain", {"name": task.name, **task.shape.sizes, **fields})
         size = listed([amount_text(amount, name) for name, amount in task.shape.sizes.items() if amount])
         echo(console, f"\nOne refusal: {size}", "bold")
-        # During the burst, the API may have been too busy to look for remedies.
-        document = decision if decision["outcome"] == "refused" else refusal
-        for line in brief_lines(document, refusal["detail"], min(console.width, TEXT_WIDTH) - 2, has_verbose=False):
+        if decision["outcome"] != "refused":  # it fits by now; during the burst, its answer may have had no advice
+            decision = client.get(f"/decisions/{refusal['decision_id']}")["record"]
+        for line in brief_lines(decision, refusal["detail"], min(console.width, TEXT_WIDTH) - 2, has_verbose=False):
             echo(console, f"  {line}")
 
     rows = []

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.errors import Conflict
 from fleet.model.request import Reason
 from fleet.services.explaining.explain import explain_again
 from fleet.services.operations.forecast import Forecast
@@ -40,6 +41,19 @@ def test_explanation_of_a_migration_says_that_a_pin_refuses_it(site):
 
     assert "pinned to node n1" in warning
     assert explain_again(site.context, uuid, Reason.MIGRATE, node="n2").warnings == ()
+
+
+def test_explanation_names_the_obstacle_of_the_real_migration(site):
+    (uuid,) = site.fill(1)
+    assert "obstacle" not in explain_again(site.context, uuid, Reason.MIGRATE).as_dict()
+    of_tenant = explain_again(site.context, uuid, Reason.MIGRATE, node="n2", may_choose_node=False)
+    assert "only the admin" in of_tenant.obstacle
+    execute(site.db, "UPDATE nodes SET backend = 'qemu'")
+
+    with pytest.raises(Conflict) as refusal:
+        migrate_instance(site.context, site.instance(uuid))
+
+    assert explain_again(site.context, uuid, Reason.MIGRATE).as_dict()["obstacle"] == refusal.value.detail
 
 
 @pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE, Reason.RESIZE])

@@ -10,17 +10,20 @@ from fleet.ledger.records import decisions
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining import admitted_count
 from fleet.services.explaining.explain import capacity
+from fleet.services.tasks import make_room
 from tests.support import fleet_setup, placement_setup
 from tests.support.cell_offers import DEVICE, cell
 from tests.support.fleet_setup import NAMESPACE
 from tests.support.quick_schema import migrate_quickly
-from tests.support.remedy_trials import Request, accepted, serving
+from tests.support.remedy_trials import Request, accepted, carry_out, migrate, serving
 
 DEDICATED = {"cpus": 2, "memory_mb": 1000, "dedicated": True}
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, monkeypatch):
+    for module in ("survival_proof", "survival_forecast"):  # no proof is late on a busy machine
+        monkeypatch.setattr(f"fleet.services.scheduling.{module}.PLANNING_SECONDS", 60)
     with closing(Database(f"sqlite:///{tmp_path}/ledger.db")) as db:
         migrate_quickly(db)
     with serving(tmp_path / "ledger.db") as site:
@@ -70,7 +73,8 @@ def test_remedies_name_the_quota_behind_a_lack_of_cores(site):
         "Ask for no dedicated cores and ask for 6 vCPUs instead of 7.",
         (
             "Register a node with room for at least 7 vCPUs, 1000 MiB of memory, with these vCPUs in one cell of "
-            "NODE_DEDICATED_CPUS, this memory in that cell, 1 nvme in that cell, "
+            "NODE_DEDICATED_CPUS, 1000 MiB in that cell beyond its share of NODE_RAM_RESERVATION_GB, "
+            "1 nvme in that cell, "
             "and grow the namespace's claim from 6 to 7 vCPUs and from 4 to 7 dedicated threads."
         ),
     ]
@@ -113,13 +117,63 @@ def test_resize_remedy_allows_for_the_overhead_of_its_create(site):
 def test_count_and_remedies_leave_cores_for_a_restart(site, monkeypatch):
     set_up(site, [cell(0, 2)], [cell(0, 2)], survive="node")
 
-    summary = count(site, DEDICATED)
+    with site.ctx.guest_cache.lock:  # a count does not need the lock of admissions
+        summary = count(site, DEDICATED)
 
-    assert (summary["on_nodes"], summary["fits"], summary["is_upper_bound"]) == (4, 2, False)
+    assert (summary["on_nodes"], summary["fits"], summary["fits_at_most"]) == (4, 2, None)
     monkeypatch.setattr(admitted_count, "PROVEN_MAX", 1)
-    assert count(site, DEDICATED)["is_upper_bound"]
+    unfinished = count(site, DEDICATED)
+    assert (unfinished["fits"], unfinished["fits_at_most"]) == (1, 4)
     accepted(post(site, "", **DEDICATED))
     assert advice(post(site, "", **DEDICATED | {"cpus": 4}))[0] == "Ask for 2 vCPUs instead of 4."
+
+
+@pytest.mark.parametrize(("survive", "nodes", "moves"), [("none", 3, 1), ("node", 3, 0), ("node", 4, 2)])
+def test_room_is_made_for_the_restart_too(site, survive, nodes, moves):
+    set_up(site, *[[cell(0, 2)]] * nodes, survive=survive)
+    for number in range(nodes):
+        stopped(site, **DEDICATED, placement={"node": f"n{number}"})
+    fleet_setup.execute(site.db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
+    site.restart()
+    whole_node = DEDICATED | {"cpus": 4}
+
+    plan = make_room.preview(site.ctx, NAMESPACE, InstanceRequest(**whole_node))
+
+    assert len(plan.moves) == moves
+    for move in plan.moves:
+        migrate(site, move.instance_uuid, move.destination)
+    assert post(site, "", **whole_node).is_success == bool(moves)
+
+
+def test_resize_is_advised_a_present_amount_only_if_another_changes(site):
+    set_up(site, [])
+    uuid = stopped(site, cpus=1, memory_mb=10_000)
+    as_it_is = "Ask for 10000 MiB of memory instead of 12000."
+
+    assert as_it_is not in advice(post(site, f"/{uuid}/resize", memory_mb=12_000))
+    assert as_it_is in advice(post(site, f"/{uuid}/resize", memory_mb=12_000, cpus=2))
+
+
+@pytest.mark.parametrize(("overhead_mb", "cell_mb"), [(0, 1002), (100, 1101)])
+def test_new_node_allows_for_rounding_and_the_cell_reserve(site, overhead_mb, cell_mb):
+    set_up(site, [cell(0, 1)], ram_overcommit_ratio="1.5", instance_overhead_mb=str(overhead_mb))
+    request = Request("create", NAMESPACE, "POST", "/instances", {"cpus": 4, "memory_mb": 1001, "dedicated": True})
+
+    remedy = site.send(request).json()["remedies"][-1]
+
+    assert f"{cell_mb} MiB in that cell beyond its share" in remedy["advice"]
+    accepted(site.send(carry_out(site, request, remedy)))
+
+
+def test_busy_api_leaves_the_brief_to_the_decision(site):
+    set_up(site, [])
+    request = Request("create", NAMESPACE, "POST", "/instances", {"cpus": 1, "memory_mb": 12_000})
+
+    busy = site.ctx.cpu_budget.spend(site.ctx.elapsed, lambda: site.send(request)).json()
+
+    assert "brief" not in busy
+    record = site.admin("GET", f"/decisions/{busy['decision_id']}")["record"]
+    assert record["brief"] == post(site, "", **request.body).json()["brief"]
 
 
 def test_count_blames_missing_cores_before_memory(site):

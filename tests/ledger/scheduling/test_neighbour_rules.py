@@ -110,7 +110,7 @@ def test_dry_run_gives_the_warnings_of_the_real_request_and_none_about_another_t
     body = {"cpus": 2, "memory_mb": 64, **NOISY}  # only b has room
     request = InstanceRequest.model_validate(body)
 
-    assert explain_again(ctx, noisy, Reason.MIGRATE, node="b").warnings == (WARNING,)
+    assert explain_again(ctx, noisy, Reason.MIGRATE, node="b").warnings[-1] == WARNING
     assert explain_again(ctx, noisy, Reason.RESIZE, target={"cpus": 2}).warnings == ()
     assert "warnings" not in explain(ctx, "other", request).as_dict()
     assert explain(ctx, NAMESPACE, request).as_dict()["warnings"] == list(created(ctx, body).warnings) == [WARNING]

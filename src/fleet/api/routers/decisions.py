@@ -66,7 +66,7 @@ async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uu
         return json_response({**line.model_dump(), **details, "record": decisions.record(ctx, row)})
 
     config = await run_sync(ctx.configuration)
-    if row.outcome == "refused" and config.survive == "node":  # the proofs of its remedies hold up real placements
+    if row.outcome == "refused" and config.survive == "node":  # the proofs of its remedies can take seconds
         quota: ExplainQuota = request.app.state.explain_quota
         return await quota.run(caller.namespace, respond)
     return await run_sync(respond)

@@ -55,6 +55,7 @@ from fleet.services.operations.delete import delete_instance
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance, require_bandwidth_limit
+from fleet.services.operations.migration_destinations import ONLY_ADMIN_NAMES_NODE
 from fleet.services.operations.power import change_power
 from fleet.services.operations.resize import finished_resize, resize_instance
 from fleet.services.operations.update import update_instance
@@ -94,11 +95,17 @@ def refusal_response(
     ctx: Context, refusal: Refusal, room: Callable[[], dict[str, Any]] = dict, nearest: Sequence[str] = ()
 ) -> Response:
     def advice() -> dict[str, Any]:
-        return {"remedies": [one.as_dict() for one in refusal.remedies()], **room()} if refusal.remedies else {}
+        found: dict[str, Any] = {}
+        brief = brief_of(refusal.decision) if refusal.decision else None
+        if brief and refusal.afterword:
+            brief = brief._replace(cause=f"{brief.cause} {as_sentence(refusal.afterword)}")
+        if brief:
+            found["brief"] = brief._asdict()
+        if refusal.remedies:
+            found["remedies"] = [remedy.as_dict() for remedy in refusal.remedies()]
+            found |= room()
+        return found
 
-    brief = brief_of(refusal.decision) if refusal.decision else None
-    if brief and refusal.afterword:
-        brief = brief._replace(cause=f"{brief.cause} {as_sentence(refusal.afterword)}")
     extra = {
         "errors": [{"field": refusal.stage, "message": refusal.detail}] if refusal.code == "invalid_request" else None,
         "stage": refusal.stage or None,
@@ -107,7 +114,6 @@ def refusal_response(
         "short_resources": list(refusal.short_resources) or None,
         "decision_id": refusal.decision_id,
         "nearest": nearest or None,
-        "brief": brief._asdict() if brief else None,
         **refusal.extra,
         **(ctx.cpu_budget.spend(ctx.elapsed, advice) or {}),
     }
@@ -382,7 +388,7 @@ async def migrate(
 ) -> Response:
     """Move an instance to another node. The guest stays running, paused or stopped. The body is optional."""
     if body.node is not None and not caller.is_admin:
-        raise Forbidden("only the admin chooses the node that an instance moves to")
+        raise Forbidden(ONLY_ADMIN_NAMES_NODE)
     if body.bandwidth_mb is not None and not caller.is_admin:  # a slow copy holds up the node's other migrations
         raise Forbidden("only the admin chooses the bandwidth of a migration")
 

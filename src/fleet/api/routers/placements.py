@@ -90,6 +90,7 @@ class DecisionAnswer(BaseModel, extra="allow"):
     charged_to: PayerAnswer | None = None
     remedies: list[RemedyAnswer] | None = None
     brief: BriefAnswer | None = None
+    obstacle: str | None = Field(None, description="Present if a migration is refused, wherever the guest fits")
     warnings: list[str] = Field([], description="Present if the real request would warn on the first ranked node")
 
 
@@ -131,7 +132,7 @@ class ShapeAnswer(ResponseModel):
 
     shape: dict[str, Any]
     fits: int
-    is_upper_bound: bool = Field(description="under `SURVIVE=node`: too many to prove that none strands an instance")
+    fits_at_most: int | None = Field(description="set if the proofs of `SURVIVE=node` ended early, so more may fit")
     binds: str | None
     on_nodes: int
     nodes: int
@@ -174,6 +175,7 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
                 destinations=body.destinations,
                 replaces_devices=caller.is_admin,
                 names_nodes=sees_nodes(ctx, caller),
+                may_choose_node=caller.is_admin,
             )
             answer = result.as_dict(NODES_SHOWN_MAX)
             nodes = [body.node, *(body.destinations or ())]

@@ -103,7 +103,7 @@ def decide(
 def print_remedies(output: Output, decision: Mapping[str, Any]) -> None:
     if lines := remedy_lines(decision):
         output.text("\n  ".join(["What would help:", *lines]))
-    elif decision.get("remedy"):
+    elif decision.get("remedy") and "remedies" not in decision:  # the stored hint is not rehearsed
         output.text(f"What would help: {decision['remedy']}")
 
 

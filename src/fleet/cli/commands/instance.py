@@ -317,7 +317,11 @@ def restore(
     body: dict[str, Any] = {"snapshot": snapshot}
     if disk:  # compat(0.3.0): its API refuses the field
         body["disks"] = disk
-    _change(cli, [resolved], waiting.for_a_disk(), "/restore", body)
+    try:
+        _change(cli, [resolved], waiting.for_a_disk(), "/restore", body)
+    except ApiError as refusal:
+        cli.api.fetch_remedies(refusal)
+        raise
 
 
 def _confirmed_snapshot(cli: CliContext, typed: str, resolved: str, snapshot: str, disks: list[str] | None) -> str:

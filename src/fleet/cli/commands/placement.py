@@ -218,7 +218,7 @@ def explain(
         body |= without_none(instance=instance, reason=reason, destinations=destination) | resources
     decision = cli.api.request("POST", "/placements/explain", body)
     print_explanation(cli.output, decision)
-    if exit_code and is_refused(decision):
+    if exit_code and (is_refused(decision) or decision.get("obstacle")):
         raise Exit(REFUSED)
 
 
@@ -321,8 +321,9 @@ def capacity(
     if output.is_json:
         output.json(result)
         return
-    at_most = "at most " if result.get("is_upper_bound") else ""
-    output.text(f"{at_most}{result['fits']} more of {shape} fit", style="bold")
+    at_most = result.get("fits_at_most")
+    count = f"at least {result['fits']} and at most {at_most}" if at_most else result["fits"]
+    output.text(f"{count} more of {shape} fit", style="bold")
     limiter, _, dimension = (result["binds"] or "").partition(" ")
     counted = {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}
     if limiter == "failure_reserve":

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Self
+from typing import Any, Self
 
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.explain.edits import Edit, amount_of, can_shrink, disk_field, least_usable
@@ -15,6 +15,7 @@ class Command:
     names_destinations: bool = True  # false: they are the nodes that can receive the guest
     can_move: bool = True  # whether the instance may go to a new node
     memory_offset_mb: int = 0  # the caller's memory less the request's, if the overhead has changed since the create
+    present: Mapping[str, Any] | None = None  # the fields that a resize can change, as the instance has them
 
     @classmethod
     def of(cls, request: PlacementRequest, frame: FleetColumns) -> Self:
@@ -32,6 +33,11 @@ class Command:
             names_destinations=not is_resize,
             can_move=not (is_pinned or request.reason is Reason.FORK or (is_resize and request.device_names)),
         )
+
+    def changes_nothing(self, request: PlacementRequest) -> bool:
+        if self.present is None:
+            return False
+        return all(getattr(request, name) == value for name, value in self.present.items())
 
     def allows(self, edit: Edit) -> bool:
         if edit.lowers is not None:

@@ -358,6 +358,8 @@ class _RemedySearch:
             verdict = rehearse(scenario)
         if not verdict.is_admitted or not scenario.request.memory_mb:  # larger pages can round it down to nothing
             return []
+        if any(edit.lowers for edit in edits) and self.command.changes_nothing(scenario.request):
+            return []
         return [Remedy.of([self._as_typed(edit) for edit in edits], verdict.decision, name_node=name_node)]
 
     def _asking_less(self, scenario: Scenario, verdict: Verdict) -> list[Edit]:

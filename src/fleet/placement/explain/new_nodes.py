@@ -6,6 +6,7 @@ from typing import Final
 from fleet.model import machine_types, storage_pools
 from fleet.model.admission import Stage
 from fleet.model.arch import ARM64
+from fleet.model.capacity import floored_product
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.node import NodeRecord
 from fleet.model.request import PlacementRequest, Reason
@@ -93,10 +94,21 @@ def _try(scenario: Scenario) -> tuple[list[Edit] | None, dict[str, int]]:
     return None, failure_reserve.shortfalls(PlacementQuery.of(scenario.request, scenario.frame), scenario.frame)
 
 
+def _rounding_mb(node: NodeRecord, frame: FleetColumns) -> int:
+    """Return what a real node needs in addition: its limit is rounded down, and its lost overcommit up."""
+    assert node.capacity
+    ratio = frame.config.ram_overcommit_ratio
+    if ratio <= 1:
+        return 0
+    real_limit_mb = floored_product(node.metrics["memory_max"], ratio)
+    return max(0, (node.capacity.limits.memory_mb or 0) - real_limit_mb)
+
+
 def _described(request: PlacementRequest, frame: FleetColumns, node: NodeRecord, spare: Amounts, count: int) -> Edit:
     unique = sorted(key for key, value in node.labels.items() if value == what_if.UNIQUE_LABEL)
     pools_gb = gb_by_pool(request.disks)
     size = Amounts(request.cpus, request.memory_mb, pools_gb.pop(DEFAULT_POOL, 0)) + spare
+    size += Amounts(memory_mb=_rounding_mb(node, frame))
     sizes = {name: getattr(size, name) for name in CLUSTER_DIMENSIONS}
     machine = request.machine
     if request.reason is Reason.CREATE and not request.external:
@@ -125,7 +137,8 @@ def _described(request: PlacementRequest, frame: FleetColumns, node: NodeRecord,
         cell = "that cell" if request.dedicated else "one cell"
         needs.append(f"this memory in {page_size_text(request.huge_pages_mb)} pages of {cell}")
     elif request.dedicated:
-        needs.append("this memory in that cell")
+        cell_mb = size.memory_mb + frame.config.instance_overhead_mb
+        needs.append(f"{cell_mb} MiB in that cell beyond its share of NODE_RAM_RESERVATION_GB")
     local = what_if.device_names(request, frame) if request.dedicated else ()
     for name, amount in request.custom_resources.items():
         needs.append(amount_text(amount, name) + (" in that cell" if name in local else ""))

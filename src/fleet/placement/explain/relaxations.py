@@ -377,7 +377,7 @@ class Relaxations:
         effect = f" instead of {before}" if before else ", which overrides labels, rules and affinity"
         fields = {"placement": Placement(node=name), "placement_rules": (), "affinity": None, "metadata": None}
         change = {"action": "name-destination", "node": name, "from": before}
-        return Edit(f"as the admin, name {node} as the destination{effect}", [change], fields)
+        return Edit(f"have the admin name {node} as the destination{effect}", [change], fields)
 
     def _change_node(self, action: str, at: int, node: str) -> Edit:
         frame = self.frame

@@ -6,7 +6,7 @@ runs out of steps.
 """
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -23,6 +23,7 @@ from fleet.model.supply import held_of
 from fleet.placement import stocks
 from fleet.placement.columns import Indexes, Ints, Mask
 from fleet.placement.explain.explanation import too_small
+from fleet.placement.explain.rehearsal import Verdict
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.layout import WITHOUT_RULES, Layout, PlannedMove
 from fleet.placement.pipeline import walk_stages
@@ -32,6 +33,7 @@ from fleet.placement.stages import neighbour_rules
 
 MOVES_MAX: Final = 32
 STEPS_MAX: Final = 2000  # a step is a tried move or a run of the stages
+REJECTED_PLAN_STEPS: Final = 20  # what a plan costs that passes the stages and fails its rehearsal
 FREED_BY_MOVES: Final = {
     "sufficient_idle_cpu",
     "sufficient_idle_memory",
@@ -39,6 +41,8 @@ FREED_BY_MOVES: Final = {
     "instance_slots",
     "resources",
 }
+# Rehearses the request on the fleet that these moves lead to.
+Rehearsal = Callable[[FleetColumns, Sequence[PlannedMove]], Verdict]
 
 
 class RoomPlan(NamedTuple):
@@ -66,8 +70,9 @@ def possible_targets(request: PlacementRequest, frame: FleetColumns) -> Indexes:
     return np.flatnonzero(left & (size <= free).all())
 
 
-def plan_room(layout: Layout, request: PlacementRequest) -> RoomPlan:
-    search = _Search(layout, request)
+def plan_room(layout: Layout, request: PlacementRequest, rehearsal: Rehearsal | None = None) -> RoomPlan:
+    """Without a `rehearsal`, only the stages judge the request."""
+    search = _Search(layout, request, rehearsal)
     if search.fits():
         return RoomPlan([], is_proven=True)
     targets = sorted((search.bound(target), target) for target in search.targets())
@@ -109,9 +114,10 @@ def _fewest(frees: Ints, short: Ints) -> int:
 
 
 class _Search:
-    def __init__(self, layout: Layout, request: PlacementRequest) -> None:
+    def __init__(self, layout: Layout, request: PlacementRequest, rehearsal: Rehearsal | None) -> None:
         self._layout = layout
         self._request = request
+        self._rehearsal = rehearsal
         self.steps = STEPS_MAX
         self._needs = stocks.relevant(layout.start, request.resource_needs)
         self._size = request.amounts(layout.start.config.instance_overhead_mb)
@@ -144,11 +150,16 @@ class _Search:
         layout = self._layout
         frame = layout.with_neighbours(layout.frame, self._neighbours)
         left = walk_stages(all_stages(), PlacementQuery.of(self._request, frame), frame, explain=False).left
-        if left.any():
-            self.best = [
-                layout.planned(instance, to, self._why(instance, int(left.argmax()))) for instance, to in self._path
-            ]
-        return bool(left.any())
+        if not left.any():
+            return False
+        moves = [layout.planned(instance, to, self._why(instance, int(left.argmax()))) for instance, to in self._path]
+        if self._rehearsal is not None:
+            verdict = self._rehearsal(frame, moves)
+            if not verdict.is_admitted:
+                self.steps = 0 if verdict.survival.is_late else self.steps - REJECTED_PLAN_STEPS
+                return False
+        self.best = moves
+        return True
 
     def bound(self, target: _Target) -> int:
         """Return a lower bound for the number of instances that must still leave the target, or its shared pools."""

@@ -30,6 +30,7 @@ class Context:
     views: ViewCache
     neighbours: NeighbourCache
     guest_cache: GuestCache
+    advice_guest_cache: GuestCache  # has a lock of its own, so that no admission waits for a question
     failing: FailingNodes
     error_limit: ErrorLimit
     wake: Callable[[WakeUp], None]  # never blocks and never raises

@@ -1,4 +1,4 @@
-"""Limits the time spent on remedies for refused creates. `GET /decisions/{id}` always has the remedies."""
+"""Limits the time spent on the briefs and remedies of refusals. `GET /decisions/{id}` always has both."""
 
 import threading
 from collections.abc import Callable, Sequence

@@ -1,7 +1,7 @@
 """How many of the instances that the nodes have room for would be admitted. This asks what `rehearse` asks."""
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from fleet.model.admission import Stage
 from fleet.model.payer import Denial
@@ -14,6 +14,11 @@ from fleet.placement.explain.what_if import with_arrival
 from fleet.services.scheduling.survival_forecast import SurvivalForecast
 
 PROVEN_MAX: Final = 200  # instances; each takes a decision and a proof
+
+
+class ProvenCount(NamedTuple):
+    fits: int
+    is_complete: bool  # false: the proofs or the time ran out, so more may fit
 
 
 def by_payer(scenario: Scenario, locking: Locking) -> dict[str, Any]:
@@ -36,8 +41,8 @@ def by_payer(scenario: Scenario, locking: Locking) -> dict[str, Any]:
     return {"payer": str(payer.stage), "fits": fits, "binds": binds}
 
 
-def without_stranding(scenario: Scenario, most: int) -> int | None:
-    """Place up to `most` instances one by one, and count them. None: that takes too many proofs, or too long."""
+def without_stranding(scenario: Scenario, most: int) -> ProvenCount:
+    """Place up to `most` instances one by one, and count those that are admitted."""
     request = scenario.request
     frame = scenario.frame
     survival = scenario.survival
@@ -47,8 +52,8 @@ def without_stranding(scenario: Scenario, most: int) -> int | None:
         # Fixed seeds give the same count each time. `most` is within what the payer admits.
         verdict = rehearse(replace(scenario, frame=frame, seed=count, survival=survival, payer=None))
         if not verdict.is_admitted:
-            return None if verdict.survival.is_late else count
+            return ProvenCount(count, is_complete=not verdict.survival.is_late)
         at = best_node(verdict.decision, scenario.failing)
         survival = survival.with_placed(verdict.decision, at)
         frame = with_arrival(frame, None, at, size, request.needs, sleepy=request.is_sleepy)
-    return most if most <= PROVEN_MAX else None
+    return ProvenCount(min(most, PROVEN_MAX), is_complete=most <= PROVEN_MAX)

@@ -15,6 +15,7 @@ from fleet.model.decision import Decision
 from fleet.model.errors import FleetError, NoSuch, NotFound
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.placement.cluster_view import ClusterView
+from fleet.placement.explain.brief import brief_of
 from fleet.placement.formats import record as codec
 from fleet.placement.instances import InstanceIndex, InstanceRecord
 from fleet.placement.pipeline import decide
@@ -128,6 +129,8 @@ def record(ctx: Context, row: DecisionRow) -> dict[str, Any]:
         for stage in decision.stages:
             for at in stage.dropped_indices[: codec.STORED_NODES_MAX - len(form["figures"])]:
                 form["figures"][stage.names[at]] = {"stage": stage.name, **stage.reason_of(int(at))}
+    if brief := brief_of(decision):
+        form["brief"] = brief._asdict()
     found = remedies_for(ctx, parse_stored_request(row.request), view.frame, row.seed, final_note(row.code, row.walk))
     return {**form, "remedies": [remedy.as_dict() for remedy in found]}
 

@@ -31,7 +31,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.explaining import admitted_count
 from fleet.services.operations import addresses, hardware_moves
-from fleet.services.operations.migration_destinations import require_movable
+from fleet.services.operations.migration_destinations import ONLY_ADMIN_NAMES_NODE, allowed_destinations
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
@@ -46,11 +46,14 @@ class Explanation:
     charged_to: dict[str, Any]
     remedies: Sequence[Remedy] | None  # None: the request would be admitted
     warnings: Sequence[str] = ()  # of the real request, if it goes to the first node
+    obstacle: str | None = None  # why a migration is refused, wherever the guest fits
 
     def as_dict(self, limit: int | None = None) -> dict[str, Any]:
         """Return the public form, with at most `limit` nodes in each list."""
         form = {**self.decision.as_dict(limit), "charged_to": self.charged_to}
         form["ranked_total"] = len(self.decision.ranked_indices)
+        if self.obstacle:
+            form["obstacle"] = self.obstacle
         if self.warnings:
             form["warnings"] = [*self.decision.warnings, *self.warnings]
         return form if self.remedies is None else {**form, "remedies": [remedy.as_dict() for remedy in self.remedies]}
@@ -81,9 +84,11 @@ def explain_again(
     destinations: Sequence[str] | None = None,
     replaces_devices: bool = False,
     names_nodes: bool = True,
+    may_choose_node: bool = True,
 ) -> Explanation:
     """Explain a move, or a resize to the amounts in `target`. Raises as `reschedule.subject` does."""
     refit = None
+    obstacle = None
     if reason is Reason.RESIZE:
         view = reschedule.subject(ctx, instance_uuid).instance
         size = view.size._replace(**(target or {}))
@@ -103,16 +108,23 @@ def explain_again(
         if pin and node is None and reason is Reason.MIGRATE:
             is_allowed = destinations is None or pin in destinations
             request = request.model_copy(update={"destinations": [pin] if is_allowed else []})
+    if reason is Reason.MIGRATE and node is not None and not may_choose_node:
+        obstacle = ONLY_ADMIN_NAMES_NODE
+    elif reason is Reason.MIGRATE:
+        try:
+            allowed = allowed_destinations(ctx, subject.instance, node, None, replaces_devices=replaces_devices)
+        except Conflict as conflict:  # where it would fit is still worth knowing
+            obstacle = conflict.detail
+        else:
+            if allowed is not None and node is None and request.destinations is None:
+                request = request.model_copy(update={"destinations": list(allowed)})
     request = _among_receivers(ctx, subject.node, request)
     explanation = explain_request(ctx, request, None, names_destinations=destinations is not None)
     if refit is not None:
         return replace(explanation, warnings=(*refit.warnings(names_addresses=names_nodes), *explanation.warnings))
-    if reason is Reason.MIGRATE:
-        try:
-            require_movable(subject.instance, node)
-            hardware_moves.require_replaceable(ctx.database, subject.instance, replaces_devices=replaces_devices)
-        except Conflict as conflict:  # where it would fit is still worth knowing
-            return replace(explanation, warnings=(f"a migration is refused: {conflict.detail}", *explanation.warnings))
+    if obstacle is not None:
+        warnings = (f"a migration is refused: {obstacle}", *explanation.warnings)
+        return replace(explanation, warnings=warnings, obstacle=obstacle)
     if reason is not Reason.RESIZE and (data_lost := hardware_moves.data_left_behind(ctx.database, subject.instance)):
         return replace(explanation, warnings=(data_lost, *explanation.warnings))
     return explanation
@@ -199,8 +211,7 @@ class Capacity:
     frame: FleetColumns
     found: ShapeCount
     charged_to: dict[str, Any]
-    stranding_after: int | None = None  # this many are admitted, and the next would strand an instance
-    is_upper_bound: bool = False
+    proven: admitted_count.ProvenCount | None = None  # under `SURVIVE=node`
 
     def summary(self) -> dict[str, Any]:
         """Return the totals. `binds` names the payer, or else the dimension or stage that limits most nodes."""
@@ -219,12 +230,16 @@ class Capacity:
         if payer["fits"] is not None and payer["fits"] < fits:
             fits = payer["fits"]
             binds = f"{payer['payer']} {payer['binds']}"
-        if self.stranding_after is not None:
-            fits = self.stranding_after
-            binds = "failure_reserve"
+        fits_at_most = None
+        if self.proven is not None and self.proven.fits < fits:
+            if self.proven.is_complete:
+                binds = "failure_reserve"
+            else:
+                fits_at_most = fits
+            fits = self.proven.fits
         return {
             "fits": fits,
-            "is_upper_bound": self.is_upper_bound,
+            "fits_at_most": fits_at_most,
             "binds": binds,
             "on_nodes": total,
             "nodes": len(self.frame),
@@ -261,5 +276,4 @@ def capacity(ctx: Context, namespace: str, shape: InstanceRequest) -> Capacity:
     if frame.config.survive == "none":
         return by_sums
     most = by_sums.summary()["fits"]
-    proven = admitted_count.without_stranding(scenario, most)
-    return replace(by_sums, stranding_after=None if proven == most else proven, is_upper_bound=proven is None)
+    return replace(by_sums, proven=admitted_count.without_stranding(scenario, most))

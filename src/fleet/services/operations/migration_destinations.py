@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_figures, node_registry
@@ -16,6 +16,8 @@ from fleet.placement.moves.receivers import Way, can_receive
 from fleet.services.base.context import Context
 from fleet.services.operations import hardware_moves
 from fleet.services.operations.submit import require_machine
+
+ONLY_ADMIN_NAMES_NODE: Final = "only the admin chooses the node that an instance moves to"
 
 
 def require_movable(instance: InstanceView, node: str | None = None) -> None:

@@ -8,13 +8,15 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.claims import claim_headroom
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.hardware import exclusive_of, locked_mb_of
+from fleet.model.hardware import exclusive_of, locked_mb_of, options_of
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.explain.command import Command
 from fleet.placement.explain.counterfactuals import Remedy, of_refusal
 from fleet.placement.explain.edits import disk_field
-from fleet.placement.explain.rehearsal import Scenario
+from fleet.placement.explain.rehearsal import Scenario, Verdict, rehearse
 from fleet.placement.fleet_columns import FleetColumns
+from fleet.placement.moves.layout import PlannedMove
+from fleet.placement.moves.make_room import Rehearsal
 from fleet.placement.query import MOVES, PlacementQuery
 from fleet.services.base.context import Context
 from fleet.services.scheduling.survival_forecast import SurvivalForecast
@@ -27,6 +29,17 @@ def scenario_now(ctx: Context, request: PlacementRequest, seed: int | None = Non
     if neighbours is not None:
         frame = frame.with_instances(neighbours)
     return _scenario_on(ctx, request, frame, ctx.seed() if seed is None else seed)
+
+
+def rehearsal_after_moves(ctx: Context, request: PlacementRequest) -> Rehearsal:
+    scenario = scenario_now(ctx, request, seed=0)  # a fixed seed gives a create the plan of its dry run
+    survival = SurvivalForecast(ctx, scenario.frame, ctx.elapsed())
+
+    def rehearsal(frame: FleetColumns, moves: Sequence[PlannedMove]) -> Verdict:
+        frame = ctx.views.with_mix(frame, [request.strategy])
+        return rehearse(replace(scenario, frame=frame, survival=replace(survival, moves=moves)))
+
+    return rehearsal
 
 
 def remedies_for(
@@ -91,7 +104,14 @@ def command_of(ctx: Context, scenario: Scenario) -> Command:
     if not is_refitted:
         held |= {"cpus": instance.cpus, "memory_mb": instance.memory_mb - offset_mb}
     least = {name: max(amount, held.get(name, 0)) for name, amount in command.least.items()}
-    return replace(command, least=least, memory_offset_mb=offset_mb)
+    record = frame.instances.get(instance.uuid)
+    present = {
+        **options_of(record.holdings if record else ()),
+        "cpus": instance.cpus,
+        "memory_mb": instance.memory_mb - offset_mb,
+        "disk_gb": instance.disk_gb,
+    }
+    return replace(command, least=least, memory_offset_mb=offset_mb, present=present)
 
 
 def _has_exact_memory(request: PlacementRequest, frame: FleetColumns) -> bool:

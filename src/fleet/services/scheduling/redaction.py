@@ -189,6 +189,7 @@ _DECISION: Final = fields(
     *("outcome", "code", "stage", "transient", "strategy", "seed", "nodes", "ranked_total", "warnings"),
     "short_resources",
     "nearest",
+    "obstacle",
     brief=_BRIEF,
     counts=whole,
     ranked=blank,
@@ -223,7 +224,7 @@ def page_of(view: View) -> View:
 
 
 capacity: Final = fields(
-    *("fits", "is_upper_bound", "binds", "on_nodes", "nodes", "nodes_with_room"),
+    *("fits", "fits_at_most", "binds", "on_nodes", "nodes", "nodes_with_room"),
     shape=whole,
     bounded=fields("binds", "reason", "nodes"),
     charged_to=fields("payer", "fits", "binds"),

@@ -1,6 +1,6 @@
 """The proof of `SURVIVE=node` for advice. It writes nothing, and also judges a fleet that a remedy has changed."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
@@ -8,6 +8,7 @@ from fleet.model.decision import Decision
 from fleet.placement.explain.rehearsal import Survival
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode
+from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.margins import Margins
 from fleet.placement.trace import DecisionTrace
 from fleet.services.base.context import Context
@@ -18,19 +19,20 @@ from fleet.services.scheduling.survival_proof import PLANNING_SECONDS, REFUSALS,
 
 @dataclass(frozen=True, slots=True)
 class SurvivalForecast:
-    """All its proofs together have the time of one request. Each holds up real placements only while it runs."""
+    """All its proofs together have the time of one request."""
 
     ctx: Context
     present: FleetColumns
     began: float
     earlier: tuple[Growing, ...] = ()  # new instances that only the frames of the decisions have
+    moves: Sequence[PlannedMove] = ()  # made only in those frames, too
 
     def __call__(self, decision: Decision, at: int) -> Survival:
         trace = decision.evidence
         assert isinstance(trace, DecisionTrace)
         if not survival_proof.is_needed(trace.query, trace.frame):
             return Survival()
-        lock = self.ctx.guest_cache.lock
+        lock = self.ctx.advice_guest_cache.lock
         seconds_left = self.began + PLANNING_SECONDS - self.ctx.elapsed()
         if seconds_left <= 0 or not lock.acquire(timeout=seconds_left):
             return _refusal(Unproven.LATE)
@@ -51,11 +53,12 @@ class SurvivalForecast:
         return Growing.of(decision, at, own_uuid or f"new-{len(self.earlier)}", body, query.amounts)
 
     def _prove(self, frame: FleetColumns, growing: Growing) -> Survival:
-        cache = self.ctx.guest_cache
+        cache = self.ctx.advice_guest_cache
         cache.update(self.present, growths=1, exact_since=self.began)
         reader = cache.reader
         arrivals = survival_proof.arrivals_of(reader, [*self.earlier, growing])
-        if arrivals and growing.from_node is None and cache.margins.are_ample(arrivals):
+        only_adds_guests = growing.from_node is None and not self.moves
+        if arrivals and only_adds_guests and cache.margins.are_ample(arrivals):
             return Survival()
         if reader.guests_by_node.origins.keys() - frame.nodes.index.keys():  # a node has just been registered
             return _refusal(Unproven.LATE)
@@ -64,10 +67,7 @@ class SurvivalForecast:
             reader.read(frame.nodes.node_ids)
 
         guests_by_node = reader.guests_by_node
-        assumed: dict[str, list[Guest]] = {}
-        for arrival in survival_proof.arrivals_of(reader, self.earlier):
-            home = arrival.guest.home
-            assumed.setdefault(home, list(guests_by_node.guests.get(home, ()))).append(arrival.guest)
+        assumed = self._assumed_guests(reader)
         with self._with_nodes_of(frame, guests_by_node, growing), guests_by_node.assuming(assumed):
             margins = cache.margins if frame is self.present else Margins(guests_by_node, lambda: frame)
             arrivals = survival_proof.arrivals_of(reader, [growing])
@@ -77,6 +77,23 @@ class SurvivalForecast:
         if stranding.newly:
             return _refusal(Unproven.STRANDS_ITSELF if growing.uuid in stranding.newly else Unproven.STRANDS_ANOTHER)
         return Survival(warnings=(WARNING,) if growing.uuid in stranding.anyway else ())
+
+    def _assumed_guests(self, reader: GuestReader) -> dict[str, list[Guest]]:
+        """Return the guests of the nodes that `earlier` and `moves` change."""
+        present = reader.guests_by_node.guests
+        assumed: dict[str, list[Guest]] = {}
+
+        def guests_of(node: str) -> list[Guest]:
+            return assumed.setdefault(node, list(present.get(node, ())))
+
+        for arrival in survival_proof.arrivals_of(reader, self.earlier):
+            guests_of(arrival.guest.home).append(arrival.guest)
+        for move in self.moves:
+            for guest in present.get(move.source, ()):
+                if guest.uuid == move.instance and move.destination in reader.guests_by_node.origins:
+                    guests_of(move.source).remove(guest)
+                    guests_of(move.destination).append(replace(guest, home=move.destination))
+        return assumed
 
     @contextmanager
     def _with_nodes_of(self, frame: FleetColumns, guests_by_node: GuestsByNode, growing: Growing) -> Iterator[None]:

@@ -257,7 +257,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
     """Say whom an update strands. It may be written already, or be a dry run."""
     if ctx.configuration().survive != "node" or before.node is None:
         return []
-    cache = ctx.guest_cache
+    cache = ctx.advice_guest_cache
     began = ctx.elapsed()
     if not cache.lock.acquire(timeout=PLANNING_SECONDS):
         return [UPDATE_WARNINGS[Unproven.LATE]]

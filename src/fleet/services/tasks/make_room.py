@@ -19,6 +19,7 @@ from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.explaining.explain import explain
 from fleet.services.operations import wait_queue
 from fleet.services.operations.new_instance import Created, place_new, placement_request, prepare, replayed, with_image
+from fleet.services.scheduling.advice import rehearsal_after_moves
 from fleet.services.scheduling.place import Refusal
 from fleet.services.tasks import planned_moves, steps
 
@@ -42,7 +43,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     if not dry_run.decision.refused or dry_run.charged_to["refuses"]:
         return task
     survey = planned_moves.Survey(ctx, frame)
-    planned, is_proven = plan_room(survey.layout, placement)
+    planned, is_proven = plan_room(survey.layout, placement, rehearsal_after_moves(ctx, placement))
     moves = survey.moves(planned or ())
     if not moves:
         limit = f"in plans of up to {MOVES_MAX} moves" if is_proven else f"in {STEPS_MAX} steps, but some may exist"

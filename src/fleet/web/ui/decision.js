@@ -31,7 +31,7 @@ function details({ id, request, record, ...decision }) {
   const constraints = CONSTRAINTS.filter((name) => request[name]).map(
     (name) => `${words(name)} ${JSON.stringify(request[name])}`,
   );
-  const remedies = record.remedies?.length ? record.remedies : [{ text: record.remedy }];
+  const remedies = record.remedies ?? [{ text: record.remedy }];
   const help = ({ text, by }) =>
     text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
   const storedText = [decision.code, decision.summary].filter(Boolean).map((text) => el("p", el("code", text)));

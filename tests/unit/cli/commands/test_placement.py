@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from typer import Exit
 
-from fleet.cli.commands.placement import InstanceOptions, print_explanation
+from fleet.cli.commands.placement import ExplainOptions, InstanceOptions, explain, print_explanation
 from fleet.cli.output import Output, OutputFormat
 from fleet.placement.explain.counterfactuals import remedies
 from fleet.placement.pipeline import decide
@@ -68,6 +70,24 @@ def test_answer_without_remedies_still_reports_nearest_node(shown: Any) -> None:
     del decision["remedies"]
 
     assert "What would help: nearest is n1: it lacks 1 vCPU" in shown(decision)
+
+
+def test_stored_hint_is_not_shown_if_no_remedy_has_passed(shown: Any) -> None:
+    decision = explained(a_node(scheduling="cordoned")) | {"remedies": []}
+
+    assert decision["remedy"] not in "".join(shown(decision))
+
+
+def test_guest_that_fits_but_cannot_move_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("fleet.cli.commands.placement.resolve_instance", lambda _cli, name: name)
+    decision = explained(a_node()) | {"obstacle": "the instance is pinned"}
+    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=SimpleNamespace(request=lambda *_: decision))
+
+    explain(cli, ExplainOptions(), instance="web", reason="migrate")
+    with pytest.raises(Exit) as ended:
+        explain(cli, ExplainOptions(), instance="web", reason="migrate", exit_code=True)
+
+    assert ended.value.exit_code == 1
 
 
 def test_long_rule_is_abbreviated_with_omission_note(shown: Any) -> None:

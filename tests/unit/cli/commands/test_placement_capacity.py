@@ -41,5 +41,9 @@ def test_payer_limit_below_node_capacity_is_reported(capsys: pytest.CaptureFixtu
     assert lines[1] == "3 on the nodes, but the namespace's claim allows 2: limited by memory"
 
 
+def test_unfinished_count_has_both_bounds(capsys: pytest.CaptureFixture[str]) -> None:
+    assert output_lines(capsys, binds="cpus", fits_at_most=9)[0] == "at least 3 and at most 9 more of 1x512x1 fit"
+
+
 def test_failure_reserve_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert output_lines(capsys, binds="failure_reserve cpus")[1].endswith("no more than that: limited by vCPUs")

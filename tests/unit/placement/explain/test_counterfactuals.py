@@ -335,7 +335,7 @@ def test_move_keeps_constraints_but_suggests_explicit_destination(reason: str) -
     asked = {"reason": reason, "instance": "i1", **MADE_WITH}
 
     assert remedy_texts(*nodes, instances=[HELD, other], **asked) == [
-        "As the admin, name n2 as the destination, which overrides labels, rules and affinity: then n2 fits."
+        "Have the admin name n2 as the destination, which overrides labels, rules and affinity: then n2 fits."
     ]
     assert (
         remedy_texts(a_node(name="n1"), a_node(name="n2", **card | {"region": "us"}), instances=[HELD], **asked) == []
@@ -345,7 +345,7 @@ def test_move_keeps_constraints_but_suggests_explicit_destination(reason: str) -
 def test_suggests_other_node_when_named_one_does_not_fit() -> None:
     nodes = [a_node(name="n1"), a_node(name="n2", used_cpus=42), a_node(name="n3"), a_node(name="n4")]
     asked: dict[str, Any] = {"reason": "migrate", "instance": "i1", "cpus": 2}
-    instead = "As the admin, name n3 (or one other) as the destination instead of {}: then n3 fits."
+    instead = "Have the admin name n3 (or one other) as the destination instead of {}: then n3 fits."
 
     found = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n2"})
     unknown = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n9"})

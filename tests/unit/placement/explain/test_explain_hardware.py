@@ -63,7 +63,7 @@ def test_refusal_lists_the_free_threads_of_each_cell():
         "Ask for no dedicated cores.",
         "Wait until n1 has 2 dedicated threads more.",
     ]
-    assert advice[3].endswith("with these vCPUs in one cell of NODE_DEDICATED_CPUS, this memory in that cell.")
+    assert "with these vCPUs in one cell of NODE_DEDICATED_CPUS, 1024 MiB in that cell" in advice[3]
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ def test_running_guest_needs_the_same_threads_for_each_core():
     decision, advice = refusal(host(cell(0, 4, threads=1)), **dedicated(2, threads_per_core=2))
 
     assert "the guest has 2 threads for each core, and no destination has such" in decision.summary
-    assert advice[-1].endswith("2 threads for each core, this memory in that cell.")
+    assert "2 threads for each core, 1024 MiB in that cell" in advice[-1]
 
 
 def test_lockable_memory_bounds_a_guest_with_a_device():
