@@ -235,7 +235,7 @@ class Instances:
     ) -> DiskChange:
         """Grow a data disk, or choose whether future snapshots hold it."""
         body = without_none(size_gb=size_gb, snapshot=snapshot, dry_run=dry_run)
-        answer = self._session.request("PATCH", _disk_path(instance, name), body)
+        answer = self._place(_disk_path(instance, name), body, method="PATCH")
         return DiskChange(self._session, answer, _name_of(instance))
 
     def move_disk(
@@ -330,9 +330,9 @@ class Instances:
         answer = self._place(f"{instance_path(instance)}/{verb}", body)
         return Accepted(self._session, answer, _name_of(instance), timeout)
 
-    def _place(self, path: str, body: Any, idempotency_key: str | None = None) -> Any:
+    def _place(self, path: str, body: Any, idempotency_key: str | None = None, *, method: str = "POST") -> Any:
         try:
-            return self._session.request("POST", path, body, idempotency_key=idempotency_key)
+            return self._session.request(method, path, body, idempotency_key=idempotency_key)
         except ApiError as refusal:
             self._session.fetch_remedies(refusal)
             raise
