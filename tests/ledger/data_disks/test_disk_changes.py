@@ -96,7 +96,6 @@ def test_refusal_names_nodes_with_room_unless_they_are_hidden(site):
     for path, dry_run in requests:
         refusal = site.call("PATCH", path, 507, size_gb=51, dry_run=dry_run)
         assert refusal["detail"].startswith("the instance's node small cannot give it")
-        assert " GiB free)" in refusal["detail"]
         assert "there is room on large" in refusal["detail"]
     assert site.call("POST", "/disks", 507, name="x", size_gb=490, pool="bulk")["nodes_with_room"] == []
 

@@ -8,7 +8,6 @@ import { abridge, because, from, lacking, named, on, phrase, sizeOf, words } fro
 const summary = (text) => (isBareCode(text) ? "" : phrase(": ", inPlainWords)(text));
 const withSize = phrase(" with ");
 const PURPOSES = new Map([
-  ["move_disk", " for the move of a disk"],
   ["resize", " for the resize"],
   ["migrate", " for the migration"],
   ["evacuate", " for the evacuation"],
