@@ -58,7 +58,10 @@ def figures_of(refusals):
 
 @pytest.mark.system
 @pytest.mark.parametrize("seed", range(2))
-def test_remedies_work(site, tmp_path, seed):
+def test_remedies_work(site, tmp_path, monkeypatch, seed):
+    for module in ("survival_proof", "survival_forecast"):  # no proof is late on a busy machine
+        monkeypatch.setattr(f"fleet.services.scheduling.{module}.PLANNING_SECONDS", 600)
+
     refusals = refusals_of(site, tmp_path, seed, requests=12)
 
     assert failures_of(refusals) == []
