@@ -120,10 +120,10 @@ def test_count_and_remedies_leave_cores_for_a_restart(site, monkeypatch):
     with site.ctx.guest_cache.lock:  # a count does not need the lock of admissions
         summary = count(site, DEDICATED)
 
-    assert (summary["on_nodes"], summary["fits"], summary["fits_at_most"]) == (4, 2, None)
+    assert (summary["on_nodes"], summary["fits"], summary["fits_at_least"]) == (4, 2, None)
     monkeypatch.setattr(admitted_count, "PROVEN_MAX", 1)
     unfinished = count(site, DEDICATED)
-    assert (unfinished["fits"], unfinished["fits_at_most"]) == (1, 4)
+    assert (unfinished["fits_at_least"], unfinished["fits"]) == (1, 4)
     accepted(post(site, "", **DEDICATED))
     assert advice(post(site, "", **DEDICATED | {"cpus": 4}))[0] == "Ask for 2 vCPUs instead of 4."
 

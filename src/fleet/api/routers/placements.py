@@ -132,7 +132,7 @@ class ShapeAnswer(ResponseModel):
 
     shape: dict[str, Any]
     fits: int
-    fits_at_most: int | None = Field(description="set if the proofs of `SURVIVE=node` ended early, so more may fit")
+    fits_at_least: int | None = Field(description="if the proofs of `SURVIVE=node` ended early: how many are proven")
     binds: str | None
     on_nodes: int
     nodes: int

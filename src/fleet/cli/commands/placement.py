@@ -321,9 +321,9 @@ def capacity(
     if output.is_json:
         output.json(result)
         return
-    at_most = result.get("fits_at_most")
-    count = f"at least {result['fits']} and at most {at_most}" if at_most else result["fits"]
-    output.text(f"{count} more of {shape} fit", style="bold")
+    at_least = result.get("fits_at_least")
+    bounds = "" if at_least is None else f"at least {at_least} and at most "
+    output.text(f"{bounds}{result['fits']} more of {shape} fit", style="bold")
     limiter, _, dimension = (result["binds"] or "").partition(" ")
     counted = {*DIMENSIONS, *HARDWARE_LIMITS, *result.get("shape", {}).get("custom_resources", ())}
     if limiter == "failure_reserve":

@@ -236,9 +236,8 @@ class OutgoingMigration:
             lib.VIR_MIGRATE_PARAM_DEST_XML: self._for_destination(live_xml, hardware),
             lib.VIR_MIGRATE_PARAM_PERSIST_XML: self._for_destination(stored_xml, hardware),
         }
-        if (
-            self.spec.bandwidth_mb
-        ):  # libvirt copies the disks side by side, each at this speed until `_steer` changes it
+        if self.spec.bandwidth_mb:
+            # libvirt copies the disks side by side, each at this speed until `_steer` changes it
             parameters[lib.VIR_MIGRATE_PARAM_BANDWIDTH] = max(1, self.spec.bandwidth_mb // max(1, len(copied)))
         if copied:
             flags |= lib.VIR_MIGRATE_NON_SHARED_INC

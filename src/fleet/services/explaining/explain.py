@@ -230,16 +230,16 @@ class Capacity:
         if payer["fits"] is not None and payer["fits"] < fits:
             fits = payer["fits"]
             binds = f"{payer['payer']} {payer['binds']}"
-        fits_at_most = None
+        fits_at_least = None
         if self.proven is not None and self.proven.fits < fits:
             if self.proven.is_complete:
+                fits = self.proven.fits
                 binds = "failure_reserve"
-            else:
-                fits_at_most = fits
-            fits = self.proven.fits
+            else:  # in a large fleet, the sums are far nearer to the truth than the number of proofs
+                fits_at_least = self.proven.fits
         return {
             "fits": fits,
-            "fits_at_most": fits_at_most,
+            "fits_at_least": fits_at_least,
             "binds": binds,
             "on_nodes": total,
             "nodes": len(self.frame),

@@ -224,7 +224,7 @@ def page_of(view: View) -> View:
 
 
 capacity: Final = fields(
-    *("fits", "fits_at_most", "binds", "on_nodes", "nodes", "nodes_with_room"),
+    *("fits", "fits_at_least", "binds", "on_nodes", "nodes", "nodes_with_room"),
     shape=whole,
     bounded=fields("binds", "reason", "nodes"),
     charged_to=fields("payer", "fits", "binds"),

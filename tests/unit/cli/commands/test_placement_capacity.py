@@ -42,7 +42,7 @@ def test_payer_limit_below_node_capacity_is_reported(capsys: pytest.CaptureFixtu
 
 
 def test_unfinished_count_has_both_bounds(capsys: pytest.CaptureFixture[str]) -> None:
-    assert output_lines(capsys, binds="cpus", fits_at_most=9)[0] == "at least 3 and at most 9 more of 1x512x1 fit"
+    assert output_lines(capsys, binds="cpus", fits_at_least=0)[0] == "at least 0 and at most 3 more of 1x512x1 fit"
 
 
 def test_failure_reserve_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
