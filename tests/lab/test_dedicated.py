@@ -39,13 +39,17 @@ def pages_by_cell(guest, machine) -> Counter[int]:
     return pages
 
 
+def allowed_cells(guest, machine) -> set[str]:
+    status = machine.run(f"grep -sh ^Mems_allowed_list /proc/{guest.qemu_pid(machine)}/task/*/status", check=False)
+    return {line.split()[1] for line in status.splitlines()}
+
+
 def assert_prefers(guest, machine, cell: int) -> None:
     """Neither a memory policy nor a cgroup may keep QEMU from the other cell."""
     process = f"/proc/{guest.qemu_pid(machine)}"
     policies = set(machine.run(f"cut -d' ' -f2 {process}/numa_maps").split())
     assert policies - {"default"} == {f"prefer:{cell}"}
-    allowed = machine.run(f"grep -sh ^Mems_allowed_list {process}/task/*/status", check=False)
-    assert {line.split()[1] for line in allowed.splitlines()} == {"0-1"}
+    assert allowed_cells(guest, machine) == {"0-1"}
 
 
 def assert_placed(guest, machine, *, cell: int, cpus: list[int]) -> None:
@@ -59,12 +63,13 @@ def assert_placed(guest, machine, *, cell: int, cpus: list[int]) -> None:
 
 
 @contextlib.contextmanager
-def without_dedicated_set(machine):
-    machine.run(f"sed -i 's/^NODE_DEDICATED_CPUS=/#&/' /etc/sf/config; {RESTART}")
+def dedicated_set(machine, cpus: str | None):
+    line = f"NODE_DEDICATED_CPUS={cpus}" if cpus else ""
+    machine.run(f"sed -i.before 's/^NODE_DEDICATED_CPUS=.*/{line}/' /etc/sf/config; {RESTART}")
     try:
         yield
     finally:
-        machine.run(f"sed -i '/^#NODE_DEDICATED_CPUS=/s/#//' /etc/sf/config; {RESTART}")
+        machine.run(f"mv /etc/sf/config.before /etc/sf/config; {RESTART}")
 
 
 def test_live_migration_takes_other_cores_and_local_pages(lab):
@@ -92,7 +97,7 @@ def test_live_migration_takes_other_cores_and_local_pages(lab):
 
 def test_ordinary_guest_leaves_a_new_set_and_that_of_its_destination(lab):
     with contextlib.ExitStack() as guests:
-        with without_dedicated_set(lab.h2):
+        with dedicated_set(lab.h2, None):
             web = guests.enter_context(created(lab, "web", "--node h2"))
             assert allowed_cpus(web, lab.h2)[0] == [CELLS[0] | CELLS[1]]
             assert web.may_be_merged(lab.h2)
@@ -124,3 +129,15 @@ def test_stopped_guest_becomes_dedicated_and_avoids_pages_that_are_gone(lab):
         assert pages_by_cell(db, lab.h1) == {}
         assert allowed_cpus(db, lab.h1)[0] == [{4}]
         assert_prefers(db, lab.h1, cell=1)
+
+
+def test_guest_with_pages_of_a_wholly_dedicated_cell_is_not_bound_to_it(lab):
+    all_pages_of_a_cell = {"options": "--node h1 --huge-pages 2M", "memory": "256M"}
+    with dedicated_set(lab.h1, "1-5"):
+        wait_for(lambda: lab.has_room("--node h1 --dedicated --cpus 3"), "h1 offers all cores of cell 1")
+        with created(lab, "near", **all_pages_of_a_cell) as near, created(lab, "far", **all_pages_of_a_cell) as far:
+            assert pages_by_cell(near, lab.h1) == {0: 128}
+
+            wait_for(lambda: allowed_cells(far, lab.h1) == {"0-1"}, "QEMU may use both cells")
+
+            assert pages_by_cell(far, lab.h1) == {1: 128}
