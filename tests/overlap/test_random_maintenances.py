@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 import pytest
 
 from fleet.model.errors import Conflict
+from fleet.model.task import MoveState
 from fleet.services.tasks import maintenance, steps
 from fleet.services.tasks.maintenance_siblings import StopCheck
 from tests.overlap.ledger import TENANTS
@@ -85,6 +86,9 @@ def awaited_members(fleet, shown):
     for member in awaited:
         if member.node in dead:
             assert member.why, member
+        elif member.why.startswith("its drain failed"):  # for example, the node rebooted and reported that late
+            failed = steps.get(fleet.ctx, member.drain_id).having(MoveState.FAILED)
+            assert any(move.attempts == steps.ATTEMPTS_MAX and move.name in member.why for move in failed), member.why
         else:
             lacks_destination = dead and any(name in member.why for name in fleet.uuids)
             assert lacks_destination or any(name in member.why for name in down + dead), f"{member.node}: {member.why}"
