@@ -46,8 +46,9 @@ def allowed_cells(guest, machine) -> set[str]:
 
 def assert_prefers(guest, machine, cell: int) -> None:
     """Neither a memory policy nor a cgroup may keep QEMU from the other cell."""
-    process = f"/proc/{guest.qemu_pid(machine)}"
-    policies = set(machine.run(f"cut -d' ' -f2 {process}/numa_maps").split())
+    maps = machine.run(f"cat /proc/{guest.qemu_pid(machine)}/numa_maps")
+    # Since Linux 5.15, a preference can be a list of cells: `prefer (many):0`.
+    policies = {line.split()[1] for line in maps.replace("prefer (many)", "prefer").splitlines()}
     assert policies - {"default"} == {f"prefer:{cell}"}
     assert allowed_cells(guest, machine) == {"0-1"}
 
