@@ -136,6 +136,8 @@ def test_a_tenth_at_once_needs_few_waves_and_moves(
     maria: Database, monkeypatch: pytest.MonkeyPatch, node_count: int
 ) -> None:
     monkeypatch.setattr(maintenance_wave, "domains_if_answering", lambda _ctx, _node_id: [])
+    # These nodes lease no operation, and act only between two rounds. That must not look like a dead worker.
+    monkeypatch.setattr("fleet.model.task.PICK_UP_SECONDS", 3600)
     fleet = SimulatedFleet(maria, node_count)
     fleet.fill()
     ctx = fleet.ctx
