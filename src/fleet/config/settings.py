@@ -12,7 +12,7 @@ from fleet.model.arch import effective_arch
 from fleet.model.cluster_config import canonical_name
 from fleet.model.config_value import ConfigError, ConfigProblem, Scope, format_value
 from fleet.model.machine_config import MACHINE_KEYS, ApiKeys, ControlKeys, NodeKeys, ProcessKeys
-from fleet.model.pool_setting import overlap_with_default
+from fleet.model.pool_setting import RbdLocation, overlap_with_default
 from fleet.model.spelling import suggestion
 
 DEFAULT_PATH = Path("/etc/sf/config")
@@ -98,4 +98,6 @@ def load_settings(path: Path | None, environ: Mapping[str, str]) -> Settings:
         problems.append(ConfigProblem("NODE_STORAGE_POOLS", overlap, settings.origin("NODE_STORAGE_POOLS")))
     if problems:
         raise ConfigError(problems)
+    if any(isinstance(location, RbdLocation) for location in settings.node_storage_pools.values()):
+        settings.require("CEPH_KEY_FILE", "CEPH_FLEET_ID")
     return settings

@@ -18,7 +18,7 @@ from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL, LABEL_SYNTAX, LABELS_MAX, is_label
 from fleet.model.network import NETWORKS_MAX, parse_networks
 from fleet.model.node import BACKENDS, INSTANCES_MAX
-from fleet.model.pool_setting import PoolLocation, parse_pools
+from fleet.model.pool_setting import Location, PoolLocation, parse_pools
 from fleet.model.storage_pools import POOLS_MAX
 
 _ADDRESS = re.compile(r"(?:\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9._-]{0,255})(?::(?P<port>[0-9]{1,5}))?")
@@ -106,7 +106,9 @@ _SECRET = Parser("at least 32 characters, not guessable", _secret)
 _SLOTS = or_empty(or_unlimited(whole(0, INSTANCES_MAX)), None)
 _LABELS = Parser(f"up to {LABELS_MAX} pairs k=v,k=v; keys and values are {LABEL_SYNTAX}", _labels)
 _COUNTS = Parser(f"up to {custom_resources.DECLARED_MAX} pairs such as bandwidth-gbit=25,licence=4", _counts)
-_POOLS = Parser(f"up to {POOLS_MAX} pools such as bulk=/srv/bulk,fast=/mnt/fast@nfs-2", parse_pools)
+_POOLS = Parser(f"up to {POOLS_MAX} pools such as bulk=/srv/bulk,fast=/mnt/fast@nfs-2,vms=rbd:vms@ceph", parse_pools)
+_CEPH_USER = matching(r"(?!client\.)[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", "the name of a Ceph user, without `client.`")
+_FLEET_ID = or_empty(matching("[a-z0-9]{8,16}", "8 to 16 of a-z and 0-9"))
 _CPU_LIST = Parser("CPU numbers and ranges such as 8-31,40-63", _cpu_list)
 _PROXIES = or_empty(Parser("addresses and networks such as 10.0.0.7, 10.1.0.0/16", _proxies), ())
 _NETWORKS = Parser(
@@ -155,9 +157,15 @@ class NodeKeys(ReservationKeys):
     node_storage: str = key(
         "", or_empty(_NAME), "name of the storage at INSTANCES_PATH if nodes share it; empty: local disks"
     )
-    node_storage_pools: Mapping[str, PoolLocation] = key(
-        "", _POOLS, "further folders for data disks; @ names a storage that nodes share"
+    node_storage_pools: Mapping[str, Location] = key(
+        "", _POOLS, "further pools: FOLDER, rbd:POOL, or rbd:POOL:2000G with a total; @ names a shared storage"
     )
+    ceph_config_file: str = key(
+        "/etc/ceph/fleet.conf", _PATH, "Ceph's configuration, without a key; also for QEMU and sf-reconciler"
+    )
+    ceph_user: str = key("fleet", _CEPH_USER, "the Ceph user of the node's RBD pools")
+    ceph_key_file: str = key("", or_empty(_PATH), "file with the bare key of CEPH_USER")
+    ceph_fleet_id: str = key("", _FLEET_ID, "marks this fleet's RBD images; the same on all nodes, and never changed")
     node_networks: str = key("default=libvirt:default", _NETWORKS, "networks for guests; the first is the default")
     node_share: Decimal = key("1", decimal(0, 1, above_low=True), "the fraction of this machine that the node owns")
     node_idle_cpu_percent: Decimal = key(
@@ -212,6 +220,8 @@ class ApiKeys:
 class ControlKeys:
     spawn_command: str = key("", _TEXT, "for AUTO_SPAWN: the command that creates a node, or entry-point:NAME")
     fence_file: str = key("", or_empty(_PATH), "for sf-reconciler: the file with each node's fence agent and options")
+    ceph_blocklist_user: str = key("fleet-blocklist", _CEPH_USER, "for sf-reconciler: the Ceph user that blocks nodes")
+    ceph_blocklist_key_file: str = key("", or_empty(_PATH), "for sf-reconciler: file with that user's bare key")
 
 
 MACHINE_KEYS = (

@@ -1,4 +1,4 @@
-"""The setting NODE_STORAGE_POOLS: `bulk=/srv/bulk,fast=/mnt/fast@nfs-2`."""
+"""The setting NODE_STORAGE_POOLS: `bulk=/srv/bulk,fast=/mnt/fast@nfs-2,vms=rbd:vms:2T@ceph`."""
 
 import re
 from collections.abc import Mapping
@@ -11,9 +11,11 @@ from typing import Final
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.input_errors import shown
 from fleet.model.labels import LABEL_SYNTAX, is_label
+from fleet.model.resources import AMOUNT_MAX
 from fleet.model.storage_pools import NAME_SYNTAX, POOLS_MAX, is_pool_name
 
 PATH_CHARACTERS_MAX: Final = 255
+_RBD_PREFIX: Final = "rbd:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,13 +29,27 @@ class PoolLocation:
         return f"{self.path}/" if "@" in self.path else self.path
 
 
-def parse_pools(text: str) -> Mapping[str, PoolLocation]:
+@dataclass(frozen=True, slots=True)
+class RbdLocation:
+    ceph_pool: str
+    storage: str
+    total_gb: int | None = None  # as the operator declares it
+
+    def __str__(self) -> str:
+        total = "" if self.total_gb is None else f":{self.total_gb}G"
+        return f"{_RBD_PREFIX}{self.ceph_pool}{total}@{self.storage}"
+
+
+Location = PoolLocation | RbdLocation
+
+
+def parse_pools(text: str) -> Mapping[str, Location]:
     """Raises ValueError, whose text continues a sentence about the setting."""
-    pools: dict[str, PoolLocation] = {}
+    pools: dict[str, Location] = {}
     for entry in filter(str.strip, text.split(",")):
         name, equals, location = (part.strip() for part in entry.partition("="))
         if not equals:
-            raise ValueError(f"has the entry {shown(name)}, which is not NAME=FOLDER")
+            raise ValueError(f"has the entry {shown(name)}, which is not NAME=FOLDER or NAME=rbd:POOL@STORAGE")
         if problem := name_problem(name):
             raise ValueError(problem)
         if name in pools:
@@ -52,16 +68,18 @@ def name_problem(name: str) -> str | None:
     return None if is_pool_name(name) else f"has the pool name {shown(name)}, which is not {NAME_SYNTAX}"
 
 
-def _parse_location(pool: str, text: str) -> PoolLocation:
+def _parse_location(pool: str, text: str) -> Location:
     """An `@` that a `/` follows belongs to the path, as in the names of btrfs subvolumes."""
     path = text
     storage = ""
-    if re.search(r"[\s;][\w-]+\s*=\s*/", text):
+    if re.search(r"[\s;][\w-]+\s*=\s*(/|rbd:)", text):
         raise ValueError(f"lacks a comma after the pool {pool}")
     if "@" in text.rpartition("/")[2]:
         path, _, storage = (part.strip() for part in text.rpartition("@"))
         if not is_label(storage):
             raise ValueError(f"gives {pool} the storage name {shown(storage)}, which is not {LABEL_SYNTAX}")
+    if path.startswith(_RBD_PREFIX):
+        return _parse_rbd(pool, path.removeprefix(_RBD_PREFIX), storage)
     folder = PurePosixPath("/", path.lstrip("/"))
     if not path.startswith("/") or ".." in folder.parts or not path.isprintable():
         raise ValueError(f"gives {pool} the folder {shown(path)}, which is not an absolute path without '..'")
@@ -70,19 +88,40 @@ def _parse_location(pool: str, text: str) -> PoolLocation:
     return PoolLocation(str(folder), storage)
 
 
-def overlap(pools: Mapping[str, PoolLocation]) -> str | None:
-    """Say which two pools have a folder or a storage in common. Their space would count twice."""
+def _parse_rbd(pool: str, text: str, storage: str) -> RbdLocation:
+    ceph_pool, colon, total = text.partition(":")
+    if not re.fullmatch(r"\w[\w.-]{0,99}", ceph_pool, re.ASCII):
+        syntax = "1 to 100 letters, digits, '_', '.' and '-', without a namespace"
+        raise ValueError(f"gives {pool} the Ceph pool {shown(ceph_pool)}, which is not {syntax}")
+    if not storage:
+        raise ValueError(f"gives {pool} no storage name; write {pool}=rbd:{ceph_pool}@STORAGE, the same on all nodes")
+    if not colon:
+        return RbdLocation(ceph_pool, storage)
+    size = re.fullmatch("([1-9][0-9]{0,11})([GT])", total)
+    if size is None:
+        raise ValueError(f"gives {pool} the total {shown(total)}, which is not a size such as 2000G or 2T")
+    total_gb = int(size[1]) * {"G": 1, "T": 1024}[size[2]]
+    if total_gb > AMOUNT_MAX:
+        raise ValueError(f"gives {pool} a total of more than {AMOUNT_MAX}G")
+    return RbdLocation(ceph_pool, storage, total_gb)
+
+
+def overlap(pools: Mapping[str, Location]) -> str | None:
+    """Say which two pools have a folder, a Ceph pool or a storage in common. Their space would count twice."""
     for (first_name, first), (second_name, second) in combinations(pools.items(), 2):
         both = f"{first_name} and {second_name}"
-        outer, inner = sorted((PurePosixPath(first.path), PurePosixPath(second.path)))
-        if outer == inner:
-            return f"gives {both} the same folder, {outer}"
-        if inner.is_relative_to(outer):
-            return f"nests the folders of {both}: {inner} is inside {outer}"
+        if isinstance(first, PoolLocation) and isinstance(second, PoolLocation):
+            outer, inner = sorted((PurePosixPath(first.path), PurePosixPath(second.path)))
+            if outer == inner:
+                return f"gives {both} the same folder, {outer}"
+            if inner.is_relative_to(outer):
+                return f"nests the folders of {both}: {inner} is inside {outer}"
+        if isinstance(first, RbdLocation) and isinstance(second, RbdLocation) and first.ceph_pool == second.ceph_pool:
+            return f"gives {both} the same Ceph pool, {first.ceph_pool}"
         if first.storage and first.storage == second.storage:
             return f"gives {both} the same storage, {first.storage}"
     return None
 
 
-def overlap_with_default(pools: Mapping[str, PoolLocation], default: PoolLocation) -> str | None:
+def overlap_with_default(pools: Mapping[str, Location], default: PoolLocation) -> str | None:
     return overlap({f"{DEFAULT_POOL} (INSTANCES_PATH, NODE_STORAGE)": default, **pools})

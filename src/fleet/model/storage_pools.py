@@ -1,7 +1,7 @@
 """Storage pools as supplies (docs/adr/0041). The pool `default` is none: it has the node's disk counter."""
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Final
@@ -29,6 +29,8 @@ class PoolSample:
     free_gb: int | None = None
     foreign_gb: int | None = None
     reservation_gb: float = 0
+    identity: str = ""  # equal on the nodes that share the pool; empty if unknown, or if its kind has none
+    client_addresses: Sequence[str] = ()  # the storage must block these to fence the node
 
     @property
     def counter(self) -> str:

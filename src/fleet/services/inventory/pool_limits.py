@@ -1,5 +1,6 @@
 """The bounds of the storage pools in a sample. The ledger trusts what passes them."""
 
+import ipaddress
 from typing import Any, Final
 
 from fleet.model.input_errors import shown
@@ -9,6 +10,8 @@ from fleet.model.resources import AMOUNT_MAX
 from fleet.model.storage_pools import METRIC, POOLS_MAX, PoolSample, pools_in
 
 CAUSE_CHARACTERS_MAX: Final = 1000
+IDENTITY_CHARACTERS_MAX: Final = 200
+ADDRESSES_MAX: Final = 64
 
 
 def pools_problem(reported: Any) -> str | None:
@@ -30,8 +33,13 @@ def pools_problem(reported: Any) -> str | None:
 def _field_problem(pool: PoolSample) -> str | None:
     if type(pool.storage) is not str or (pool.storage and not is_label(pool.storage)):
         return f"storage must be empty, or {LABEL_SYNTAX}"
-    if type(pool.offline) is not str or len(pool.offline) > CAUSE_CHARACTERS_MAX or not pool.offline.isprintable():
-        return f"offline must be at most {CAUSE_CHARACTERS_MAX} printable characters"
+    for field, most in (("offline", CAUSE_CHARACTERS_MAX), ("identity", IDENTITY_CHARACTERS_MAX)):
+        text = getattr(pool, field)
+        if type(text) is not str or len(text) > most or not text.isprintable():
+            return f"{field} must be at most {most} printable characters"
+    addresses = pool.client_addresses
+    if type(addresses) not in {list, tuple} or len(addresses) > ADDRESSES_MAX or not all(map(_is_address, addresses)):
+        return f"client_addresses must be a list of at most {ADDRESSES_MAX} IP addresses"
     for field in ("total_gb", "free_gb", "foreign_gb"):
         figure = getattr(pool, field)
         if figure is not None and (type(figure) is not int or not 0 <= figure <= AMOUNT_MAX):
@@ -39,3 +47,11 @@ def _field_problem(pool: PoolSample) -> str | None:
     if type(pool.reservation_gb) not in {int, float} or not 0 <= pool.reservation_gb <= AMOUNT_MAX:
         return f"reservation_gb must be a number from 0 to {AMOUNT_MAX}"
     return None
+
+
+def _is_address(text: Any) -> bool:
+    """Only the canonical form, so that equal addresses are equal strings."""
+    try:
+        return type(text) is str and "%" not in text and str(ipaddress.ip_address(text)) == text
+    except ValueError:
+        return False
