@@ -9,7 +9,7 @@ Once it runs, it has all its pages. `apply` then allows every cell, so that a fu
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -66,18 +66,12 @@ class Confinement:
         if self._unneeded_at == self._link.events.total() and self._link.alive:
             return
         failure = None
-        for uuid, cpus in self._link.call(self._outdated).items():
+        for uuid, change, consequence in self._changes():
             try:
-                self._link.on_domain(uuid, partial(self._pin, cpus=cpus), lane=Lane.GUEST)
+                self._link.on_domain(uuid, change, lane=Lane.GUEST)
             except HypervisorError as error:
                 if error.fault is not Fault.NO_SUCH_DOMAIN:
-                    failure = HypervisorError(error.fault, f"domain {uuid} cannot move to CPUs {cpus}: {error.detail}")
-        for uuid, cells in self._link.call(self._restricted).items():
-            try:
-                self._link.on_domain(uuid, partial(self._allow_cells, cells=cells), lane=Lane.GUEST)
-            except HypervisorError as error:
-                if error.fault is not Fault.NO_SUCH_DOMAIN:
-                    failure = HypervisorError(error.fault, f"domain {uuid} stays bound to its cell: {error.detail}")
+                    failure = HypervisorError(error.fault, f"domain {uuid} {consequence}: {error.detail}")
         if failure is not None:
             raise failure
 
@@ -88,6 +82,13 @@ class Confinement:
         if not self._reserves_nothing:
             with logged_errors(_log, "guests.not_confined"):
                 self.apply()
+
+    def _changes(self) -> Iterator[tuple[str, Callable[[Any], None], str]]:
+        """Yield the uuid of a domain, what to do with it, and what a failure means."""
+        for uuid, cpus in self._link.call(self._outdated).items():
+            yield uuid, partial(self._pin, cpus=cpus), f"cannot move to CPUs {cpus}"
+        for uuid, cells in self._link.call(self._restricted).items():
+            yield uuid, partial(self._allow_cells, cells=cells), "stays bound to its cell"
 
     def _reserved(self, connection: Any) -> frozenset[int]:
         if self._reserves_nothing:
