@@ -136,6 +136,20 @@ def test_an_evacuation_does_not_hide_that_a_sibling_has_crashed(fleet):
     assert "one/db3 on n3 does not run (guest crashed)" in member.why
 
 
+def test_an_evacuation_does_not_hide_that_a_sibling_has_failed_to_start(fleet):
+    fleet.power("db3", "stop")
+    fleet.work()
+    fleet.replica("db3").can_start = False
+    fleet.power("db3", "start")
+    fleet.work()
+    assert len(fleet.operations("failed")) == 1
+    nodes.power_off(fleet, "n3")
+    operators.evacuate(fleet, "n3")
+    fleet.lead()
+    (member,) = fleet.begin(exclude=["n2", "n3"], dry_run=True).members
+    assert "one/db3 on n3 does not run (guest had failed before its node was lost)" in member.why
+
+
 def test_reboots_renew_the_settle_time_only_three_times(fleet):
     fleet.begin(exclude=["n3"])
     fleet.run(6, seconds=1)

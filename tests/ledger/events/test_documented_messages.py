@@ -293,6 +293,7 @@ def evacuated(db: Database, ctx: Context, folder: Path) -> None:
         node_registry.update(db, name, {"backend": "simulated"})
     moves, stays = (created(ctx, {"placement": {"node": "fenced", "labels": {"pair": "evacuation"}}}) for _ in range(2))
     carry_out(worker, stays.operation_id)
+    execute(db, f"UPDATE instances SET state = 'stopped', error = 'QEMU did not start' WHERE uuid = '{stays.uuid}'")
     fenced = "(SELECT id FROM nodes WHERE name = 'fenced')"
     for table in ("node_metrics", "scheduler_node_capacity"):
         fleet_setup.execute(db, f"UPDATE {table} SET sample_at = sample_at - 200000000 WHERE node_id = {fenced}")

@@ -67,6 +67,24 @@ def test_recent_rows_are_kept(db: Database) -> None:
     assert decisions.get(db, "d1") is not None
 
 
+def test_cause_of_a_power_off_stays_until_the_stop_is_acknowledged(db: Database) -> None:
+    ctx = context(db)
+    placement_setup.node(db, ctx, "a")
+    uuid = placement_setup.created(ctx).uuid
+    fleet_setup.execute(db, "UPDATE instances SET state = 'stopped'")
+    lease = _lease(db)
+
+    def kept_after(*messages: str) -> str | None:
+        with time_travel.ago(db, LONG_AGO_SECONDS):
+            for message in messages:
+                db.unit(lambda conn, message=message: events.record(conn, "instance", uuid, message, {}))
+        assert retention.sweep(db, lease, ClusterConfig())["events"] == 2
+        return events.unrequested_stop(db, uuid)
+
+    assert kept_after("guest crashed", "instance started", "guest powered itself off") == "guest powered itself off"
+    assert kept_after("instance stopped") is None
+
+
 def test_former_leader_deletes_nothing(db: Database) -> None:
     _decision(db, "d1")
     former = _lease(db)

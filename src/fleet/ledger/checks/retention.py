@@ -18,6 +18,7 @@ from fleet.ledger.records import events, idempotency, leases, namespaces, summar
 from fleet.ledger.records.descents import MAY_HAVE_REPLACED
 from fleet.ledger.records.summaries import Subject
 from fleet.ledger.records.usage import USAGE
+from fleet.model import power_events
 from fleet.model.cluster_config import ClusterConfig
 
 BATCH = 500
@@ -29,7 +30,15 @@ NOTICE = "deleted instances will be removed"
 
 _OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
 OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
-OLD_EVENTS = Sql("SELECT id FROM events WHERE at < {now} - :age_us ORDER BY at LIMIT :batch")
+# The event that says why a guest is still off stays, because a maintenance spares the siblings of that guest.
+OLD_EVENTS = Sql("""
+    SELECT id FROM events e WHERE at < {now} - :age_us AND NOT (
+        message IN :unrequested_stops
+        AND COALESCE((SELECT i.state FROM instances i WHERE i.uuid = e.object_id), '') IN ('stopped', 'lost')
+        AND id = (SELECT MAX(p.id) FROM events p
+            WHERE p.object_type = e.object_type AND p.object_id = e.object_id AND p.message IN :power_events)
+    ) ORDER BY at LIMIT :batch
+""")
 # Most events are of usage, so they need no index of their own: a mark moves through all events, once.
 EVENTS_AFTER_MARK = Sql("""
     SELECT id, at, message FROM events FORCE INDEX (ix_events_at)
@@ -129,7 +138,8 @@ def _delete_oldest(table: str, conn: Connection, values: Record) -> int:
 
 
 def _delete_events(conn: Connection, values: Record) -> int:
-    return _forget_events(conn, OLD_EVENTS.scalars(conn, **values))
+    messages = {"unrequested_stops": power_events.UNREQUESTED_STOPS, "power_events": power_events.ALL}
+    return _forget_events(conn, OLD_EVENTS.scalars(conn, **values, **messages))
 
 
 def _delete_usage(conn: Connection, values: Record) -> int:

@@ -1,6 +1,6 @@
 """Audit events. Each object has a timeline, and each event is also logged once its transaction has committed."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database, after_commit
 from fleet.ledger.db.statements import NOW, Batch, Insert, Sql, to_json
+from fleet.model import power_events
 from fleet.telemetry import get_logger
 
 LIST_MAX = 1000
@@ -147,9 +148,10 @@ def listing(db: Database, object_type: str, object_id: str, **paging: Any) -> li
     return search(db, EventFilter(object_type=object_type, object_id=object_id), **paging).events if object_id else []
 
 
-def latest_message(db: Database, object_type: str, object_id: str, *, among: Sequence[str]) -> str | None:
-    message: str | None = LATEST_MESSAGE.scalar(db, object_type=object_type, object_id=object_id, among=among)
-    return message
+def unrequested_stop(db: Database, uuid: str) -> str | None:
+    """Return why a stopped guest is off without a request."""
+    message: str | None = LATEST_MESSAGE.scalar(db, object_type="instance", object_id=uuid, among=power_events.ALL)
+    return message if message in power_events.UNREQUESTED_STOPS else None
 
 
 def search(

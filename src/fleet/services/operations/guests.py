@@ -20,10 +20,10 @@ from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, RestartPolicy
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.operation import OperationView
+from fleet.model.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import power, restart, sleep, snapshot_schedule
 from fleet.services.operations.held_operation import Id, facts_of, record_of
-from fleet.services.operations.power_events import OOM_KILLED, STARTED_ON_NODE, STOPPED_BY
 from fleet.services.operations.submit import submit
 
 PANIC_EVENT_SECONDS: Final = 60  # between two of one guest, which can panic and reboot for ever

@@ -11,9 +11,10 @@ from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import maintenance_guests, operations
-from fleet.ledger.records.events import Event
+from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation, NewParams
+from fleet.model import power_events
 from fleet.model.disk_change import DISK_KINDS
 from fleet.model.errors import Conflict, FencedOff
 from fleet.model.features import Feature
@@ -24,7 +25,7 @@ from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT, CutCause
 from fleet.model.sizes import GuestSizes
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.operations import power_events, stalls
+from fleet.services.operations import stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -84,7 +85,7 @@ def _acknowledge_stop(ctx: Context, uuid: str, by: str) -> None:
     instance = own_instance(ctx.database, uuid, None)
     if instance.shown_state != InstanceState.STOPPED:
         return
-    if instance.error is None and power_events.unrequested_stop(ctx.database, uuid) is None:
+    if instance.error is None and unrequested_stop(ctx.database, uuid) is None:
         return
     state, message = RESULTS[OperationKind.STOP]
     change = InstanceChange(uuid=uuid, states={state}, as_of_us=instance.updated_at_us, to_state=state)

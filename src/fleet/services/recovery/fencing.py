@@ -15,7 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import evacuation, instances, migration, operations, tasks
-from fleet.ledger.records.events import Event
+from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.migration import Reservation
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
@@ -29,6 +29,7 @@ from fleet.model.operation import (
     MigrationStep,
     OperationView,
 )
+from fleet.model.power_events import FAILED_BEFORE_LOSS
 from fleet.model.task import Task, TaskKind
 from fleet.services.base.context import Context
 from fleet.services.operations import clean, displaced_disks, evacuate, migrate, orphaned_disks, resize
@@ -108,11 +109,14 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         guest=guest,
         next_size=resize.unreported_sizes(instance, queue),
     )
-    event = Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)
+    events = [Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)]
+    # The loss replaces its error, without which it would count as stopped on request.
+    if instance.is_off and instance.error and not unrequested_stop(ctx.database, uuid):
+        events.append(Event("instance", uuid, FAILED_BEFORE_LOSS, {"error": instance.error}, "warning"))
     return Plan(
         charge=disk_moves.spare_release(ctx.database, instance),
         changes=(lost, *voiding(*queue), *endings),
-        events=(event,),
+        events=tuple(events),
     )
 
 

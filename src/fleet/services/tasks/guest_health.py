@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.ledger.records import instances, operations
+from fleet.ledger.records.events import unrequested_stop
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.domain import Domain, DomainState
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind, OperationState
@@ -12,7 +13,6 @@ from fleet.model.operation import OperationView
 from fleet.names import qualified
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import domains_if_answering
-from fleet.services.operations.power_events import unrequested_stop
 
 OPERATIONS_READ: Final = 50
 _BOOTING: Final = frozenset(map(OperationKind, ("create", "fork", "start", "reboot", "evacuate")))

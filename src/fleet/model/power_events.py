@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from fleet.ledger.db.database import Database
-from fleet.ledger.records import events
 from fleet.model.domain import StopCause
 
 STARTED: Final = "instance started"
@@ -17,11 +15,6 @@ STOPPED_BY: Final = {
     StopCause.PANICKED: "guest kernel panicked",
 }
 OOM_KILLED: Final = "guest was killed because its node ran out of memory"
-_UNREQUESTED_STOPS: Final = (*STOPPED_BY.values(), OOM_KILLED)
-_ALL: Final = (STARTED, STOPPED, REBOOTED, STARTED_ON_NODE, *_UNREQUESTED_STOPS)
-
-
-def unrequested_stop(db: Database, uuid: str) -> str | None:
-    """Return why a stopped guest is off without a request. None also once retention has deleted the event."""
-    message = events.latest_message(db, "instance", uuid, among=_ALL)
-    return message if message in _UNREQUESTED_STOPS else None
+FAILED_BEFORE_LOSS: Final = "guest had failed before its node was lost"
+UNREQUESTED_STOPS: Final = (*STOPPED_BY.values(), OOM_KILLED, FAILED_BEFORE_LOSS)
+ALL: Final = (STARTED, STOPPED, REBOOTED, STARTED_ON_NODE, *UNREQUESTED_STOPS)
