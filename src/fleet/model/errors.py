@@ -77,6 +77,15 @@ class AddressTaken(Conflict):
     code = "address_taken"  # extra: address, instance_uuid
 
 
+class NeedsStop(Conflict):
+    """Routes check this advice with `checked_stop_advice`."""
+
+    def __init__(self, problem: str, *, or_start: bool = False, **extra: Any) -> None:
+        advice = "start or stop it first" if or_start else "stop it first"
+        super().__init__(f"{problem}; {advice}", **extra)
+        self.problem = problem
+
+
 class InstanceProtected(Conflict):
     code = "instance_protected"
 

@@ -232,3 +232,30 @@ def test_resize_gets_credit_for_the_memory_that_it_unlocks(site):
     assert advice(refusal)[0] == "Ask for 3000 MiB of memory instead of 3001."
     accepted(post(site, f"/{uuid}/resize", dedicated=False, memory_mb=3000))
     assert fleet_setup.unclaimed(site.db)[1] == 30_000
+
+
+def test_a_stop_is_advised_only_if_the_resize_then_succeeds(site):
+    set_up(site, [cell(0, 3)])
+    claim(site, 8, 4000, quotas={"dedicated-cpus": 4})
+    uuid = stopped(site, **DEDICATED)
+    fleet_setup.execute(site.db, "UPDATE instances SET state = 'running'")
+
+    fitting, over_quota, too_large = (post(site, f"/{uuid}/resize", cpus=cpus).json()["detail"] for cpus in (4, 6, 8))
+
+    assert fitting.endswith("; stop it first")
+    assert "dedicated-cpus" in over_quota.partition("a stop alone would not help: ")[2]
+    assert "a stop alone would not help: " in too_large
+
+
+def test_a_stop_is_advised_only_if_the_migration_then_succeeds(site):
+    set_up(site, [cell(0, 3, groups=[1])], [cell(0, 3, groups=[1])])
+    uuid = stopped(site, cpus=1, memory_mb=1000, custom_resources={DEVICE: 1})
+
+    def answer_while_running():
+        fleet_setup.execute(site.db, "UPDATE instances SET state = 'running'")
+        site.restart()
+        return site.send(Request("", "system", "POST", f"/instances/{uuid}/migrate", {})).json()["detail"]
+
+    assert answer_while_running().endswith("; stop it first")
+    stopped(site, cpus=1, memory_mb=1000, custom_resources={DEVICE: 1})
+    assert "a stop alone would not help: " in answer_while_running()

@@ -40,12 +40,14 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.guest_warnings import guest_warnings, is_quick_to_check
 from fleet.model.lifecycle import OperationKind
-from fleet.model.request import InstanceRequest, Name
+from fleet.model.request import InstanceRequest, Name, Reason
 from fleet.model.update import InstanceUpdate
 from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
+from fleet.services.explaining.explain import Explanation, explain_again
+from fleet.services.explaining.stop_advice import checked_stop_advice
 from fleet.services.explaining.timeline import refused_create
 from fleet.services.explaining.why import WhyAnswer, why
 from fleet.services.monitoring import hardware_map
@@ -57,7 +59,7 @@ from fleet.services.operations.fork import fork, fork_request
 from fleet.services.operations.migrate import migrate_instance, require_bandwidth_limit
 from fleet.services.operations.migration_destinations import ONLY_ADMIN_NAMES_NODE
 from fleet.services.operations.power import change_power
-from fleet.services.operations.resize import finished_resize, resize_instance
+from fleet.services.operations.resize import Resizing, finished_resize, resize_instance
 from fleet.services.operations.update import update_instance
 from fleet.services.scheduling import misspellings
 from fleet.services.scheduling.place import Refusal
@@ -329,9 +331,23 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
 
     The answer to a shrink waits up to 15 s for the guest, so that the next request can use the released capacity.
     """
-    await run_sync(visible_instance, ctx, caller, uuid)
-    result = await run_sync(
-        lambda: resize_instance(
+
+    def explain_as_stopped() -> Explanation:
+        return explain_again(
+            ctx,
+            uuid,
+            Reason.RESIZE,
+            target=body.amounts(),
+            resources=body.custom_resources,
+            dedicated=body.dedicated,
+            huge_pages_mb=body.huge_pages_mb,
+            as_stopped=True,
+        )
+
+    @checked_stop_advice(explain_as_stopped)
+    def begin() -> Resizing | Refusal:
+        visible_instance(ctx, caller, uuid)
+        return resize_instance(
             ctx,
             uuid,
             body.amounts(),
@@ -342,7 +358,8 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
             names_nodes=sees_nodes(ctx, caller),
             by=caller.by,
         )
-    )
+
+    result = await run_sync(begin)
     if isinstance(result, Refusal):
         return await run_sync(refusal_response, ctx, result)
     for _ in range(round(result.wait_seconds / POLL_SECONDS) if result.operation_id else 0):
@@ -396,6 +413,12 @@ async def migrate(
         nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.is_admin)
         return refusal_response(ctx, refusal, nearest=nearest)
 
+    def explain_as_stopped() -> Explanation:
+        return explain_again(
+            ctx, uuid, Reason.MIGRATE, node=body.node, replaces_devices=caller.is_admin, as_stopped=True
+        )
+
+    @checked_stop_advice(explain_as_stopped)
     def preview() -> Response:
         instance = visible_instance(ctx, caller, uuid)
         require_bandwidth_limit(ctx.database, instance, body.bandwidth_mb)
@@ -410,6 +433,7 @@ async def migrate(
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})
         return json_response(_with_warnings(content, forecast.warnings(instance.uuid)))
 
+    @checked_stop_advice(explain_as_stopped)
     def begin() -> Response:
         instance = visible_instance(ctx, caller, uuid)
         result = migrate_instance(

@@ -1,6 +1,7 @@
 """`/placements`: questions about placement that change nothing."""
 
 import re
+from functools import partial
 from typing import Annotated, Any, Final, Literal
 
 from fastapi import Query, Request
@@ -31,6 +32,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining.explain import capacity, explain, explain_again
+from fleet.services.explaining.stop_advice import checked_stop_advice
 from fleet.services.scheduling import misspellings
 
 router = make_router("instances", "/placements")
@@ -163,7 +165,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             uuid = visible_instance(ctx, caller, resolve_instance(ctx, caller, body.instance)).uuid
             reason = Reason(body.reason)
             target = body.model_dump(include=SIZES, exclude_none=True)
-            result = explain_again(
+            explain_change = partial(
+                explain_again,
                 ctx,
                 uuid,
                 reason,
@@ -177,6 +180,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
                 names_nodes=sees_nodes(ctx, caller),
                 may_choose_node=caller.is_admin,
             )
+            with checked_stop_advice(partial(explain_change, as_stopped=True)):
+                result = explain_change()
             answer = result.as_dict(NODES_SHOWN_MAX)
             nodes = [body.node, *(body.destinations or ())]
             image = ""

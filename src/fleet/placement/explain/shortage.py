@@ -83,7 +83,7 @@ def _not_offered(frame: FleetColumns, need: Need, among: Mask) -> str | None:
         if need.unit_size:
             return (
                 f"the guest has {counted(need.unit_size, 'thread')} for each core, and no destination has such "
-                "dedicated cores; stop it to move it to other ones"
+                "dedicated cores; only a stopped guest can change that number"
             )
         return f"the guest has devices called {need.name}, and no destination has any" if need.only_units else None
     names = names_of(frame, among)

@@ -13,7 +13,7 @@ from fleet.ledger.records import instance_names, watches
 from fleet.model import custom_resources
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, NeedsStop
 from fleet.model.guest_warnings import guest_warnings
 from fleet.model.input_errors import invalid
 from fleet.model.neighbour_rules import warnings_of
@@ -36,7 +36,7 @@ from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
 from fleet.services.scheduling.advice import command_of, scenario_now
-from fleet.services.scheduling.reschedule import move_request, resize_request
+from fleet.services.scheduling.reschedule import leaving_request, resize_request
 from fleet.services.scheduling.walk_events import no_capacity
 
 
@@ -85,25 +85,27 @@ def explain_again(
     replaces_devices: bool = False,
     names_nodes: bool = True,
     may_choose_node: bool = True,
+    as_stopped: bool = False,
 ) -> Explanation:
     """Explain a move, or a resize to the amounts in `target`. Raises as `reschedule.subject` does."""
     refit = None
     obstacle = None
+    subject = reschedule.subject(ctx, instance_uuid, as_stopped=as_stopped)
     if reason is Reason.RESIZE:
-        view = reschedule.subject(ctx, instance_uuid).instance
+        view = subject.instance
         size = view.size._replace(**(target or {}))
         require_declared(ctx.database, "custom_resources", resources or {}, known=view.custom_resources)
         amounts = custom_resources.resized(view.custom_resources, resources or {})
         refit = refit_of(ctx.database, view, size, amounts, dedicated=dedicated, huge_pages_mb=huge_pages_mb)
         reserved = Amounts(*(refit.reserved if refit else size))
         options = refit.options if refit else None
-        subject, _, request = resize_request(ctx, instance_uuid, reserved, amounts, options)
+        subject, _, request = resize_request(ctx, instance_uuid, reserved, amounts, options, as_stopped=as_stopped)
         try:
             hardware_moves.require_replaceable(ctx.database, view)
         except Conflict:
             request = request.model_copy(update={"destinations": [subject.node]})
     else:
-        subject, request = move_request(ctx, instance_uuid, reason, node=node, destinations=destinations)
+        request = leaving_request(ctx, subject, reason, node=node, destinations=destinations)
         pin = subject.instance.broken_pin
         if pin and node is None and reason is Reason.MIGRATE:
             is_allowed = destinations is None or pin in destinations
@@ -113,13 +115,17 @@ def explain_again(
     elif reason is Reason.MIGRATE:
         try:
             allowed = allowed_destinations(ctx, subject.instance, node, None, replaces_devices=replaces_devices)
+        except NeedsStop as conflict:  # this answer cannot vouch for its advice
+            obstacle = conflict.problem
         except Conflict as conflict:  # where it would fit is still worth knowing
             obstacle = conflict.detail
         else:
             if allowed is not None and node is None and request.destinations is None:
                 request = request.model_copy(update={"destinations": list(allowed)})
     request = _among_receivers(ctx, subject.node, request)
-    explanation = explain_request(ctx, request, None, names_destinations=destinations is not None)
+    explanation = explain_request(
+        ctx, request, None, names_destinations=destinations is not None, advises=not as_stopped
+    )
     if refit is not None:
         return replace(explanation, warnings=(*refit.warnings(names_addresses=names_nodes), *explanation.warnings))
     if obstacle is not None:
@@ -149,7 +155,7 @@ def _among_receivers(ctx: Context, home: str, request: PlacementRequest) -> Plac
 
 
 def explain_request(
-    ctx: Context, request: PlacementRequest, seed: int | None, *, names_destinations: bool = False
+    ctx: Context, request: PlacementRequest, seed: int | None, *, names_destinations: bool = False, advises: bool = True
 ) -> Explanation:
     scenario = scenario_now(ctx, request, seed)
     frame = scenario.frame
@@ -158,7 +164,7 @@ def explain_request(
     charged_to = _charged_to(scenario, verdict)
     if not verdict.is_admitted:
         command = replace(command_of(ctx, scenario), names_destinations=names_destinations)
-        return Explanation(decision, charged_to, search(scenario, command, verdict))
+        return Explanation(decision, charged_to, search(scenario, command, verdict) if advises else ())
     first = int(decision.ranked_indices[0])
     warnings = _broken_constraints(ctx, request, frame, first)
     warnings += nothing_to_boot.warnings(request, frame.nodes.attributes[first])

@@ -159,7 +159,7 @@ def _size_of_copy(db: Database, source: InstanceView) -> Size:
 
 def _require_forkable(db: Database, source: InstanceView) -> None:
     if source.request.get("gpus"):
-        problem = "an instance with GPUs cannot be forked; create a new instance instead"
+        problem = "an instance with GPUs cannot be forked"
         raise InvalidRequest(problem, errors=[{"field": "gpus", "message": problem}])
     require_machine(source)
     if source.origin is Origin.ADOPTED:

@@ -15,7 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import Conflict, InstanceProtected
+from fleet.model.errors import Conflict, InstanceProtected, NeedsStop
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment
 from fleet.model.lifecycle import OperationKind
@@ -49,9 +49,9 @@ def require_replaceable(db: Database, instance: InstanceView, *, replaces_device
         raise Conflict(f"the instance has {what}, whose data would stay behind; {remedy}")
     require_unprotected_devices(instance, names)
     if not instance.is_off:
-        raise Conflict(f"the instance has {what}, so it cannot move while it is {instance.shown_state}; stop it first")
+        raise NeedsStop(f"the instance has {what}, so it cannot move while it is {instance.shown_state}")
     if any(operation.kind is OperationKind.START for operation in operations.unfinished(db, instance.uuid)):
-        raise Conflict(f"the instance has {what} and is about to start, so it cannot move; stop it first")
+        raise Conflict(f"the instance has {what} and is about to start, so it cannot move")
     require_feature(db, instance.node, Feature.HARDWARE)
 
 

@@ -9,7 +9,7 @@ from fleet.ledger.nodes import abilities, node_figures, node_registry
 from fleet.ledger.records.instances import InstanceView
 from fleet.model import cpu_features
 from fleet.model.disks import Disk, pools_with_files
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, NeedsStop
 from fleet.model.lifecycle import Origin
 from fleet.model.node import NodeAbilities
 from fleet.placement.moves.receivers import Way, can_receive
@@ -100,7 +100,7 @@ def _receivers(
         raise Conflict(f"there is no node that guests of {source.name} can move to; add {remedy}")
     adding_devices = hardware_moves.nodes_adding_devices(ctx.database, instance, instance.custom_resources)
     if target and target.node_id in adding_devices:
-        raise Conflict(f"node {named} would give the instance devices for its custom resources; stop it first")
+        raise NeedsStop(f"node {named} would give the instance devices for its custom resources")
     fit = [name for name in fit if found[name].node_id not in adding_devices]
     _require_cpu(ctx, instance, named, [name for name in fit if name != source.name])
     return None if len(fit) == len(found) else fit

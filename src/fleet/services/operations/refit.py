@@ -14,7 +14,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import Conflict
+from fleet.model.errors import Conflict, NeedsStop
 from fleet.model.features import Feature
 from fleet.model.hardware import Assignment, DeviceGroup
 from fleet.model.lifecycle import Origin
@@ -76,8 +76,8 @@ def refit_of(
         raise Conflict("fleet does not manage the definition of an adopted guest, so it cannot resize it")
     if not instance.is_off:
         what = "dedicated cores, huge pages or a size that uses them" if changes_cell else "its devices"
-        problem = f"the instance is {instance.shown_state}, and only a stopped one can change {what}; stop it first"
-        raise Conflict(problem, state=str(instance.shown_state))
+        problem = f"the instance is {instance.shown_state}, and only a stopped one can change {what}"
+        raise NeedsStop(problem, state=str(instance.shown_state))
     require_feature(db, instance.node, Feature.HARDWARE)
     given_up = _devices_given_up(db, instance, resources, dedicated=options["dedicated"])
     require_unprotected_devices(instance, sorted({group.name for group in given_up}))
@@ -114,4 +114,4 @@ def require_no_process(ctx: Context, instance: InstanceView) -> None:
     assert instance.node_id is not None
     domains = ask_domains(ctx, instance.node_id, instance.node or "")
     if any(domain.uuid == instance.uuid and domain.state.holds_capacity for domain in domains):
-        raise Conflict("the guest has been started on its node, so its hardware cannot change; stop it first")
+        raise NeedsStop("the guest has been started on its node, so its hardware cannot change")

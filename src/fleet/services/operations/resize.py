@@ -20,7 +20,7 @@ from fleet.model import custom_resources, hardware, storage_pools
 from fleet.model.admission import Admitted
 from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.errors import Conflict, Forbidden, InvalidRequest
+from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NeedsStop
 from fleet.model.features import Feature
 from fleet.model.input_errors import invalid
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState, Origin
@@ -188,9 +188,9 @@ class _Request:
             problem = f"the instance is {instance.state}; only a running or stopped one can be resized"
             raise Conflict(problem, state=str(instance.state))
         if instance.sleeping:
-            raise Conflict("the instance is sleeping, and its saved memory has the old size; start or stop it first")
+            raise NeedsStop("the instance is sleeping, and its saved memory has the old size", or_start=True)
         if instance.pause_reason:
-            raise Conflict("the instance is paused, so its guest cannot follow a resize; start or stop it first")
+            raise NeedsStop("the instance is paused, so its guest cannot follow a resize", or_start=True)
         if instance.external:
             return
         if self.target.disk_gb < disk_gb:

@@ -80,8 +80,11 @@ class Chosen:
     warnings: tuple[str, ...] = ()
 
 
-def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
-    """Return the instance and its charge. Raises NotFound, or Conflict unless it can be placed again now."""
+def subject(ctx: Context, instance_uuid: str, *, as_stopped: bool = False) -> ChargedInstance:
+    """Return the instance and its charge. Raises NotFound, or Conflict unless it can be placed again now.
+
+    `as_stopped` is for a dry run of what follows a stop.
+    """
     instance = instances.get(ctx.database, instance_uuid)
     if instance is None or instance.state is InstanceState.DELETED:
         raise NoSuch("instance")
@@ -92,6 +95,8 @@ def subject(ctx: Context, instance_uuid: str) -> ChargedInstance:
         raise Conflict("the instance is being moved; wait until that has ended")
     if "primary" not in held:
         raise Conflict(f"the instance is {instance.state} but has no charge in the ledger")
+    if as_stopped:
+        instance = replace(instance, state=InstanceState.STOPPED, sleeping=False, pause_reason=None)
     return ChargedInstance(instance=instance, charge=held["primary"], node=instance.node or "")
 
 
@@ -101,6 +106,8 @@ def resize_request(
     target: Amounts,
     resources: Mapping[str, int] | None = None,
     hardware_options: Mapping[str, Any] | None = None,
+    *,
+    as_stopped: bool = False,
 ) -> tuple[ChargedInstance, Amounts, PlacementRequest]:
     """Return the instance, the amounts of its new charge, and the placement request.
 
@@ -113,7 +120,7 @@ def resize_request(
     ]
     if problems:
         raise InvalidRequest("; ".join(f"{item['field']} {item['message']}" for item in problems), errors=problems)
-    current = subject(ctx, uuid)
+    current = subject(ctx, uuid, as_stopped=as_stopped)
     memory_mb = max(0, target.memory_mb + current.overhead_mb)
     disk_gb = current.data_gb
     if current.instance.pool == DEFAULT_POOL:
