@@ -1,4 +1,4 @@
-"""Fixtures every layer may use: a private MariaDB, a private Redis, and the ledger's two databases."""
+"""Fixtures every layer may use: a private MariaDB, Redis and Ceph, and the ledger's two databases."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ from tests.ordering import FileOrder
 from tests.provision import MARIADB, REDIS, required
 from tests.selection import Selection, marks_of_folder
 from tests.servers import MariaDBServer, RedisServer, fresh_database
+from tests.support.ceph import ceph, ceph_commands, ceph_host, ceph_packages, ceph_pool
 from tests.support.sizes import SOAK, sized
+
+__all__ = ["ceph", "ceph_commands", "ceph_host", "ceph_packages", "ceph_pool"]
 
 # Derandomised, so that failures reproduce everywhere. Deadlines and speed checks are off because they only measure the
 # machine.

@@ -16,6 +16,7 @@ from fleet.trial.control_plane import LocalControlPlane, command_path
 from fleet.trial.embedded_hosts import machine
 from tests.hypervisor.conftest import LibvirtHost
 from tests.servers import free_port, wait_until
+from tests.support.ceph import Ceph
 from tests.support.terminal import Terminal
 
 NODE: Final = "host-a"
@@ -76,7 +77,12 @@ class LibvirtNode:
 
 @contextmanager
 def libvirt_node(
-    packages: Path, *, database_url: str = "", settings: Mapping[str, str] | None = None, worker: Sequence[str] = ()
+    packages: Path,
+    *,
+    database_url: str = "",
+    settings: Mapping[str, str] | None = None,
+    worker: Sequence[str] = (),
+    ceph: Ceph | None = None,
 ) -> Iterator[LibvirtNode]:
     """Run a libvirt node for the duration of the block, then clean up. `settings` override those of the node."""
     # The path of libvirt's socket has at most 107 bytes.
@@ -89,7 +95,7 @@ def libvirt_node(
         log_level="warning",
     )
     try:
-        with plane, joined_node(plane, packages, folder / NODE, settings or {}, worker) as node:
+        with plane, joined_node(plane, packages, folder / NODE, settings or {}, worker, ceph=ceph) as node:
             yield node
     finally:
         shutil.rmtree(folder)
@@ -97,9 +103,19 @@ def libvirt_node(
 
 @contextmanager
 def joined_node(
-    plane: LocalControlPlane, packages: Path, state: Path, settings: Mapping[str, str], worker: Sequence[str] = ()
+    plane: LocalControlPlane,
+    packages: Path,
+    state: Path,
+    settings: Mapping[str, str],
+    worker: Sequence[str] = (),
+    *,
+    ceph: Ceph | None = None,
 ) -> Iterator[LibvirtNode]:
     """Run a node that has the name of its folder `state`. `worker` replaces the command `sf-worker`."""
+    state.mkdir(mode=0o700)
+    if ceph:
+        ceph.define_secret(state)
+        settings = {**ceph.node_settings(), **settings}
     caller = plane.client()
     caller.request("POST", "/nodes", {"name": state.name, "backend": "libvirt"})
     config = _configure(plane, state, caller.request("POST", f"/nodes/{state.name}/token")["token"], settings)
@@ -121,7 +137,6 @@ def joined_node(
 
 def _configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapping[str, str]) -> Path:
     """Write the node's configuration: the control plane's plus overrides."""
-    state.mkdir(mode=0o700)
     token_file = state / "token"
     token_file.write_text(token)
     values = {

@@ -28,7 +28,7 @@ REMOVED = (
     # What fleet reads.
     r"_?FLEET_(?!TEST_).*|NOTIFY_SOCKET|PROMETHEUS_MULTIPROC_DIR|PYTEST_ADDOPTS",
     # The settings of the other programs that the tests run.
-    r"(ANSIBLE|TF|SHAKENFIST|MYSQL|MARIADB|REDISCLI|LIBVIRT)_.*",
+    r"(ANSIBLE|TF|SHAKENFIST|MYSQL|MARIADB|REDISCLI|LIBVIRT|CEPH)_.*",
 )
 SAVED_PROXIES = "TESTS_SAVED_PROXIES"  # a variable, so that it reaches the processes of xdist
 STDIN = 0

@@ -21,15 +21,28 @@ from tests.faults.rig import Rig
 from tests.faults.sites import Outage
 from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.libvirt_driver import load_binding, open_driver, remove_domains
+from tests.support.ceph import Ceph
 
 NAMES = ("n1", "n2")
 
 
 @pytest.fixture(scope="module")
 def hosts(host_packages: Path) -> Iterator[list[LibvirtHost]]:
-    load_binding(host_packages)
+    yield from _running_hosts(host_packages)
+
+
+@pytest.fixture(scope="module")
+def ceph_hosts(ceph: Ceph) -> Iterator[list[LibvirtHost]]:
+    yield from _running_hosts(ceph.packages, ceph)
+
+
+def _running_hosts(packages: Path, ceph: Ceph | None = None) -> Iterator[list[LibvirtHost]]:
+    load_binding(packages)
     with tempfile.TemporaryDirectory(prefix="fleet-hosts-", dir="/tmp") as folder:
-        made = [LibvirtHost(host_packages, Path(folder, name)) for name in NAMES]
+        if ceph:
+            for name in NAMES:
+                ceph.define_secret(Path(folder, name))
+        made = [LibvirtHost(packages, Path(folder, name)) for name in NAMES]
         yield made
         for host in made:
             host.stop()
@@ -37,6 +50,15 @@ def hosts(host_packages: Path) -> Iterator[list[LibvirtHost]]:
 
 @pytest.fixture
 def uris(hosts: list[LibvirtHost], tmp_path: Path) -> Iterator[dict[str, str]]:
+    yield from _uris_for_one_test(hosts, tmp_path)
+
+
+@pytest.fixture
+def ceph_uris(ceph_hosts: list[LibvirtHost], tmp_path: Path) -> Iterator[dict[str, str]]:
+    yield from _uris_for_one_test(ceph_hosts, tmp_path)
+
+
+def _uris_for_one_test(hosts: list[LibvirtHost], tmp_path: Path) -> Iterator[dict[str, str]]:
     for name in NAMES:
         (tmp_path / name / "images").mkdir(parents=True)
     yield {host.state.name: host.uri for host in hosts}

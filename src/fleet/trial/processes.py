@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -68,6 +69,10 @@ def _is_working(pid: int) -> bool:
     return False
 
 
+def _dying_with_parent(command: Sequence[str]) -> list[str]:
+    return [sys.executable, "-I", "-S", die_with_parent.__file__, str(os.getpid()), *command]
+
+
 class Processes:
     """Keeps logs in `state`/log and pids in `state`/pid. Use the main thread: children die with the starting thread."""
 
@@ -81,7 +86,7 @@ class Processes:
     def start(self, name: str, command: Sequence[str]) -> None:
         with (self._state / f"log/{name}.log").open("ab") as log:
             self.children[name] = subprocess.Popen(
-                [sys.executable, "-I", "-S", die_with_parent.__file__, str(os.getpid()), *command],
+                _dying_with_parent(command),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -89,6 +94,27 @@ class Processes:
                 start_new_session=True,  # Ctrl-C reaches only this process, which stops the children in order
             )
         (self._state / f"pid/{name}.pid").write_text(f"{self.children[name].pid}\n")
+
+    def output(self, name: str, command: Sequence[str], seconds: float) -> str:
+        """Run a command that may wait for the children. Raises `StartFailed` if it fails, or if a child ends."""
+        with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+", errors="replace") as errors:
+            with subprocess.Popen(
+                _dying_with_parent(command),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=errors,
+                env=self._environment,
+            ) as process:
+                try:
+                    self.wait_until(f"{name} ends", lambda: process.poll() is not None, seconds)
+                finally:
+                    process.kill()
+            if process.returncode != 0:
+                errors.seek(0)
+                lines = errors.read().splitlines()[-LOG_LINES_SHOWN:]
+                raise StartFailed("\n    ".join([f"{name} ended with exit code {process.returncode}.", *lines]))
+            output.seek(0)
+            return output.read()
 
     def kill(self, name: str) -> None:
         child = self.children.pop(name)
@@ -100,7 +126,7 @@ class Processes:
         """Poll `ready`. Raises `StartFailed` if a child ends or the time runs out."""
         deadline = time.monotonic() + seconds
         while not ready():
-            self._require_running()
+            self.require_running()
             if time.monotonic() > deadline:
                 logs = "".join(map(self._log_tail, self.children))
                 raise StartFailed(f"timed out after {seconds:.0f} s waiting until {goal}.{logs}")
@@ -117,7 +143,7 @@ class Processes:
         stalled = 0.0
         fewest = math.inf
         while waiting := late():
-            self._require_running()
+            self.require_running()
             waited = time.monotonic() - started
             children = sorted(set(waiting.values()))
             problem = f"{abridge(sorted(waiting), NAMES_SHOWN_MAX)} to {goal}"
@@ -138,7 +164,7 @@ class Processes:
             if not any(_is_working(self.children[name].pid) for name in children):
                 stalled += SLOW_POLL_SECONDS
 
-    def _require_running(self) -> None:
+    def require_running(self) -> None:
         for name, child in self.children.items():
             if (code := child.poll()) is not None:
                 cause = f"was ended by signal {-code}" if code < 0 else f"ended with exit code {code}"

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -60,17 +61,29 @@ class CannotRunHosts(Exception):
     """This machine cannot run embedded hosts; the message has the reason and, if there is one, the remedy."""
 
 
-def fetch(folder: Path, progress: Callable[[str], None]) -> Path:
+@dataclass(frozen=True, kw_only=True)
+class Extras:
+    """Further packages. A cache folder keeps only one selection."""
+
+    programs: tuple[str, ...] = ()  # like `PROGRAMS`
+    commands: tuple[str, ...] = ()  # like `COMMANDS`
+    servers: tuple[str, ...] = ()  # of their dependencies, only the libraries are unpacked
+
+
+NO_EXTRAS: Final = Extras()
+
+
+def fetch(folder: Path, progress: Callable[[str], None], extras: Extras = NO_EXTRAS) -> Path:
     """Return the folder that has the packages (`root`) and the image `tiny` (`vmlinuz`, `initramfs`), inside `folder`.
 
-    The first call downloads about 60 MB. Raises `CannotRunHosts`.
+    The first call downloads about 60 MB, and the extras. Raises `CannotRunHosts`.
     """
     check_machine()
     folder.mkdir(parents=True, exist_ok=True)
     # The folder name is a cache key: it changes with this code and with the installed commands.
-    installed = [name for name in COMMANDS if shutil.which(name, path="/usr/sbin:/usr/bin")]
+    installed = [name for name in (*COMMANDS, *extras.commands) if shutil.which(name, path="/usr/sbin:/usr/bin")]
     sources = b"".join(Path(source).read_bytes() for source in (__file__, tiny.__file__))
-    ready = folder / hashlib.sha256(sources + repr(installed).encode()).hexdigest()[:12]
+    ready = folder / hashlib.sha256(sources + repr((installed, extras)).encode()).hexdigest()[:12]
     try:
         lock = machine.lock(folder, LOCK_SECONDS_MAX)
     except BlockingIOError:
@@ -82,7 +95,7 @@ def fetch(folder: Path, progress: Callable[[str], None]) -> Path:
                     os.close(machine.lock(old, 0))
                     shutil.rmtree(old)
             temporary = folder / "new"
-            fill(temporary, progress)
+            fill(temporary, progress, extras)
             temporary.rename(ready)
     finally:
         os.close(lock)
@@ -123,7 +136,7 @@ def setting(name: str) -> str:
     return path.read_text().strip() if path.exists() else ""
 
 
-def fill(folder: Path, progress: Callable[[str], None]) -> None:
+def fill(folder: Path, progress: Callable[[str], None], extras: Extras) -> None:
     """Download and unpack the packages and build the image."""
     for name in ("lists/partial", "archives/partial", "downloads", "root/usr", "kernel"):
         (folder / name).mkdir(parents=True)
@@ -138,11 +151,16 @@ def fill(folder: Path, progress: Callable[[str], None]) -> None:
     flags = [word for name, value in options.items() for word in ("-o", f"{name}={value}")]
     progress("looking for libvirt and QEMU in the distribution's packages")
     output(["apt-get", *flags, "update", "-qq", "-o", "APT::Update::Error-Mode=any"], STEP_SECONDS_MAX)
-    simulated = output(["apt-get", *flags, "install", "-s", "--no-install-recommends", *PROGRAMS], STEP_SECONDS_MAX)
+    simulate = ["apt-get", *flags, "install", "-s", "--no-install-recommends"]
+    simulated = output([*simulate, *PROGRAMS, *extras.programs], STEP_SECONDS_MAX)
+    if extras.servers:
+        dependencies = output(["apt-cache", *flags, "depends", *extras.servers], STEP_SECONDS_MAX)
+        libraries = re.findall(r"Depends: (lib\S+)", dependencies)
+        simulated += output([*simulate, "--no-upgrade", *libraries], STEP_SECONDS_MAX)
     [kernel] = re.findall(
         r"Depends: (linux-image-\S+)", output(["apt-cache", *flags, "depends", KERNEL], STEP_SECONDS_MAX)
     )
-    names = [*re.findall(r"^Inst (\S+)", simulated, re.MULTILINE), BINDING, kernel]
+    names = sorted({*re.findall(r"^Inst (\S+)", simulated, re.MULTILINE), *extras.servers, BINDING, kernel})
     progress(f"downloading {len(names)} packages, once")
     output(["apt-get", *flags, "download", "-qq", *names], DOWNLOAD_SECONDS_MAX, folder / "downloads")
     try:

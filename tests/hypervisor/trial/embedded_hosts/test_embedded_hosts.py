@@ -265,7 +265,7 @@ def test_root_is_refused_in_private_folder_of_other_user(tmp_path: Path) -> None
 def test_interrupted_download_restarts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     filled: list[str] = []
 
-    def fill(folder: Path, _report: object) -> None:
+    def fill(folder: Path, _report: object, _extras: object) -> None:
         folder.mkdir()
         (folder / "half").touch()
         if not filled:

@@ -1,0 +1,1 @@
+"""A small Ceph cluster from unpacked packages, for `fleet run --ceph` and the tests."""

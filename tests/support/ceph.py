@@ -1,0 +1,157 @@
+"""A private Ceph cluster with cephx. A test that uses these fixtures is a `system` test: they download Ceph."""
+
+import json
+import math
+import os
+import secrets
+import signal
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from fleet.trial.embedded_ceph.cluster import BLOCKLIST_USER, NODE_USER, EmbeddedCeph
+from fleet.trial.embedded_ceph.programs import fetch_with_ceph
+from fleet.trial.embedded_hosts.packages import CannotRunHosts
+from tests.hypervisor.conftest import LibvirtHost
+from tests.provision import UNPACKED, cannot_run
+from tests.servers import wait_until
+from tests.user_shell import download_environment
+
+SIZE_GB = 64
+SECTOR_BYTES = 512
+QUOTA_SECONDS_MAX = 120
+
+
+class Ceph(EmbeddedCeph):
+    """What Ceph's admin can do, and what can go wrong."""
+
+    def blocklist_settings(self) -> dict[str, str]:
+        return {
+            "CEPH_CONFIG_FILE": str(self.config_file),
+            "CEPH_BLOCKLIST_USER": BLOCKLIST_USER,
+            "CEPH_BLOCKLIST_KEY_FILE": str(self.blocklist_key_file),
+        }
+
+    def new_pool(self, *, granted: bool = True) -> str:
+        """`granted`: the nodes' key can use the pool."""
+        name = f"pool-{secrets.token_hex(4)}"
+        if granted:
+            [user] = json.loads(self.run("ceph", "auth", "get", f"client.{NODE_USER}", "--format", "json"))
+            pools = f"{user['caps']['osd']}, profile rbd pool={name}"
+            self.run("ceph", "auth", "caps", user["entity"], "mon", user["caps"]["mon"], "osd", pools)
+        self.create_pool(name)
+        return name
+
+    def new_key(self, user: str, **capabilities: str) -> Path:
+        words = [word for pair in capabilities.items() for word in pair]
+        file = self.folder / f"{user}.key"
+        file.touch(mode=0o600)
+        file.write_text(self.run("ceph", "auth", "get-or-create-key", f"client.{user}", *words).strip())
+        return file
+
+    def qemu_name(self, image: str) -> str:
+        """Return the name under which qemu-img and qemu-io open `POOL/IMAGE` as the admin."""
+        return f"rbd:{image}:conf={self.admin_config_file}"
+
+    def read(self, image: str, offset: int, length: int) -> bytes:
+        """Read from `POOL/IMAGE`, without taking its lock."""
+        start = offset - offset % SECTOR_BYTES
+        size = math.ceil((offset + length - start) / SECTOR_BYTES) * SECTOR_BYTES
+        pool, name = image.split("/")
+        file = {"driver": "rbd", "pool": pool, "image": name, "conf": str(self.admin_config_file)}
+        source = json.dumps({"driver": "raw", "offset": start, "size": size, "file": file})
+        with tempfile.NamedTemporaryFile() as copy:
+            self.run("qemu-img", "convert", f"json:{source}", "-O", "raw", copy.name)
+            copy.seek(offset - start)
+            return copy.read(length)
+
+    def set_quota(self, pool: str, size_bytes: int) -> None:
+        """0 removes the quota."""
+        self.run("ceph", "osd", "pool", "set-quota", pool, "max_bytes", str(size_bytes))
+
+    def is_full(self, pool: str) -> bool:
+        pools = json.loads(self.run("ceph", "osd", "pool", "ls", "detail", "--format", "json"))
+        [flags] = [found["flags_names"] for found in pools if found["pool_name"] == pool]
+        return "full" in flags.split(",")
+
+    @contextmanager
+    def full(self, pool: str) -> Iterator[None]:
+        """Keep the pool over its quota. Even an empty RBD pool holds a few bytes."""
+        self.set_quota(pool, 1)
+        try:
+            wait_until(lambda: self.is_full(pool), seconds=QUOTA_SECONDS_MAX, what=f"the flag `full` of {pool}")
+            yield
+        finally:
+            self.set_quota(pool, 0)
+            wait_until(lambda: not self.is_full(pool), seconds=QUOTA_SECONDS_MAX, what=f"room in {pool}")
+
+    @contextmanager
+    def frozen(self, daemon: str) -> Iterator[None]:
+        """Suspend `mon`, `mgr` or `osd`."""
+        process = self.processes.children[daemon]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
+
+
+def fetch_ceph_packages() -> Path:
+    with patch.dict(os.environ, download_environment()):
+        return fetch_with_ceph(UNPACKED, print)
+
+
+@contextmanager
+def running_ceph(packages: Path, *, address: str = "127.0.0.1", wrapper: Sequence[str] = ()) -> Iterator[Ceph]:
+    with (
+        tempfile.TemporaryDirectory(prefix="fleet-ceph-") as folder,
+        Ceph(
+            packages=packages, folder=Path(folder), size_gb=SIZE_GB, in_memory=True, address=address, wrapper=wrapper
+        ) as cluster,
+    ):
+        yield cluster
+
+
+@pytest.fixture(scope="session")
+def ceph_packages() -> Path:
+    """Like `host_packages`, with Ceph and QEMU's RBD driver."""
+    try:
+        return fetch_ceph_packages()
+    except CannotRunHosts as reason:
+        cannot_run(f"embedded Ceph: {reason}")
+
+
+@pytest.fixture(scope="session")
+def ceph(ceph_packages: Path) -> Iterator[Ceph]:
+    """One cluster for the whole run. All its clients have the address 127.0.0.1, so never blocklist that."""
+    with running_ceph(ceph_packages) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def ceph_commands(ceph: Ceph) -> Iterator[None]:
+    """Put `ceph`, `rados`, `rbd`, `qemu-img` and `qemu-io` on the PATH."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setenv("PATH", str(ceph.bin), prepend=os.pathsep)
+        yield
+
+
+@pytest.fixture
+def ceph_pool(ceph: Ceph) -> str:
+    return ceph.new_pool()
+
+
+@pytest.fixture(scope="session")
+def ceph_host(ceph: Ceph) -> Iterator[LibvirtHost]:
+    """Like `libvirt_host`, with access to `ceph`."""
+    with tempfile.TemporaryDirectory(prefix="fleet-hosts-", dir="/tmp") as folder:
+        state = Path(folder, "host-a")
+        ceph.define_secret(state)
+        host = LibvirtHost(ceph.packages, state)
+        yield host
+        host.stop()
