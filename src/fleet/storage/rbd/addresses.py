@@ -1,0 +1,110 @@
+"""The addresses from which this host reaches Ceph. They come from the kernel, so a host that is blocked knows them."""
+
+import errno
+import json
+import re
+import socket
+import subprocess
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from typing import Any, Final
+
+COMMAND_SECONDS: Final = 20
+MONITOR_PORTS: Final = (3300, 6789)
+_OPTION: Final = re.compile(r"^[ \t]*(\w[\w -]*?)[ \t]*=([^#\n]*)", re.MULTILINE)
+_IPV6: Final = re.compile(r"(?:[0-9a-f]*:){2,}[0-9a-f.]*", re.IGNORECASE)
+
+
+def source_addresses(config_file: str, osds: Iterable[str] = ()) -> tuple[str, ...]:
+    """Raises OSError if blocking them would not fence this host. `osds` are IP addresses, as far as they are known."""
+    options = _read_options(config_file)
+    monitors = _monitors(options.get("mon_host", []))
+    if not monitors:
+        raise OSError(errno.EINVAL, f"{config_file} names no monitor in mon_host that has an address")
+    peers = {*monitors, *osds}
+    for network in options.get("public_network", []):
+        with suppress(ValueError, IndexError):
+            peers.add(str(ip_network(network, strict=False)[1]))
+    sources = set(filter(None, map(_routed_source, peers)))
+    if not sources:
+        raise OSError(errno.ENETUNREACH, f"this host has no route to the monitors of {config_file}")
+    if all(ip_address(source).is_loopback for source in sources):
+        return tuple(sorted(sources))
+    floating = floating_addresses(json.loads(_output("ip", "-json", "address", "show")))
+    if unfit := sorted(sources & floating):
+        problem = f"this host reaches Ceph from {unfit[0]}, a floating or temporary address that fleet must not block"
+        raise OSError(errno.EADDRNOTAVAIL, f"{problem}; give the route to Ceph a fixed `src`")
+    sources |= _connected_sources(monitors) - floating
+    return tuple(sorted(sources))
+
+
+def floating_addresses(interfaces: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Read the output of `ip -json address`. keepalived and Pacemaker add an address beside the interface's own."""
+    floating = set()
+    for interface in interfaces:
+        entries = [entry for entry in interface.get("addr_info", ()) if entry.get("scope") == "global"]
+        families_with_subnet = {entry["family"] for entry in entries if not _is_host_prefix(entry)}
+        for entry in entries:
+            # A routed host has only a host prefix, and DHCPv6 leases such a prefix too.
+            is_added = _is_host_prefix(entry) and entry["family"] in families_with_subnet and not entry.get("dynamic")
+            if is_added or entry.keys() & {"secondary", "temporary", "deprecated"}:
+                floating.add(entry["local"])
+    return floating
+
+
+def _is_host_prefix(entry: Mapping[str, Any]) -> bool:
+    return bool(entry["prefixlen"] == ip_address(entry["local"]).max_prefixlen)
+
+
+def _read_options(config_file: str) -> dict[str, list[str]]:
+    """Return the words of each option, from all sections."""
+    try:
+        text = Path(config_file).read_text(encoding="utf-8", errors="replace")
+    except OSError as error:
+        raise OSError(errno.ENOTCONN, f"{config_file} is missing, or closed to this user") from error
+    options: dict[str, list[str]] = {}
+    for name, value in _OPTION.findall(text.replace("\\\n", "")):
+        uncommented = value if '"' in value else value.partition(";")[0]
+        options.setdefault(re.sub("[ -]+", "_", name), []).extend(re.findall(r"[^\s,;\"']+", uncommented))
+    return options
+
+
+def _monitors(words: Iterable[str]) -> set[str]:
+    """A word is a name, an address, or a part of a list such as `[v2:[2001:db8::1]:3300/0,v1:192.0.2.1:6789/0]`."""
+    addresses: set[str] = set()
+    for word in words:
+        endpoint = re.sub(r"^\[*(?:(?:v1|v2|any):)?\[?", "", word)
+        ipv6 = _IPV6.match(endpoint)
+        host = ipv6[0] if ipv6 else re.split(r"[]:/]", endpoint)[0]
+        with suppress(OSError, UnicodeError):  # Ceph cannot reach that monitor either
+            addresses.update(str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM))
+    return addresses
+
+
+def _routed_source(peer: str) -> str | None:
+    """Connecting a UDP socket chooses its source address, and sends nothing."""
+    family = socket.AF_INET6 if ":" in peer else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((peer, MONITOR_PORTS[0]))
+        return str(ip_address(probe.getsockname()[0]))
+    return None
+
+
+def _connected_sources(monitors: Collection[str]) -> set[str]:
+    """A running QEMU keeps its address after a route has changed. Each client has a connection to a monitor."""
+    to_monitor = " or ".join(f"dport = :{port}" for port in MONITOR_PORTS)
+    sources = set()
+    for line in _output("ss", "--no-header", "--tcp", "--numeric", "state", "established", to_monitor).splitlines():
+        source, peer = (end.rpartition(":")[0].partition("%")[0].strip("[]") for end in line.split()[2:4])
+        if peer in monitors:
+            sources.add(source)
+    return sources
+
+
+def _output(*command: str) -> str:
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=COMMAND_SECONDS).stdout
+    except (OSError, subprocess.SubprocessError) as error:
+        raise OSError(errno.EIO, f"`{command[0]}` of iproute2 cannot read this host's addresses: {error}") from error
