@@ -107,11 +107,19 @@ def fetch_ceph_packages() -> Path:
 
 
 @contextmanager
-def running_ceph(packages: Path, *, address: str = "127.0.0.1", wrapper: Sequence[str] = ()) -> Iterator[Ceph]:
+def running_ceph(
+    packages: Path, *, address: str = "127.0.0.1", port: int = 0, wrapper: Sequence[str] = ()
+) -> Iterator[Ceph]:
     with (
         tempfile.TemporaryDirectory(prefix="fleet-ceph-") as folder,
         Ceph(
-            packages=packages, folder=Path(folder), size_gb=SIZE_GB, in_memory=True, address=address, wrapper=wrapper
+            packages=packages,
+            folder=Path(folder),
+            size_gb=SIZE_GB,
+            in_memory=True,
+            address=address,
+            port=port,
+            wrapper=wrapper,
         ) as cluster,
     ):
         yield cluster

@@ -85,6 +85,7 @@ class EmbeddedCeph:
     size_gb: int  # only the first start uses it
     in_memory: bool = False  # else the objects are in a sparse file
     address: str = "127.0.0.1"
+    port: int = 0  # the monitor's; 0: any free port
     wrapper: Sequence[str] = ()  # precedes each command, for example to enter the network namespace of `address`
     progress: Callable[[str], None] = lambda _text: None
 
@@ -104,8 +105,9 @@ class EmbeddedCeph:
         is_new = not self._data.exists()
         self.fsid = str(uuid.uuid4()) if is_new else (self._data / "fsid").read_text()
         with socket.socket() as probe:
-            probe.bind(("127.0.0.1" if self.wrapper else self.address, 0))
-            self.port: int = probe.getsockname()[1]
+            if not self.port:  # the probe keeps the port until the monitor starts
+                probe.bind(("127.0.0.1" if self.wrapper else self.address, 0))
+                self.port = probe.getsockname()[1]
             self._monitor = f"[v2:{self.address}:{self.port}]"
             self._write_configuration()
             if is_new:
