@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
-from fleet.model.driver_errors import refused
+from fleet.model.driver_errors import HypervisorError, refused
 from fleet.model.units import MIB
 
 _FOLDER_MODE: Final = 0o711  # QEMU runs as another user
@@ -81,4 +81,8 @@ def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: st
     """Refuse a file that would use the reserved disk space. The folder may be missing, or closed to this user."""
     visible = next(path for path in (folder, *folder.parents) if os.access(path, os.F_OK))
     if shutil.disk_usage(visible).free - reserved_bytes < size_bytes:
-        raise refused(f"the node's disk has no room for {content} ({-(-size_bytes // MIB)} MiB)")
+        raise no_room("the node's disk", size_bytes, content)
+
+
+def no_room(place: str, size_bytes: int, content: str) -> HypervisorError:
+    return refused(f"{place} has no room for {content} ({-(-size_bytes // MIB)} MiB)")

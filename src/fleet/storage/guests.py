@@ -1,7 +1,7 @@
 """What a node's guests have across its pools: a home each, and volumes in each pool that they use."""
 
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from uuid import uuid4
@@ -10,6 +10,7 @@ from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import file_errors
 from fleet.model.leftovers import AsideReason
 from fleet.storage.home import GuestHome
+from fleet.storage.listings import shared_listings
 from fleet.storage.markers import Markers
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.pools import Pools
@@ -53,10 +54,15 @@ class GuestStorage:
     def markers(self, uuid: str, pool: str) -> Markers:
         return Markers(self.volumes(uuid, pool), self.node)
 
-    def begin_create(self, uuid: str, pools: Iterable[str]) -> None:
-        for pool in filter(self.pools.is_shared, pools):
-            self.markers(uuid, pool).creating()
+    @contextmanager
+    def creating(self, uuid: str, pools: Iterable[str]) -> Iterator[None]:
+        """Create the guest's volumes in this block. At its end, the shared pools have this node's marker."""
+        with shared_listings(), ExitStack() as markers:
+            for pool in filter(self.pools.is_shared, pools):
+                markers.enter_context(self.markers(uuid, pool).creating())
+            yield
 
+    @shared_listings(anew=True)
     def undo_create(self, uuid: str, pools: Iterable[str]) -> None:
         """Remove what the guest has in these pools, unless another node may use it."""
         for pool in pools:

@@ -2,18 +2,20 @@
 
 import hashlib
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import HypervisorError, file_errors, refused
+from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 
 _COPY: Final = "copy"
 _SHARED: Final = "shared"
 _DOMAIN: Final = "domain"
-_NOT_SHARED: Final = "both nodes have the same {} but do not share {}; check the mount of {}"
+_NOT_SHARED: Final = "both nodes have the same {} but do not share {}; check {}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +34,16 @@ class Markers:
     def is_own_copy(self) -> bool:
         return _marker(_COPY, self.node) in self._present()
 
-    def creating(self) -> None:
-        """Prepare a create on shared storage. A disk that another node began may be in use, and so is no `copy`."""
+    @contextmanager
+    def creating(self) -> Iterator[None]:
+        """Enclose a create on shared storage. A disk that another node began may be in use, and so is no `copy`."""
         # A shared home may hold no disk. Only the marker of `receiving` then shows that an evacuation found it there.
         is_taken_over = not self._present().isdisjoint(_marker(kind, self.node) for kind in (_SHARED, _DOMAIN))
-        self._set(_COPY if self._is_free() and not is_taken_over else _DOMAIN)
+        kind = _COPY if self._is_free() and not is_taken_over else _DOMAIN
+        with file_errors("the guest's folder cannot be used"), self.volumes.setting_marker(_marker(kind, self.node)):
+            yield
 
+    @shared_listings()
     def add_domain(self) -> None:
         if self.has_disk():
             self.volumes.add_marker(_marker(_DOMAIN, self.node))
@@ -50,6 +56,7 @@ class Markers:
         """The folder has, or is about to get, a disk that is no copy."""
         self._set(None)
 
+    @shared_listings()
     def receiving(self, names: Iterable[str], *, shared: bool) -> None:
         """Prepare the destination: it must see the disks of these names exactly if the storage is `shared`."""
         with file_errors("the guest's folder cannot be used"):
@@ -63,7 +70,7 @@ class Markers:
             raise self._not_shared()
         if not shared and not self._is_free():
             raise refused(
-                f"{self.volumes.folder} holds a disk of the guest already; give nodes that share this folder the same "
+                f"{self.volumes.place} holds a disk of the guest already; give nodes that share this folder the same "
                 f"{self._setting}, or purge the old copy, which `fleet storage leftovers` lists"
             )
         self._set(_SHARED if shared else _COPY)
@@ -76,7 +83,7 @@ class Markers:
                 raise self._not_shared()
         elif present & {_marker(_COPY, destination), _marker(_SHARED, destination)}:
             self._set(None)
-            raise refused(f"both nodes share {self.volumes.folder}; give them the same {self._setting}")
+            raise refused(f"both nodes share {self.volumes.place}; give them the same {self._setting}")
         else:
             self._set(_COPY)
 
@@ -87,7 +94,8 @@ class Markers:
 
     def _not_shared(self) -> HypervisorError:
         mount = "INSTANCES_PATH" if self.volumes.pool == DEFAULT_POOL else self.volumes.folder.parent
-        return refused(_NOT_SHARED.format(self._setting, self.volumes.folder, mount))
+        suspect = f"the mount of {mount}" if self.volumes.folder_is_in_pool else "the pool with `fleet node check`"
+        return refused(_NOT_SHARED.format(self._setting, self.volumes.place, suspect))
 
     def has_disk(self) -> bool:
         with file_errors("the guest's folder cannot be used"):
@@ -104,10 +112,7 @@ class Markers:
         """Replace all markers by this node's marker of that kind, if any."""
         kept = None if kind is None else _marker(kind, self.node)
         with file_errors("the guest's folder cannot be used"):
-            for marker in self.volumes.markers() - {kept}:
-                self.volumes.remove_marker(marker)
-            if kept is not None:
-                self.volumes.add_marker(kept)
+            self.volumes.set_marker(kept)
 
 
 def _marker(kind: str, node: str) -> str:

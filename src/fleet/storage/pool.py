@@ -14,25 +14,42 @@ docstring says otherwise.
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from fleet.model.disks import DEFAULT_POOL, Disk
-from fleet.model.driver_errors import StorageOffline
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, unfit_request
 from fleet.model.findings import Finding
 from fleet.model.leftovers import PoolPage
-from fleet.model.progress import Cancelled, Progress
+from fleet.model.progress import Cancelled, Progress, never, no_progress
+from fleet.model.units import GIB
 from fleet.storage.files import is_present
 from fleet.storage.home import VARIABLES
 from fleet.storage.incoming import IncomingFile
+from fleet.storage.listings import shared_listings
 from fleet.storage.volume import PendingVolume, Volume
 
 NO_ANSWER: Final = "does not answer"
 STAGING_PREFIX: Final = "restore-"
+UNUSED_IMAGE_SECONDS: Final = 86_400  # how long a cache or a pool keeps an image that no disk needs
 
 
 class NotMarked(Exception):
     """Its text has the cause and the remedy."""
+
+
+class ImageMissing(HypervisorError):
+    """The pool has evicted its copy since `needs_image_file`. A repeat with the file succeeds."""
+
+    def __init__(self, image: Path) -> None:
+        super().__init__(Fault.REFUSED, f"image {image.stem} has just left the pool", transient=True, by_request=True)
+
+
+def require_fits_image(disk_bytes: int, image_bytes: int) -> None:
+    if disk_bytes < image_bytes:
+        problem = f"a disk of {disk_bytes // GIB} GiB is too small for its image, which has {image_bytes / GIB:.1f} GiB"
+        raise unfit_request(problem)
 
 
 class QemuUser(NamedTuple):
@@ -130,6 +147,14 @@ class GuestVolumes(ABC):
     pool: str
     folder: Path  # for the files that go with these disks: UEFI variables, scratch files, snapshots in transit
     obsolete_after_restore: tuple[str, ...] = ()  # the parts that a restored root disk leaves behind
+    refuses_second_writer = True  # False: QEMU opens a disk that is in use, so ask `require_unused` first
+    uses_image_file = True  # False: a root disk has no `base`, and needs no cached image once it exists
+    folder_is_in_pool = True  # False: each node has its own, and other nodes see only the `saved_variables`
+
+    @property
+    def place(self) -> str:
+        """Where the volumes are, for a message."""
+        return str(self.folder)
 
     def folder_on_node(self, pool_folder: str) -> str:
         """Return `folder` as it is on a node with that `Pool.folder`. A migration takes the files there."""
@@ -144,10 +169,24 @@ class GuestVolumes(ABC):
         """A killed restore can leave two volumes of the root disk. Their `base` and `direct_io` are not read."""
 
     @abstractmethod
-    def create(self, name: str, size_gb: int, *, image: Path | None = None, restored: bool = False) -> Volume:
+    def needs_image_file(self, image: Path) -> bool:
+        """Whether this path in the image cache must exist for the root disk's `create`."""
+
+    @abstractmethod
+    def create(
+        self,
+        name: str,
+        size_gb: int,
+        *,
+        image: Path | None = None,
+        restored: bool = False,
+        progress: Progress = no_progress,
+        cancelled: Cancelled = never,
+    ) -> Volume:
         """Return a thin volume that reads as zeros, or as the image. An existing volume stays as it is.
 
-        `restored`: the root disk comes from a snapshot; see `is_restored`.
+        `restored`: the root disk comes from a snapshot; see `is_restored`. The pool may first copy the image, which
+        takes long. Raises ImageMissing. A repeat needs the same `image`, to complete a create that was killed.
         """
 
     @abstractmethod
@@ -195,11 +234,24 @@ class GuestVolumes(ABC):
     def delete_all(self) -> None:
         """Delete the guest's volumes, markers, stagings and folder. What was set aside stays."""
 
+    @shared_listings(anew=True)
     def release(self) -> None:
         """Leave a further pool after the last disk has gone, because a later delete does not know that pool."""
         # A running guest keeps its UEFI variables in the pool that its root disk has left.
         if self.pool != DEFAULT_POOL and not self.names() and not is_present(self.folder / VARIABLES):
             self.delete_all()
+
+    @abstractmethod
+    def save_variables(self, content: bytes) -> None:
+        """Keep a copy of the UEFI variables beside the root disk, if there is one and not `folder_is_in_pool`."""
+
+    @abstractmethod
+    def saved_variables(self) -> bytes | None:
+        """Return that copy. A restore replaces it, and it is set aside with the root disk."""
+
+    def delete_variables(self) -> None:
+        """Delete the file and the copy."""
+        (self.folder / VARIABLES).unlink(missing_ok=True)
 
     @abstractmethod
     def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
@@ -227,6 +279,10 @@ class GuestVolumes(ABC):
         """Turn a snapshot's checked qcow2 file below `folder` into a volume of the disk's size, for `Staging.add`."""
 
     @abstractmethod
+    def discard_taken_in(self, folder: Path | None = None) -> None:
+        """Delete the unstaged volumes from the files of this folder, or of all nodes. The caller removes the folder."""
+
+    @abstractmethod
     def staging(self, name: str) -> Staging:
         """The name begins with STAGING_PREFIX."""
 
@@ -242,10 +298,17 @@ class GuestVolumes(ABC):
 
     @abstractmethod
     def add_marker(self, marker: str) -> None:
-        """This must work in a full pool, so that a guest can leave it."""
+        """In a pool that can be local, this must work when it is full, so that a guest can migrate away."""
 
     @abstractmethod
-    def remove_marker(self, marker: str) -> None: ...
+    def set_marker(self, marker: str | None) -> None:
+        """Replace all markers by this marker, if any."""
+
+    @contextmanager
+    def setting_marker(self, marker: str) -> Iterator[None]:
+        """`set_marker`. If the guest has nothing in the pool yet, it may run beside the block."""
+        self.set_marker(marker)
+        yield
 
 
 class Pool(ABC):

@@ -6,6 +6,7 @@ from uuid import uuid4
 
 from fleet.model.disk_move import stale_suffix
 from fleet.model.leftovers import AsideReason
+from fleet.storage.listings import shared_listings
 from fleet.storage.pool import Aside, GuestVolumes
 
 
@@ -19,6 +20,7 @@ class StaleCopy:
     def exists(self) -> bool:
         return self._aside.location(self.name) is not None
 
+    @shared_listings(anew=True)
     def set_aside(self) -> None:
         if self.volumes.find(self.name):
             self.keep()  # of an earlier move
@@ -41,6 +43,7 @@ class StaleCopy:
         return self.volumes.aside(stale_suffix(self.name))
 
 
+@shared_listings()
 def delete_stale_copies(in_pools: Collection[GuestVolumes]) -> None:
     """For the delete of a guest, which can overtake its move. Call this while the current copies exist."""
     names = {name for volumes in in_pools for name in volumes.names()}

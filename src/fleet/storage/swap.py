@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, disks_from_json
+from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes, Staging
 
 _PREPARED: Final = "prepared.json"
@@ -47,6 +48,7 @@ class DiskSwap:
     name: str
     volumes: Mapping[str, GuestVolumes]  # by pool
 
+    @shared_listings(anew=True)
     def versions(self, pool: str, parts: Iterable[str]) -> Versions:
         return {part: self._staging(pool).current_version(part) for part in parts}
 
@@ -67,6 +69,7 @@ class DiskSwap:
         for staging in self._having(_PREPARED):
             staging.rename_record(_PREPARED, _COMMITTED)
 
+    @shared_listings(anew=True)
     def is_committed(self) -> bool:
         if self._has_receipt(Outcome.ABANDONED):
             return False
@@ -76,6 +79,7 @@ class DiskSwap:
         for staging in self._reached().values():
             staging.leave_receipt(outcome)
 
+    @shared_listings(anew=True)
     def intent(self) -> Intent | None:
         """None: the swap has only just begun, or is nearly removed."""
         copies = (staging.read_record(name) for name in (_PREPARED, _COMMITTED) for staging in self._default_first())
@@ -94,6 +98,7 @@ class DiskSwap:
         for part in self._targets(intent):
             part.staging.install(part.name)
 
+    @shared_listings(anew=True)
     def remove_obsolete(self, intent: Intent) -> None:
         for part in self._obsolete(intent):
             part.staging.delete_current(part.name)
@@ -105,9 +110,11 @@ class DiskSwap:
         for staging in reversed(self._default_first()):
             staging.remove()
 
+    @shared_listings(anew=True)
     def has_replaced_any(self, intent: Intent) -> bool:
         return not all(part.staging.has(part.name) for part in self._targets(intent))
 
+    @shared_listings(anew=True)
     def would_lose_data(self, intent: Intent, *, has_memory: bool) -> bool:
         """Whether a part that the swap has yet to destroy was written since, or belongs to a guest with memory."""
         waiting = [part for part in self._targets(intent) if part.staging.has(part.name)]

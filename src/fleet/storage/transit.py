@@ -36,6 +36,7 @@ class TransitFolders:
         for pool, volumes in self.storage.online(self.uuid, [DEFAULT_POOL, *pools]).items():
             if pool != DEFAULT_POOL:
                 self._note_of(pool).touch()
+            volumes.discard_taken_in()
             for old in files_in(volumes.folder, f"{_PREFIX}*"):
                 shutil.rmtree(old)
             self.folder(pool).mkdir(parents=True)
@@ -59,6 +60,7 @@ class TransitFolders:
         offline = self.offline_pools()
         with file_errors("the temporary files of a snapshot cannot be removed", transient=True):
             for pool in self._further_pools() - offline:
+                self.storage.volumes(self.uuid, pool).discard_taken_in(self.folder(pool))
                 with suppress(FileNotFoundError):
                     shutil.rmtree(self.folder(pool))
                 with suppress(OSError):  # it is empty only if the guest has no disk in this pool

@@ -1,6 +1,6 @@
 """The values by which a pool tells a driver where a disk is."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
@@ -14,6 +14,7 @@ class Volume:
     base: Path | None = None  # the cached image that backs it
     direct_io: bool = True
     network_source: str | None = None  # libvirt's <source> element, with protocol and credentials; None: it is a file
+    is_new: bool = field(default=False, compare=False)  # `create` knows that it has just made it, so it is unused
 
     @classmethod
     def of_file(cls, path: Path, base: Path | None = None, *, direct_io: bool = True) -> Self:

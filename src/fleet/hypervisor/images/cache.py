@@ -31,6 +31,7 @@ from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_
 from fleet.model.units import MIB
 from fleet.storage.files import rename_durably
 from fleet.storage.formats.image_file import BadImage, check_initrd, read_facts
+from fleet.storage.pool import UNUSED_IMAGE_SECONDS
 from fleet.time_limit import in_thread
 
 INTERRUPTIONS: Final = (URLError, HTTPException, ConnectionError, TimeoutError, ssl.SSLError)
@@ -39,7 +40,6 @@ TRIES_BEFORE_URL: Final = 2  # the same for the API's copy of a file that also h
 SLOWEST_BYTES_PER_SECOND: Final = 64 * 1024
 WAIT_SECONDS: Final = 0.2
 STALLED_SECONDS_MAX: Final = 600  # how long to wait for a concurrent download that makes no progress
-MIN_AGE_SECONDS: Final = 86_400
 _LOCK_FILE: Final = ".lock"
 _FILES: Final = "[0-9a-f]" * 64 + ".*"
 
@@ -92,7 +92,7 @@ class ImageCache:
         """The stem of each path is the file's digest."""
         return [path for path in self.folder.glob(_FILES) if path.suffix != ".part"]
 
-    def evict(self, wanted_bytes: int | None = None, *, min_age_seconds: float = MIN_AGE_SECONDS) -> int:
+    def evict(self, wanted_bytes: int | None = None, *, min_age_seconds: float = UNUSED_IMAGE_SECONDS) -> int:
         """Remove unused files, oldest first, until `wanted_bytes` are free (None: all). Return the bytes freed."""
         freed = 0
         found = sorted(self.folder.glob(_FILES), key=_last_use)

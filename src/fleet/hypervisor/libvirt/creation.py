@@ -105,11 +105,11 @@ class GuestCreation:
         _require_data(volumes, spec)
         spec = for_present_disk(root, spec)
         with self.images.holding(spec.needed_image, progress) as image:
-            self.storage.begin_create(spec.uuid, spec.pools)
             shared = self.confinement.read_shared_cpus(spec.hardware.cell)
             xml = ""
             try:
-                files = write_guest_files(home, volumes, spec, image)
+                with self.storage.creating(spec.uuid, spec.pools):
+                    files = write_guest_files(home, volumes, spec, image)
                 files = replace(files, uefi=firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)

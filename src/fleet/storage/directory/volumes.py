@@ -10,7 +10,7 @@ from uuid import uuid4
 
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import raise_if_cancelled
-from fleet.model.progress import Cancelled, Progress
+from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.units import GIB
 from fleet.storage.directory import disk_files
 from fleet.storage.directory.aside import AsideFolder
@@ -32,7 +32,7 @@ from fleet.storage.formats import qemu_img
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.formats.qcow2 import virtual_bytes
 from fleet.storage.incoming import IncomingFile
-from fleet.storage.pool import STAGING_PREFIX, Aside, GuestVolumes, Staging
+from fleet.storage.pool import STAGING_PREFIX, Aside, GuestVolumes, Staging, require_fits_image
 from fleet.storage.volume import PendingVolume, Volume
 
 _COPY_SUFFIX: Final = ".draft"
@@ -52,7 +52,21 @@ class DirectoryVolumes(GuestVolumes):
     def find(self, name: str) -> list[Volume]:
         return [Volume.of_file(file) for file in sorted(files_of(self.folder, name))]
 
-    def create(self, name: str, size_gb: int, *, image: Path | None = None, restored: bool = False) -> Volume:
+    def needs_image_file(self, image: Path) -> bool:
+        return True
+
+    def create(
+        self,
+        name: str,
+        size_gb: int,
+        *,
+        image: Path | None = None,
+        restored: bool = False,
+        progress: Progress = no_progress,
+        cancelled: Cancelled = never,
+    ) -> Volume:
+        if image is not None:
+            require_fits_image(size_gb * GIB, virtual_bytes(image))
         path = path_for(self.folder, name, own_disk=restored, base=image)
         write_blank(path, size_gb, image)
         return Volume.of_file(path, image, direct_io=_allows_direct_io(path, image))
@@ -102,6 +116,12 @@ class DirectoryVolumes(GuestVolumes):
         with suppress(FileNotFoundError):
             shutil.rmtree(self.folder)
 
+    def save_variables(self, content: bytes) -> None:
+        """The file itself is in the pool."""
+
+    def saved_variables(self) -> bytes | None:
+        return None
+
     def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
         if disk.name == ROOT and original.basename in IMAGE_DISKS:
             path = self.folder / original.basename
@@ -135,6 +155,9 @@ class DirectoryVolumes(GuestVolumes):
         final = Volume.of_file(path, direct_io=allows_direct_io(file))
         return PendingVolume(replace(final, location=str(file)), final)
 
+    def discard_taken_in(self, folder: Path | None = None) -> None:
+        """These volumes are the files themselves."""
+
     def staging(self, name: str) -> Staging:
         return StagingFolder(self.folder / name)
 
@@ -152,8 +175,11 @@ class DirectoryVolumes(GuestVolumes):
         make_folder(self.folder)
         (self.folder / (marker + _MARKER_SUFFIX)).touch()  # an empty file needs no free block
 
-    def remove_marker(self, marker: str) -> None:
-        (self.folder / (marker + _MARKER_SUFFIX)).unlink(missing_ok=True)
+    def set_marker(self, marker: str | None) -> None:
+        for other in self.markers() - {marker}:
+            (self.folder / (other + _MARKER_SUFFIX)).unlink(missing_ok=True)
+        if marker is not None:
+            self.add_marker(marker)
 
 
 def _allows_direct_io(file: Path, base: Path | None) -> bool:

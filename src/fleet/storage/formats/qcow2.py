@@ -186,6 +186,15 @@ def virtual_bytes(path: Path) -> int:
     return header.disk_bytes if header.magic == QCOW2_MAGIC else path.stat().st_size
 
 
+def stored_bytes(path: Path) -> int:
+    """Return the room for a thin, uncompressed copy of a checked image."""
+    size = path.stat().st_size
+    with path.open("rb") as file:
+        if Qcow2Header.parse(file.read(QCOW2_HEADER.size)).magic != QCOW2_MAGIC:
+            return size
+        return unpacked_bytes(file, size) or size
+
+
 def unpacked_bytes(file: Readable, size: int) -> int:
     """Return the room for the uncompressed copy of a checked qcow2, or 0 if it needs no such copy."""
     file.seek(0)

@@ -38,6 +38,14 @@ def unpack(source: Path, target: Path, watch: Watch) -> None:
     _run(["convert", "-p", "-f", "qcow2", "-O", "qcow2", str(source), str(target)], watch, failure=unfit_request)
 
 
+def fill(
+    source: Path, source_format: str, target: str, watch: Watch, failure: Callable[[str], HypervisorError]
+) -> None:
+    """Copy a checked file into a blank raw volume. Without a cache, each failed write is reported."""
+    into_blank = ("-n", "--target-is-zero", "-W", "-t", "directsync", "-O", "raw")
+    _run(["convert", "-p", *into_blank, "-f", source_format, str(source), target], watch, failure)
+
+
 def _run(arguments: Sequence[str], watch: Watch, failure: Callable[[str], HypervisorError] = refused) -> None:
     try:
         process = subprocess.Popen(

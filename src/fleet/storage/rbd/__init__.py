@@ -1,0 +1,1 @@
+"""A pool of RBD images in a Ceph cluster (ADR 54)."""

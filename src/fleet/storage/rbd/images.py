@@ -1,0 +1,233 @@
+"""One fleet's images in a Ceph pool. Every name here lacks the prefix `fleet-ID.`, so no call reaches another image.
+
+A change by `rbd` is several writes. This is what a kill between them leaves:
+
+| command | leaves                                                     | mended by                               |
+|---------|------------------------------------------------------------|-----------------------------------------|
+| create  | a listed name that does not open                           | `ensure`, `remove`                      |
+| rm      | the same                                                   | the same                                |
+| clone   | the same, or a blank image that its base does not know     | `bases.py`                              |
+| mv      | an *alias*: an unlisted name that opens the image          | the next change that needs that name    |
+
+`rbd rm` of an alias would delete the image's data. So callers remove and rename only names that were listed `anew`.
+"""
+
+import errno
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+from xml.etree import ElementTree as ET
+
+from fleet.model.driver_errors import HypervisorError, refused, unfit_request
+from fleet.storage.formats import qemu_img
+from fleet.storage.listings import Listing
+from fleet.storage.rbd.commands import Ceph, side_by_side, summary_of
+from fleet.storage.volume import Volume
+
+SECRET_UUID: Final = "5f1ee7ce-9b0d-4c6a-8a57-3d2f0c1e7b42"  # noqa: S105 - it only names libvirt's secret
+REMOVE_SECONDS: Final = 3600.0  # a large disk has a million objects; each request has its own timeout
+# The object map makes `du` and `rm` quick, and needs the lock. That lock excludes no second writer.
+_DISK_FEATURES: Final = ("--image-feature", "layering,exclusive-lock,object-map,fast-diff,deep-flatten")
+_NOTE_FEATURES: Final = ("--image-feature", "layering")
+_SNAPSHOT: Final = "base"
+_MTIME: Final = re.compile(r"mtime (\d{4}-\d\d-\d\d.\d\d:\d\d:\d\d)\.(\d{6})")
+
+
+class ImageInfo(NamedTuple):
+    id: str
+    size_bytes: int
+    parent: str | None  # the base of a clone
+
+
+class RbdImages:
+    """Any thread may use it. The methods raise OSError, and FileNotFoundError only for a missing image."""
+
+    def __init__(self, ceph: Ceph, ceph_pool: str, fleet_id: str) -> None:
+        self.ceph = ceph
+        self.ceph_pool = ceph_pool
+        self.prefix = f"fleet-{fleet_id}."
+        self.listing = Listing(self._list)
+
+    def location(self, name: str) -> str:
+        return f"{self.ceph_pool}/{self.prefix}{name}"
+
+    def name_at(self, location: str) -> str:
+        if not location.startswith(self.location("")):
+            raise OSError(errno.EINVAL, f"it is no image of this fleet in {self.ceph_pool}", location)
+        return location.removeprefix(self.location(""))
+
+    def volume(self, name: str) -> Volume:
+        """The source names no monitor, so a definition outlasts a change of their addresses."""
+        source = ET.Element("source", protocol="rbd", name=self.location(name))
+        ET.SubElement(source, "config", file=self.ceph.config_file)
+        auth = ET.SubElement(source, "auth", username=self.ceph.user)
+        ET.SubElement(auth, "secret", type="ceph", uuid=SECRET_UUID)
+        return Volume(location=self.location(name), format="raw", network_source=ET.tostring(source, "unicode"))
+
+    def qemu_name(self, name: str) -> str:
+        """Name the image on the command line of qemu-img."""
+        options = [f"{option}=" + re.sub(r"([:\\])", r"\\\1", value) for option, value in self.ceph.options().items()]
+        return ":".join(["rbd", self.location(name), *options])
+
+    def names(self, *, anew: bool = False) -> list[str]:
+        """`anew`: also inside `shared_listings`."""
+        return self.listing.names(anew=anew)
+
+    def sizes_bytes(self) -> dict[str, int]:
+        """Return the sizes of all images by location, with one call."""
+        rows = self.ceph.json("rbd", "ls", "--long", self.ceph_pool)
+        own = [row for row in rows if row["image"].startswith(self.prefix) and "snapshot" not in row]
+        return {f"{self.ceph_pool}/{row['image']}": row["size"] for row in own}
+
+    def info(self, name: str) -> ImageInfo:
+        fields = self.ceph.json("rbd", "info", self.location(name))
+        parent = fields["parent"]["image"].removeprefix(self.prefix) if "parent" in fields else None
+        return ImageInfo(fields["id"], fields["size"], parent)
+
+    def opens(self, name: str) -> bool:
+        try:
+            self.info(name)
+        except FileNotFoundError:
+            return False
+        return True
+
+    def own_bytes(self, name: str) -> int:
+        """Return the size of the objects that were written, without those of a base."""
+        return sum(row["used_size"] for row in self.ceph.json("rbd", "du", self.location(name))["images"])
+
+    def watchers(self, name: str) -> list[str]:
+        """Return the addresses of the clients that have it open. Ceph drops a blocked client, and a silent client."""
+        try:
+            status = self.ceph.json("rbd", "status", self.location(name))
+        except FileNotFoundError:
+            return []
+        return [watcher["address"] for watcher in status["watchers"]]
+
+    def changed_at_us(self, name: str) -> int:
+        """Return a time that changes when a client begins or ends to write: it then locks or unlocks the object map.
+
+        The `modify_timestamp` of `rbd info` misses all writes in the minute after it was set.
+        """
+        image_id = self.info(name).id
+        try:
+            return self._mtime_us(f"rbd_object_map.{image_id}")
+        except FileNotFoundError:
+            return self._mtime_us(f"rbd_header.{image_id}")
+
+    def used_at_us(self, base: str) -> int:
+        """Return when it was last opened for writing, or got or lost a clone."""
+        return self._mtime_us(f"rbd_header.{self.info(base).id}")
+
+    def clones(self, base: str) -> list[str]:
+        """Return the ids of its clones, in all pools and in the trash."""
+        return [child["id"] for child in self.ceph.json("rbd", "children", "--all", self.location(base))]
+
+    def read(self, name: str) -> bytes:
+        return self.ceph.run("rbd", "export", "--no-progress", self.location(name), "-")
+
+    def create(self, name: str, size_bytes: int) -> None:
+        self._add(name, "create", *_DISK_FEATURES, "--size", f"{size_bytes}B")
+
+    def ensure(self, name: str, size_bytes: int) -> bool:
+        """Create the image unless it exists. Return whether it is new."""
+        if name in self.names():
+            if self.opens(name):
+                return False
+            self.remove_if_broken(name)
+        try:
+            self.create(name, size_bytes)
+        except FileExistsError:
+            return False
+        return True
+
+    def touch(self, name: str) -> None:
+        """Create an empty image, of which only the name matters."""
+        with suppress(FileExistsError):
+            self._add(name, "create", *_NOTE_FEATURES, "--size", "0")
+
+    def write(self, name: str, content: bytes) -> None:
+        """Create a small image. A kill leaves it incomplete, so give it a temporary name."""
+        self._add(name, "import", "--no-progress", *_NOTE_FEATURES, "-", stdin=content)
+
+    def fill(self, name: str, file: Path, file_format: str, watch: qemu_img.Watch) -> None:
+        """Copy a checked file into a blank image. Raises HypervisorError."""
+
+        def failure(stderr: str) -> HypervisorError:
+            # A tenant can import clusters that do not unpack. That must not count against the node.
+            if "error while reading" in stderr:
+                return unfit_request(summary_of(stderr))
+            detail = summary_of(stderr.replace(self.qemu_name(name), self.location(name)))
+            return refused(f"Ceph's pool {self.ceph_pool} is full or cannot be written: {detail}")
+
+        qemu_img.fill(file, file_format, self.qemu_name(name), watch, failure)
+
+    def seal(self, base: str) -> None:
+        """Take the snapshot that `clone` needs."""
+        self.ceph.run("rbd", "snap", "create", f"{self.location(base)}@{_SNAPSHOT}")
+
+    def unseal(self, base: str) -> None:
+        """Allow no further clone. Ceph keeps the snapshot's data, and the base, until the last clone has gone."""
+        with suppress(FileNotFoundError):
+            self.ceph.run("rbd", "snap", "rm", "--no-progress", f"{self.location(base)}@{_SNAPSHOT}")
+
+    def clone(self, base: str, name: str) -> None:
+        self._add(name, "clone", "--rbd-default-clone-format", "2", f"{self.location(base)}@{_SNAPSHOT}")
+
+    def grow(self, name: str, size_bytes: int) -> None:
+        """Not for an image that QEMU has open. `rbd` refuses to shrink it."""
+        try:
+            self.ceph.run("rbd", "resize", "--no-progress", "--size", f"{size_bytes}B", self.location(name))
+        except OSError as error:
+            if error.errno != errno.EINVAL or self.info(name).size_bytes < size_bytes:
+                raise
+
+    def rename(self, name: str, new_name: str) -> None:
+        """This never replaces an image, and blocks in a full pool."""
+        try:
+            self._add(new_name, "mv", self.location(name))
+        finally:
+            self.listing.invalidate()
+
+    def remove(self, name: str) -> None:
+        """This works in a full pool. EBUSY: a client has the image open. ENOTEMPTY: it has snapshots or clones."""
+        try:
+            with suppress(FileNotFoundError):
+                self.ceph.run("rbd", "rm", "--no-progress", self.location(name), seconds=REMOVE_SECONDS)
+        finally:
+            self.listing.invalidate()
+
+    def remove_all(self, names: Iterable[str]) -> None:
+        side_by_side(self.remove, names)
+
+    def remove_if_broken(self, name: str) -> None:
+        if name in self.names(anew=True) and not self.opens(name):
+            self.remove(name)
+
+    def _list(self) -> list[str]:
+        names = self.ceph.json("rbd", "ls", self.ceph_pool)
+        return [name.removeprefix(self.prefix) for name in names if name.startswith(self.prefix)]
+
+    def _add(self, name: str, *arguments: str, stdin: bytes = b"") -> None:
+        """Run a command whose last argument is a new name."""
+        try:
+            self.ceph.run("rbd", *arguments, self.location(name), stdin=stdin)
+        except FileExistsError:
+            is_open = bool(self.watchers(name))  # as it is during a rename, so this is read before the listing
+            if name in self.names(anew=True):
+                raise
+            if is_open:
+                raise OSError(errno.EBUSY, "another client is renaming the image", self.location(name)) from None
+            with suppress(FileNotFoundError):
+                self.ceph.run("rados", "--pool", self.ceph_pool, "rm", f"rbd_id.{self.prefix}{name}")
+            self.ceph.run("rbd", *arguments, self.location(name), stdin=stdin)
+        self.listing.note_added(name)
+
+    def _mtime_us(self, rados_object: str) -> int:
+        found = _MTIME.search(self.ceph.run("rados", "--pool", self.ceph_pool, "stat2", rados_object).decode())
+        if found is None:
+            raise OSError(errno.EPROTO, "the answer of `rados stat2` has no time", rados_object)
+        seconds = int(datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp())
+        return seconds * 1_000_000 + int(found[2])

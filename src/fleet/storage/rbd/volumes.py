@@ -1,0 +1,241 @@
+"""What a guest has in an RBD pool."""
+
+import errno
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import wait
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from uuid import uuid4
+
+from fleet.model.disks import Disk
+from fleet.model.driver_errors import Fault, HypervisorError, file_errors, raise_if_cancelled
+from fleet.model.progress import Cancelled, Progress, ProgressReport, never, no_progress
+from fleet.model.units import GIB
+from fleet.storage.files import no_room, require_room
+from fleet.storage.formats.qcow2 import stored_bytes
+from fleet.storage.incoming import IncomingFile
+from fleet.storage.listings import shared_listings
+from fleet.storage.pool import STAGING_PREFIX, Aside, GuestVolumes, Staging
+from fleet.storage.rbd import variables
+from fleet.storage.rbd.aside import AsideImages
+from fleet.storage.rbd.bases import BaseImages
+from fleet.storage.rbd.commands import side_by_side
+from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.names import COPY, IMAGE_DISK, INCOMING, MARK, OWN_DISK, GuestImage, disk_of, part_for
+from fleet.storage.rbd.parts import Parts
+from fleet.storage.rbd.staging import StagedImages, displaced_part
+from fleet.storage.volume import PendingVolume, Volume
+from fleet.time_limit import in_thread
+
+
+class RbdVolumes(GuestVolumes):
+    refuses_second_writer = False
+    uses_image_file = False
+    folder_is_in_pool = False
+
+    def __init__(self, images: RbdImages, folder: Path, pool: str, free_bytes: Callable[[], int]) -> None:
+        """The name of the folder is the guest's uuid."""
+        self.folder = folder
+        self.pool = pool
+        self._images = images
+        self._free_bytes = free_bytes
+        self._bases = BaseImages(images, free_bytes)
+        self._parts = Parts(images, folder.name)
+        self.obsolete_after_restore = (self._parts.basename(IMAGE_DISK),)
+
+    @property
+    def place(self) -> str:
+        return self._images.location(self._parts.name("*"))
+
+    def names(self) -> set[str]:
+        return {name for name in map(disk_of, self._current_parts()) if name is not None}
+
+    def find(self, name: str) -> list[Volume]:
+        return [self._volume(part) for part in sorted(self._current_parts()) if disk_of(part) == name]
+
+    @shared_listings()
+    def needs_image_file(self, image: Path) -> bool:
+        return IMAGE_DISK not in self._parts.listed() and self._bases.find(image) is None
+
+    @shared_listings()
+    def create(
+        self,
+        name: str,
+        size_gb: int,
+        *,
+        image: Path | None = None,
+        restored: bool = False,
+        progress: Progress = no_progress,
+        cancelled: Cancelled = never,
+    ) -> Volume:
+        part = part_for(name, own_disk=restored)
+        if part in map(displaced_part, self._parts.listed()):
+            return self._volume(part)
+        if image is None or part != IMAGE_DISK:
+            is_new = self._images.ensure(self._parts.name(part), size_gb * GIB)
+        else:
+            is_new = self._bases.ensure_clone(self._parts.name(part), size_gb * GIB, image, progress, cancelled)
+        return replace(self._volume(part), is_new=is_new)
+
+    def make_durable(self) -> None:
+        """Ceph confirms only durable writes."""
+
+    def holds(self, volume: Volume) -> bool:
+        image = GuestImage.parse(volume.location.removeprefix(self._images.location("")))
+        return image is not None and image.uuid == self._parts.uuid and not image.suffix
+
+    def exists(self, volume: Volume) -> bool:
+        return self._name_of(volume) in self._images.names()
+
+    def is_restored(self, volume: Volume) -> bool:
+        return volume.basename == self._parts.basename(OWN_DISK)
+
+    def size_bytes(self, volume: Volume) -> int:
+        return self._images.info(self._name_of(volume)).size_bytes
+
+    def occupied_bytes(self, volume: Volume) -> int:
+        """This includes the base, because a copy of a clone does."""
+        name = self._name_of(volume)
+        info = self._images.info(name)
+        layers = [name] if info.parent is None else [name, info.parent]
+        return min(info.size_bytes, sum(side_by_side(self._images.own_bytes, layers)))
+
+    def is_blank(self, volume: Volume) -> bool:
+        return self._images.own_bytes(self._name_of(volume)) == 0
+
+    def grow_blank(self, volume: Volume, size_gb: int) -> None:
+        self._images.grow(self._name_of(volume), size_gb * GIB)
+
+    def require_room(self, size_bytes: int, reserved_bytes: int, content: str) -> None:
+        if self._free_bytes() - reserved_bytes < size_bytes:
+            raise no_room(f"Ceph's pool {self._images.ceph_pool}", size_bytes, content)
+
+    def require_unused(self, name: str | None = None) -> None:
+        with file_errors("the clients of the guest's disks cannot be read", transient=True):
+            parts = [part for part in self._parts.listed() if disk_of(part) and name in {None, disk_of(part)}]
+            watchers = side_by_side(self._images.watchers, map(self._parts.name, parts))
+        for part, addresses in zip(parts, watchers, strict=True):
+            if addresses:
+                problem = f"another host or process has disk {disk_of(part)} open in pool {self.pool}"
+                remedy = f"`rbd status {self._volume(part).location}` names it"
+                raise HypervisorError(Fault.DISK_LOCKED, f"{problem}; {remedy}", transient=True, by_request=True)
+
+    def delete(self, name: str) -> None:
+        present = self._parts.listed(anew=True)
+        self._parts.remove(part for part in present if disk_of(displaced_part(part) or part) == name)
+
+    def delete_all(self) -> None:
+        present = self._parts.listed(anew=True)
+        # Ceph refuses to remove an open disk, whose guest still needs its markers and variables.
+        self._parts.remove(part for part in present if disk_of(part))
+        self._parts.remove(part for part in present if not disk_of(part))
+        with suppress(FileNotFoundError):
+            shutil.rmtree(self.folder)
+
+    def save_variables(self, content: bytes) -> None:
+        variables.save(self._parts, content)
+
+    def saved_variables(self) -> bytes | None:
+        return variables.load(self._parts)
+
+    def delete_variables(self) -> None:
+        super().delete_variables()
+        variables.delete(self._parts)
+
+    def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
+        is_in_pool = original.location.startswith(self._images.location(""))
+        size_bytes = self.size_bytes(original) if is_in_pool else disk.size_gb * GIB  # a mirror needs the exact size
+        is_from_image = is_in_pool and original.location.endswith(f".{IMAGE_DISK}")
+        self._images.ensure(self._parts.name(COPY + tag), size_bytes)
+        return PendingVolume(self._volume(COPY + tag), self._volume(part_for(disk.name, own_disk=not is_from_image)))
+
+    def finish_copy(self, copy: PendingVolume) -> None:
+        if self._name_of(copy.temporary) not in self._images.names(anew=True):
+            raise OSError(errno.ENOENT, "the copy was discarded", copy.temporary.location)
+        self._images.rename(self._name_of(copy.temporary), self._name_of(copy.final))
+
+    def copy_tags(self) -> list[str]:
+        return [part.removeprefix(COPY) for part in self._parts.listed(COPY)]
+
+    def discard_copy(self, tag: str) -> None:
+        if COPY + tag in self._parts.listed(anew=True):
+            self._parts.remove([COPY + tag])
+
+    def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
+        largest_bytes = max((file.size_bytes for file in files), default=0)
+        require_room(self.folder, largest_bytes, reserved_bytes, "the download of the snapshot")
+        unpacked_bytes = sum(file.unpacked_bytes or file.size_bytes for file in files)
+        self.require_room(unpacked_bytes, reserved_bytes, f"the snapshot in pool {self.pool}")
+
+    def take_in(
+        self, disk: Disk, file: Path, reserved_bytes: int, progress: Progress, cancelled: Cancelled
+    ) -> PendingVolume:
+        def watch(percent: int) -> None:
+            progress(ProgressReport("unpacking the snapshot", percent, (100 - percent,)))
+            raise_if_cancelled(cancelled)
+
+        self.require_room(stored_bytes(file), reserved_bytes, f"the unpacked snapshot in pool {self.pool}")
+        part = f"{INCOMING}{file.parent.name}.{uuid4().hex}"
+        self._images.create(self._parts.name(part), disk.size_gb * GIB)
+        self._images.fill(self._parts.name(part), file, "qcow2", watch)
+        file.unlink()
+        return PendingVolume(self._volume(part), self._volume(part_for(disk.name, own_disk=True)))
+
+    def discard_taken_in(self, folder: Path | None = None) -> None:
+        prefix = INCOMING if folder is None else f"{INCOMING}{folder.name}."
+        self._parts.remove(self._parts.listed(prefix, anew=True))
+
+    def staging(self, name: str) -> Staging:
+        return StagedImages(self._parts, self.folder, name)
+
+    def staging_names(self) -> set[str]:
+        return {part.partition(".")[0] for part in self._parts.listed(STAGING_PREFIX)}
+
+    def aside(self, suffix: str) -> Aside:
+        return AsideImages(self._parts, self.folder, suffix)
+
+    def markers(self) -> set[str]:
+        return {part.removeprefix(MARK) for part in self._parts.listed(MARK)}
+
+    def add_marker(self, marker: str) -> None:
+        if marker not in self.markers():
+            self._images.touch(self._parts.name(MARK + marker))
+
+    def set_marker(self, marker: str | None) -> None:
+        present = self.markers()
+        wanted = set() if marker is None else {marker}
+
+        def toggle(changed: str) -> None:
+            change = self._images.remove if changed in present else self._images.touch
+            change(self._parts.name(MARK + changed))
+
+        side_by_side(toggle, present ^ wanted)
+        self._images.listing.invalidate()
+
+    @contextmanager
+    def setting_marker(self, marker: str) -> Iterator[None]:
+        if self._parts.listed():
+            self.set_marker(marker)
+            yield
+            return
+        # No purge can be waiting for this guest, and a disk that a kill leaves without a marker is never deleted.
+        added = in_thread("ceph", partial(self._images.touch, self._parts.name(MARK + marker)))
+        try:
+            yield
+        finally:
+            wait([added])
+        added.result()
+        self._images.listing.note_added(self._parts.name(MARK + marker))
+
+    def _current_parts(self) -> set[str]:
+        """A disk also counts between the two renames of a restore, so that it never passes for lost."""
+        return {displaced_part(part) or part for part in self._parts.listed()}
+
+    def _volume(self, part: str) -> Volume:
+        return self._images.volume(self._parts.name(part))
+
+    def _name_of(self, volume: Volume) -> str:
+        return self._images.name_at(volume.location)
