@@ -253,6 +253,7 @@ def test_taken_port_is_named(port: int, tmp_path: Path) -> None:
         (("--database-url", "postgresql://127.0.0.1:{port}"), "accepted: a URL that begins with mysql+pymysql"),
         (("--redis-url", "redis://127.0.0.1:{port}/0"), "the queue's server did not answer"),
         (("--state", "{file}/var"), "file/var: Not a directory"),
+        (("--ceph", "--reset"), "leave out --ceph or --no-hosts"),
     ],
 )
 def test_start_failure_is_explained(tmp_path: Path, flags: tuple[str, str], named: str, port: int) -> None:

@@ -16,7 +16,7 @@ SECONDS_MAX = 300
 class Trial:
     def __init__(self, folder: Path) -> None:
         self.state = folder / "var"
-        self.key = new_key(folder)
+        self.key = folder / "key" if self.state.exists() else new_key(folder)
 
     def fleet(self, words: str):
         script = f'. "$0"/env.sh; fleet --json {words}'
@@ -37,11 +37,12 @@ class Trial:
 @contextmanager
 def running_trial(folder: Path, *options: str) -> Iterator[Trial]:
     trial = Trial(folder)
+    ready = trial.state / "env.sh"
+    ready.unlink(missing_ok=True)
     log = folder / "run.log"
     command = [command_path("fleet"), "run", *options, "--port", "0", "--state", str(trial.state)]
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as cluster:
         try:
-            ready = trial.state / "env.sh"
             wait_until(lambda: ready.exists() or cluster.poll() is not None, seconds=SECONDS_MAX, what="the start")
             assert cluster.poll() is None, log.read_text()
             trial.fleet("ctl set-config SCHEDULER_TARGET_LOAD 0")  # the hosts report the load of this machine

@@ -34,19 +34,24 @@ from fleet.measure.simulated_node import nodes_from
 from fleet.model.errors import FleetError
 from fleet.queue.connection import connect, ping
 from fleet.trial import simulated_provider
+from fleet.trial.embedded_ceph.cluster import POOL, EmbeddedCeph, holds_cluster
+from fleet.trial.embedded_ceph.programs import fetch_with_ceph
 from fleet.trial.embedded_hosts import nodes, power_switch
 from fleet.trial.embedded_hosts.packages import LIBRARIES, UNPACKED_XTERM, CannotRunHosts, fetch
 from fleet.trial.processes import Processes, StartFailed
 
 HOST: Final = "127.0.0.1"
 IMAGE: Final = "tiny"
+CEPH: Final = "ceph"  # the name of its folder, of the hosts' pool, and of their shared storage
+CEPH_GB_MIN: Final = 4
+CEPH_GB_MAX: Final = 200
 UNPACKED_REDIS: Final = "root/usr/bin/redis-server"  # among the packages of the real hosts
 SOCKET_PATH_MAX: Final = 100  # the kernel's limit is 107 bytes
 # A reset removes only these entries of the state folder.
 DATABASE_FILES: Final = ("fleet.db", "fleet.db-shm", "fleet.db-wal", "fleet.db.migrating")
 FOLDERS: Final = ("blobs", "hosts", "instances", "log", "pid", "snapshots", "tmp")
 FILES: Final = ("admin.key", "config", "env.sh", "nodes.yaml", power_switch.AGENT, power_switch.FENCE_FILE)
-STATE_NAMES: Final = (*FILES, "redis.sock", *DATABASE_FILES, *FOLDERS)
+STATE_NAMES: Final = (*FILES, "redis.sock", CEPH, *DATABASE_FILES, *FOLDERS)
 
 
 def free_port(port: int = 0) -> int:
@@ -80,6 +85,7 @@ class LocalControlPlane:
     redis_url: str = ""  # empty: a private server
     real_hosts: bool = False  # run `host-a` and `host-b`
     shared_storage: bool = False  # of the real hosts; the state folder remembers it
+    ceph: bool = False  # the real hosts keep new disks in an embedded Ceph; the state folder remembers it
     core_per_host: bool = False  # the guests of each real host share one core
     simulated: Sequence[Mapping[str, Any]] = ()  # entries of a simulated-nodes file
     reset: bool = False
@@ -89,9 +95,12 @@ class LocalControlPlane:
     api_command: tuple[str, ...] = ()  # replaces `sf-api`, for example with a profiler
     progress: Callable[[str], None] = lambda _text: None
     packages: Path | None = field(default=None, init=False)  # None: no real hosts are running
+    ceph_cluster: EmbeddedCeph | None = field(default=None, init=False)
     _host_commands: dict[str, list[str]] = field(default_factory=dict, init=False)
 
     def __enter__(self) -> Self:
+        if self.ceph and not self.real_hosts:
+            raise StartFailed("only the real hosts can use Ceph; leave out --ceph or --no-hosts")
         self.state = self.state.resolve()
         self.port = free_port(self.port)
         self.url = f"http://{HOST}:{self.port}"
@@ -121,8 +130,10 @@ class LocalControlPlane:
         """Return a new client of the admin."""
         return Client(self.url, key=self.admin_key())
 
-    def switch_hosts(self) -> None:
-        """Kill or start the real hosts as `fleet power` has asked."""
+    def supervise(self) -> None:
+        """Kill or start the real hosts as `fleet power` has asked. Raises `StartFailed` if a Ceph daemon has ended."""
+        if self.ceph_cluster:
+            self.ceph_cluster.processes.require_running()
         for name, command in self._host_commands.items():
             is_off = (self.state / "hosts" / name / nodes.POWERED_OFF).exists()
             if is_off and name in self.processes.children:
@@ -173,7 +184,9 @@ class LocalControlPlane:
                 raise StartFailed(f"{name} {error}; accepted: {KEYS[name].parser.accepted}") from error
         if self.redis_url:
             ping(connect(self.redis_url))
-        if self.real_hosts:
+        if self.real_hosts and (self.ceph or holds_cluster(self.state / CEPH)):
+            self._start_ceph(stack)
+        elif self.real_hosts:
             try:
                 nodes.check_folders(self.state, Path(sys.executable), Path(__file__))
                 self.packages = fetch(nodes.packages_folder(self.state), self.progress)
@@ -221,6 +234,26 @@ class LocalControlPlane:
         self._await_server("sf-api", lambda: _ready(self.port) and key_file.exists())
         self.progress(f"sf-api: {own['API_WORKERS']} workers on {self.url}")
         return shared
+
+    def _start_ceph(self, stack: ExitStack) -> None:
+        try:
+            nodes.check_folders(self.state, Path(sys.executable), Path(__file__))
+            self.packages = fetch_with_ceph(self.state, self.progress)
+        except CannotRunHosts as error:
+            raise StartFailed(f"cannot run Ceph and the real hosts: {error}") from error
+        folder = self.state / CEPH
+        free_gb = shutil.disk_usage(self.state).free // 1024**3
+        size_gb = min(free_gb // 2, CEPH_GB_MAX)  # the hosts count on the other half
+        if holds_cluster(folder):
+            self.progress("starting Ceph with the disks of earlier starts")
+        elif size_gb < CEPH_GB_MIN:
+            raise StartFailed(f"--ceph needs {2 * CEPH_GB_MIN} GiB of free space, and {self.state} has {free_gb}")
+        else:
+            self.progress(f"starting Ceph on a sparse file of {size_gb} GiB")
+        cluster = EmbeddedCeph(packages=self.packages, folder=folder, size_gb=size_gb, progress=self.progress)
+        self.ceph_cluster = stack.enter_context(cluster)
+        stack.callback(self.processes.stop)  # before Ceph, so that QEMU can flush its disks
+        self.progress("the hosts share one address, so evacuations skip Ceph's blocklist; `fleet power` is their fence")
 
     def _await_server(self, name: str, is_ready: Callable[[], bool]) -> None:
         self.processes.await_start("answer", lambda: {} if is_ready() else {name: name}, self.progress)
@@ -293,11 +326,19 @@ class LocalControlPlane:
                 folder = self.state / "hosts" / name
                 logs = self.state / "log"
                 settings = {**shared, **confined.get(name, {})}
+                if self.ceph_cluster:
+                    self.ceph_cluster.define_secret(folder)
+                    settings |= self.ceph_cluster.node_settings()
+                    settings["NODE_STORAGE_POOLS"] = f"{CEPH}=rbd:{POOL}@{CEPH}"
                 self._host_commands[name] = nodes.command(self.packages, folder, logs, settings, token, programs)
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
         self._await_nodes(caller, names)
+        if self.ceph_cluster:
+            self._await_ceph_pool(caller)
+        if self.ceph:  # without the flag, the user's choice stays
+            caller.request("PUT", "/admin/config/NEW_DISKS_POOL", {"value": CEPH})
 
     def _await_nodes(self, caller: Client, names: set[str]) -> None:
         def without_sample() -> dict[str, str]:
@@ -312,6 +353,19 @@ class LocalControlPlane:
         # A create passes over a real host until its worker has reported, which can be after its first sample.
         self.processes.await_start("send a worker's first report", without_worker, self.progress)
         self.progress(f"running: {', '.join(self.processes.children)}; {len(names)} nodes are active")
+
+    def _await_ceph_pool(self, caller: Client) -> None:
+        def without_pool() -> dict[str, str]:
+            late = {}
+            for name in nodes.NAMES:
+                pool = caller.request("GET", f"/nodes/{name}")["storage_pools"].get(CEPH)
+                if pool is None:
+                    late[name] = name
+                elif pool["offline"] and not pool["used_gb"]:  # with disks it may be full, and the user must get in
+                    late[f"{name} ({pool['offline']})"] = name
+            return late
+
+        self.processes.await_start(f"report the pool {CEPH}", without_pool, self.progress)
 
 
 def _register_image(caller: Client, packages: Path) -> None:

@@ -14,6 +14,7 @@ import typer
 from fleet.cli.outcome import Unexpected
 from fleet.cli.output import console, echo
 from fleet.client import ClientError
+from fleet.model.disks import DEFAULT_POOL
 from fleet.trial.options import DatabaseUrl, Hosts, Port, RedisUrl
 from fleet.trial.processes import StartFailed, interrupt_on_signals
 
@@ -45,13 +46,14 @@ def run(
     hosts: Hosts = True,
     reset: Annotated[bool, typer.Option("--reset", help="Delete the state of earlier starts")] = False,
     shared_storage: Annotated[bool, typer.Option("--shared-storage", help="Let the real nodes share disks")] = False,
+    ceph: Annotated[bool, typer.Option("--ceph", help="Run a small Ceph, and keep new disks in it")] = False,
     core_per_host: Annotated[
         bool, typer.Option("--core-per-host", help="Confine the guests of each real node to one core")
     ] = False,
 ) -> None:
     """Start everything and stay up until Ctrl-C or SIGTERM."""
     urls = {"database_url": database_url, "redis_url": redis_url}
-    host_options = {"real_hosts": hosts, "shared_storage": shared_storage, "core_per_host": core_per_host}
+    host_options = {"real_hosts": hosts, "shared_storage": shared_storage, "ceph": ceph, "core_per_host": core_per_host}
     with running(0, state=state, port=port, reset=reset, **host_options, **urls) as plane:
         (state / "env.sh").write_text(
             f'export PATH={quote(str(Path(sys.executable).parent))}:"$PATH"\n'
@@ -59,8 +61,13 @@ def run(
             f"export FLEET_KEY_FILE={quote(str(plane.state / 'admin.key'))}\n"
             f"export FLEET_CONFIG={quote(str(plane.state / 'config'))}\n"
         )
+        with plane.client() as caller:
+            new_disks_pool = caller.request("GET", "/admin/config/NEW_DISKS_POOL")["value"]
+        pool = "" if new_disks_pool == DEFAULT_POOL else f" --pool {DEFAULT_POOL}"  # for the simulated nodes
         show = console().print  # never wraps a line, so commands can be copied
         show(f"\nWeb page: {plane.url}/ (namespace system; the key is in {state / 'admin.key'})", style="bold")
+        if pool:
+            show(f"New disks go to the pool {new_disks_pool}. For a node without that pool, add{pool}.")
         show(f"To try, in another terminal:\n  . {quote(f'{state}/env.sh')}")
         if plane.packages:
             keys = sorted(Path(os.path.expanduser("~/.ssh")).glob("*.pub"))  # noqa: PTH111 - there may be no home
@@ -68,12 +75,12 @@ def run(
             show(f"  fleet instance create web --image tiny --memory 128M --disk 1G --wait{ssh}")
             show("  fleet instance migrate web --wait")
         show("  fleet node list")
-        show("  fleet instance create hello --cpus 2 --memory 4G --disk 20G --label kind=simulated --wait")
-        show("  fleet instance create db --cpus 8 --memory 32G --disk 20G --dedicated --wait")
-        show("  fleet explain --cpus 60 --memory 4G")
+        show(f"  fleet instance create hello --cpus 2 --memory 4G --disk 20G{pool} --label kind=simulated --wait")
+        show(f"  fleet instance create db --cpus 8 --memory 32G --disk 20G{pool} --dedicated --wait")
+        show(f"  fleet explain --cpus 60 --memory 4G{pool}")
         show("  fleet ctl audit")
         show("Ctrl-C stops everything and powers off the guests. Instances are kept.\n")
-        plane.processes.wait_until("a signal arrives", plane.switch_hosts, math.inf)
+        plane.processes.wait_until("a signal arrives", plane.supervise, math.inf)
 
 
 def power(

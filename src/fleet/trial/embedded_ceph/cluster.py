@@ -27,6 +27,8 @@ from fleet.trial.embedded_hosts.packages import LIBRARIES
 from fleet.trial.processes import Processes
 
 SECRET_UUID: Final = "5f1ee7ce-9b0d-4c6a-8a57-3d2f0c1e7b42"  # noqa: S105
+DATA: Final = "data"
+HAS_POOL: Final = "has-pool"  # this file in `DATA` marks the end of the first start
 POOL: Final = "vms"
 FLEET_ID: Final = "embedded"
 NODE_USER: Final = "fleet"
@@ -76,6 +78,10 @@ mgr_stats_period = 1
 """
 
 
+def holds_cluster(folder: Path) -> bool:
+    return (folder / DATA).exists()
+
+
 @dataclass(kw_only=True)
 class EmbeddedCeph:
     """A context manager that runs the cluster with the pool `POOL`. Use the main thread. Raises `StartFailed`."""
@@ -95,14 +101,14 @@ class EmbeddedCeph:
         self.admin_config_file = self.folder / "admin.conf"
         self.key_file = self.folder / f"{NODE_USER}.key"
         self.blocklist_key_file = self.folder / f"{BLOCKLIST_USER}.key"
-        self._data = self.folder / "data"
+        self._data = self.folder / DATA
 
     def __enter__(self) -> Self:
         self.folder.mkdir(mode=0o700, exist_ok=True)
         # The user's CEPH_* variables describe another cluster.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("CEPH_")}
         self.processes = Processes(self.folder, inherited | {"CEPH_CONF": "../servers.conf"})
-        is_new = not self._data.exists()
+        is_new = not holds_cluster(self.folder)
         self.fsid = str(uuid.uuid4()) if is_new else (self._data / "fsid").read_text()
         with socket.socket() as probe:
             if not self.port:  # the probe keeps the port until the monitor starts
@@ -123,7 +129,11 @@ class EmbeddedCeph:
             addresses = ("--public-addr", self.address, "--cluster-addr", self.address)
             self._start("mgr", "a", *addresses)
             self._start("osd", "0", *addresses)
-            self.create_pool(POOL)
+            if (self._data / HAS_POOL).exists():
+                self.run("rbd", "ls", POOL)  # waits for the OSD; a write would hang in a full pool
+            else:
+                self.create_pool(POOL)
+                (self._data / HAS_POOL).touch()
             self._cleanup = stack.pop_all()
         return self
 

@@ -86,10 +86,16 @@ def _pool_path(folder: Path) -> Path:
 def command(
     packages: Path, folder: Path, logs: Path, shared: Mapping[str, str], token: str, programs: Sequence[str]
 ) -> list[str]:
-    """Configure the host in `folder`, named after its node, and return its command. `programs` are its daemons."""
+    """Configure the host in `folder`, named after its node, and return its command. `programs` are its daemons.
+
+    The host gets the pool `BULK` beside those that `shared` names.
+    """
     for name in ("instances", "blobs"):
         (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
     make_pool(BULK, folder / BULK)
+    pools = [f"{BULK}={_pool_path(folder)}"]
+    if "NODE_STORAGE_POOLS" in shared:
+        pools.append(shared["NODE_STORAGE_POOLS"])
     own = {
         "NODE_NAME": folder.name,
         "LIBVIRT_URI": machine.uri(folder.name),
@@ -97,7 +103,7 @@ def command(
         "NODE_TOKEN_FILE": str(folder / "token"),
         "INSTANCES_PATH": str(folder / "instances"),
         "BLOBS_PATH": str(folder / "blobs"),
-        "NODE_STORAGE_POOLS": f"{BULK}={_pool_path(folder)}",
+        "NODE_STORAGE_POOLS": ",".join(pools),
     }
     storage = folder.with_name(SHARED)
     if storage.exists():

@@ -1,0 +1,41 @@
+"""`fleet run --ceph`: a guest's disk survives its host and a restart of the trial, but not a reset."""
+
+import subprocess
+
+import pytest
+
+from fleet.trial.embedded_hosts import power_switch
+from tests.servers import wait_until
+from tests.support.trial import SECONDS_MAX, running_trial
+
+pytestmark = [pytest.mark.timeout(1200), pytest.mark.usefixtures("ceph_packages", "host_packages")]
+
+
+def test_disk_survives_its_host_and_a_restart(hosts_folder):
+    with running_trial(hosts_folder, "--ceph") as trial:
+        assert "skip Ceph's blocklist" in (hosts_folder / "run.log").read_text()
+        web = trial.create("web", "--node host-b")
+        web.run("echo kept > /data/note && sync")
+        listing = [trial.state / "ceph/bin/rbd", "-c", trial.state / "ceph/admin.conf", "ls", "vms"]
+        assert web.uuid in subprocess.check_output(listing, text=True, timeout=SECONDS_MAX)
+
+        trial.fleet("ctl set-config NODE_METRICS_MAX_AGE_SECONDS 75")  # a node sends a sample each minute
+        assert power_switch.switch(trial.state, "host-b", on=False)
+        trial.fleet("node cordon host-b")
+        wait_until(
+            lambda: trial.fleet("node show host-b")["state"] == "missing",
+            seconds=SECONDS_MAX,
+            what="host-b is missing",
+            poll_seconds=5,
+        )
+        trial.fleet("node evacuate host-b --fenced --wait")
+        assert trial.fleet("instance show web")["node"] == "host-a"
+        assert trial.guest("web").run("cat /data/note") == "kept"
+
+    with running_trial(hosts_folder) as trial:
+        assert trial.guest("web").run("cat /data/note") == "kept"
+        trial.fleet("ctl verify-ledger")
+
+    with running_trial(hosts_folder, "--reset") as trial:
+        assert not (trial.state / "ceph").exists()
+        assert "ceph" not in trial.fleet("node show host-a")["storage_pools"]
