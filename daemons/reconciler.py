@@ -19,18 +19,21 @@ from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import delete, snapshot_schedule, wait_queue
-from fleet.services.recovery import fencing, removed_node
+from fleet.services.recovery import blocker, fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import restart_plan, runner, steps
 from fleet.services.tasks.fence import Fencer
 from fleet.services.tasks.recovery_forecast import Forecaster
+from fleet.storage.pools import blocklist_of
 
 AGENT_STOP_SECONDS = 2.0
 
 
 def read_devices(settings: Settings, _: argparse.Namespace) -> dict[str, FenceDevice]:
+    if settings.ceph_blocklist_key_file:  # the id marks its entries
+        settings.require("CEPH_FLEET_ID")
     devices = read_fence_file(Path(settings.fence_file)) if settings.fence_file else {}
     if devices:  # nothing is fenced automatically unless an API answers
         settings.require("API_URL")
@@ -78,6 +81,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         fencing_thread.start()
         forecast = partial(Forecaster(context, daemon.prepared).run, current_lease, daemon.stop)
         threading.Thread(target=forecast, name="recovery-forecast", daemon=True).start()
+        blocking = partial(blocker.run, context, blocklist_of(settings), current_lease, daemon.stop)
+        threading.Thread(target=blocking, name="blocks", daemon=True).start()
         daemon.notifier.ready()
         while not daemon.stop.is_set():
             daemon.notifier.alive()

@@ -23,6 +23,7 @@ from fleet.agent.reporter import Hint, Reporter
 from fleet.agent.sleep import IdleWatcher
 from fleet.agent.snapshot_store import store_access
 from fleet.agent.storage import WorkerStorage
+from fleet.agent.unblocking import Unblocker
 from fleet.config import Settings
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure import ThisMachine, read_nodes
@@ -39,7 +40,7 @@ from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
 from fleet.services.operations import backlog
 from fleet.services.operations.held_operation import LEASE_SECONDS_MAX, LEASE_SECONDS_MIN
-from fleet.storage.pools import Pools
+from fleet.storage.pools import Pools, lockless_pools
 from fleet.telemetry import get_logger, logged_errors
 from fleet.time_limit import TimeLimit
 
@@ -119,6 +120,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             progressed=loop.progressed,
             node=node,
             machine=ThisMachine() if node and settings.node_backend == LIBVIRT else None,
+            lockless_pools=lockless_pools(settings) if node else frozenset(),
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
             require_storage=storage.require_online if storage else lambda: None,
@@ -132,7 +134,12 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             return DONE
         consoles = Consoles(drivers(node), partial(ConsoleChannel.of_worker, settings.redis_url)) if node else None
         answer = partial(
-            answer_question, drivers, settings.node_name, consoles=consoles, blobs_path=settings.blobs_path
+            answer_question,
+            drivers,
+            settings.node_name,
+            consoles=consoles,
+            blobs_path=settings.blobs_path,
+            unblocker=Unblocker(worker) if node else None,
         )
         threads["questions"] = partial(answer_questions, client, loop.node_ids, answer, lost=loop.inbox.doubt_server)
         if node and settings.node_backend == LIBVIRT and settings.node_token_file:

@@ -166,6 +166,8 @@ ADMIN_VERBS = (
     ("GET", "/storage/leftovers"),
     ("GET", "/storage/leftovers/0123456789abcdef"),
     ("DELETE", "/storage/leftovers/0123456789abcdef"),
+    ("GET", "/blocks"),
+    ("POST", "/blocks/absent/lift"),
     ("GET", "/admin/spawns"),
     ("DELETE", "/admin/spawns/failed"),
     ("GET", "/decisions/00000000-0000-4000-8000-000000000000/inputs"),

@@ -81,6 +81,8 @@ def test_scenario_responses_match_documented_schemas(
     step("GET", "/instances", query="?tag==b", status=400)
     step("GET", "/nodes/{name}/load", query="?seconds=3600", name=node)
     assert len(step("GET", "/admin/load", query=f"?node={node}&node=absent")["items"]) == 1
+    step("GET", "/blocks")
+    step("POST", "/blocks/{name}/lift", {"fenced": True}, status=404, name=node)
     step("GET", "/attention")
     step("GET", "/placements/recovery")
     step("GET", "/placements/survival")

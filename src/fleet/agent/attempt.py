@@ -3,7 +3,7 @@
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, Final, Self
@@ -16,13 +16,15 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
 from fleet.measure.facts import Machine
 from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
-from fleet.model.driver_errors import raise_if_cancelled
+from fleet.model.driver_errors import HypervisorError, StorageOffline, raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
+from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LeasedOperation, WorkResult
 from fleet.model.progress import ProgressReport
 from fleet.services.base.calls import ControlPlane, NodeCall, NodeScope, P, R
 from fleet.services.operations import held_operation
-from fleet.services.operations.held_operation import settle_points
+from fleet.services.operations.held_operation import current_kind, settle_points
+from fleet.services.recovery import sole_writer
 from fleet.telemetry import get_logger, logged_errors
 
 LEASE_SECONDS: Final = 15.0  # short, so that the work of a dead process is taken over soon
@@ -31,6 +33,10 @@ POLL_SECONDS: Final = 1.0  # between two reports of progress, and two checks for
 POLLING_OPERATIONS: Final = 4  # of one namespace; more of them poll less often
 REPEAT_SECONDS: Final = 0.5
 RENEWAL_SECONDS: Final = 60.0  # between two renewals of the deadlines that depend on a copy
+# These work with the QEMU that the node runs already, or only read the disks.
+_WITHOUT_NEW_WRITER: Final = frozenset(
+    {OperationKind.STOP, OperationKind.SLEEP, OperationKind.SNAPSHOT, OperationKind.FORK, OperationKind.MIGRATE}
+)
 
 _log = get_logger(__name__)
 
@@ -96,6 +102,7 @@ class WorkerContext:
     progressed: Callable[[str], None] = lambda _operation: None  # reports that an operation is not stuck
     node: str = ""  # the only node whose operations the worker may take; empty: any
     machine: Machine | None = None  # None: the guests are simulated
+    lockless_pools: frozenset[str] = frozenset()  # no lock keeps a second writer out of these
     measuring: threading.Lock = field(default_factory=threading.Lock)  # held by the thread that measures `machine`
     free_slot: Callable[[], None] = lambda: None  # lets another operation start beside this one
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
@@ -135,6 +142,7 @@ class OperationAttempt:
         self._asked_at = float("-inf")
         self._marks: dict[str, LowWaterMark] = defaultdict(LowWaterMark)  # by activity
         self._has_unreported_low = False
+        self._checked_pools: set[str] = set()
         self._renewed_at = float("-inf")
 
     @property
@@ -175,6 +183,23 @@ class OperationAttempt:
         self.worker.require_storage()
         for pool in self.leased.pools:
             self.worker.require_pool(pool)
+        is_new_guest = self.leased.kind is OperationKind.CREATE and not self.leased.step
+        if not is_new_guest and current_kind(self.leased) not in _WITHOUT_NEW_WRITER:
+            self.require_sole_writer(self.leased.pools)
+
+    def require_sole_writer(self, pools: Collection[str]) -> None:
+        """Raise StorageOffline while another node may write to the guest's disks, and no lock would show that."""
+        unchecked = self.worker.lockless_pools.intersection(pools) - self._checked_pools
+        if not unchecked:
+            return
+        try:
+            markers = self.driver.foreign_markers(self.instance_uuid, unchecked)
+        except HypervisorError as error:
+            raise StorageOffline("the markers of its disks cannot be read") from error
+        problem = self.call(sole_writer.check, [key for keys in markers.values() for key in keys])
+        if problem is not None:
+            raise StorageOffline(problem)
+        self._checked_pools |= unchecked
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Report a successful result."""

@@ -38,6 +38,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     assert job.definition is not None
     attempt.require_storage()
+    if not job.running:  # its source starts a QEMU for the copy, and `receive` replaces the markers
+        attempt.require_sole_writer(attempt.leased.pools)
     attempt.fault("worker_before_hypervisor_receive")
     try:
         spec = job.definition.require()

@@ -10,6 +10,7 @@ from uuid import UUID
 from fleet.agent import leftovers
 from fleet.agent.attach import Consoles
 from fleet.agent.domain_reports import measured_domains
+from fleet.agent.unblocking import Unblocker
 from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
@@ -26,6 +27,8 @@ def answer_question(
     question: Message,
     consoles: Consoles | None = None,
     blobs_path: str | None = None,
+    *,
+    unblocker: Unblocker | None = None,
 ) -> Message:
     """`services/operations/node_queries.py` asks the questions."""
     if "ping" in question:  # the worker must be heard even if its hypervisor hangs
@@ -35,6 +38,8 @@ def answer_question(
     if ("load" in question or "node_load" in question) and blobs_path is not None:
         return _load(blobs_path, question)
     try:
+        if "unblock" in question and unblocker is not None:
+            return unblocker.answer(question)
         if "leftovers" in question:
             return leftovers.answer(drivers(question["node"]), question)
         if "console" in question:

@@ -50,6 +50,7 @@ def require_current(attempt: OperationAttempt) -> bool:
 
 def require_sole_user(attempt: OperationAttempt, pools: Collection[str], *, has_domain: bool) -> None:
     """Stop work on the guest's folders in these pools if another node has its domain."""
+    attempt.require_sole_writer(pools)
     leased = attempt.leased
     if leased.revision is None:
         return

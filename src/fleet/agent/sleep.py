@@ -93,6 +93,7 @@ def restore_first(
     attempt: OperationAttempt, equipment: Equipment | None, give_up: Callable[[str], WorkResult]
 ) -> WorkResult:
     """Restore a sleeping guest. The operation's next attempt finds a running instance."""
+    attempt.require_sole_writer(attempt.leased.pools)
     attempt.renew_lease()
     attempt.progress(ProgressReport("restoring its memory"))
     attempt.worker.free_slot()  # reading the memory can take minutes

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from fleet.client.client import Client
     from fleet.client.instances import Accepted, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
+        Block,
         Claim,
         ConsoleText,
         DataDisk,
@@ -80,6 +81,7 @@ __all__ = [
     "AddressTaken",
     "AmbiguousName",
     "ApiError",
+    "Block",
     "Claim",
     "ClaimExceeded",
     "Client",

@@ -6,7 +6,7 @@ from typing import Final, TypedDict, Unpack
 from fleet.client import waiting
 from fleet.client.errors import InvalidArgument
 from fleet.client.events import EventSearch, events_of
-from fleet.client.records import Event, Node, Task
+from fleet.client.records import Block, Event, Node, Task
 from fleet.client.routes import segment
 from fleet.client.session import Session
 from fleet.client.waiting import DISK_WAIT_SECONDS, OnPoll
@@ -92,6 +92,14 @@ class Nodes:
     def delete(self, name: str, *, lost: bool = False) -> None:
         """Remove a node without instances. `lost` confirms that it is dead, and gives its instances up."""
         self._session.request("DELETE", _path(name), query={"lost": lost or None})
+
+    def blocks(self) -> list[Block]:
+        """List the nodes that fleet keeps on Ceph's blocklist, also removed nodes."""
+        return [Block.of(document) for document in self._session.get("/blocks")["items"]]
+
+    def unblock(self, name: str, *, fenced: bool = False) -> Block:
+        """Begin to lift the block of a removed node. `fenced` confirms that its host is off, or has restarted."""
+        return Block.of(self._session.request("POST", f"/blocks/{segment(name)}/lift", {"fenced": fenced}))
 
     def events(self, name: str, **search: Unpack[EventSearch]) -> Iterator[Event]:
         return events_of(self._session, _path(name), search)

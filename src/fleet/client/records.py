@@ -266,6 +266,16 @@ class Snapshot(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Block(Record):
+    name: str
+    state: str
+    addresses: list[str]
+    removed: bool
+    reason: str | None
+    requested_at: datetime | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Node(Record):
     name: str
     state: str
@@ -287,6 +297,7 @@ class Node(Record):
     hardware_resources: dict[str, dict[str, int]]
     hardware: dict[str, Any] | None = field(repr=False)
     storage_pools: dict[str, dict[str, Any]]
+    block: Block | None = None
     gpus: list[dict[str, Any]]
     mig_instances: list[dict[str, Any]]
     worker: dict[str, Any] | None

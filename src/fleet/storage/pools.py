@@ -4,15 +4,19 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
+from fleet.config import Settings
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.machine_config import NodeKeys
-from fleet.model.pool_setting import PoolLocation
+from fleet.model.pool_setting import PoolLocation, RbdLocation
 from fleet.model.units import GIB
+from fleet.storage.blocklist import Blocklist
 from fleet.storage.directory.folders import PoolFolders, PoolMarker
 from fleet.storage.directory.pool import DirectoryPool
 from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.pool import GuestVolumes, Pool
+from fleet.storage.rbd.blocklist import CephBlocklist
+from fleet.storage.rbd.commands import Ceph
 
 
 class Pools:
@@ -51,6 +55,23 @@ class Pools:
         except StorageOffline:
             return False
         return True
+
+
+def lockless_pools(settings: NodeKeys) -> frozenset[str]:
+    """Return the pools in which no lock keeps a second writer out, so that a silent node must be blocked."""
+    return frozenset(name for name, place in settings.node_storage_pools.items() if isinstance(place, RbdLocation))
+
+
+def blocklist_of(settings: Settings) -> Blocklist | None:
+    """For sf-reconciler, which alone can read the key. None: it has no key."""
+    if not settings.ceph_blocklist_key_file:
+        return None
+    ceph = Ceph(
+        config_file=settings.ceph_config_file,
+        user=settings.ceph_blocklist_user,
+        key_file=settings.ceph_blocklist_key_file,
+    )
+    return CephBlocklist(ceph, settings.ceph_fleet_id)
 
 
 def volumes_in(folder: Path) -> GuestVolumes:

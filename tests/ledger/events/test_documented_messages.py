@@ -33,7 +33,7 @@ from fleet.ledger.capacity import disk_charges, release
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import address_list, observed_domains
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import node_registry, samples
+from fleet.ledger.nodes import blocks, node_registry, samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records import cluster_config, events, instances, leases, operations, usage
 from fleet.ledger.records import decisions as stored_decisions
@@ -442,6 +442,12 @@ def pool_went_offline(db: Database) -> None:
         fleet_setup.publish(db, "pooled", cpus=1, storage_pools={"bulk": {"offline": cause}})
 
 
+def blocked(db: Database) -> None:
+    fleet_setup.register(db, "client")
+    fleet_setup.publish(db, "client", cpus=1, storage_pools={"vms": {"client_addresses": ["192.0.2.1"]}})
+    blocks.request(db, "client", "request", "")
+
+
 def changed_on_its_node(db: Database, ctx: Context, folder: Path) -> None:
     made = created(ctx)
     settled(db, made)
@@ -682,6 +688,7 @@ def test_every_documented_message_is_produced_with_its_keys(
         lambda: attached(db),
         lambda: equipped(db, tmp_path),
         lambda: pool_went_offline(db),
+        lambda: blocked(db),
         lambda: disk_moved(db, ctx, tmp_path),
         lambda: unrelieved(db, ctx),
         lambda: left_over(db, tmp_path),

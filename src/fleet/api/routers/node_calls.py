@@ -16,7 +16,7 @@ from fleet.services.base.calls import CALLS, NodeCall, NodeScope
 from fleet.services.images import copies
 from fleet.services.inventory import sample_calls
 from fleet.services.operations import backlog, begin, finish_migration, guests, node_report, storage_waits
-from fleet.services.recovery import domain_comparison, safeguard
+from fleet.services.recovery import domain_comparison, safeguard, sole_writer, unblocking
 
 # Importing a module registers its calls. `begin` imports the modules of all kinds of operations.
 MODULES: Final = (
@@ -28,6 +28,8 @@ MODULES: Final = (
     node_report,
     domain_comparison,
     safeguard,
+    sole_writer,
+    unblocking,
     sample_calls,
     copies,
 )

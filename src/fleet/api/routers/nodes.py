@@ -11,13 +11,15 @@ from fleet.api.instance_schemas import InstanceAnswer, instance_answer
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.read_only import has_dry_run, reads_only
+from fleet.api.routers.blocks import BlockAnswer
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import blocks, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model import pressure
+from fleet.model.blocks import Block
 from fleet.model.body_problems import StrictModel
 from fleet.model.custom_resources import is_custom
 from fleet.model.errors import Conflict
@@ -127,6 +129,7 @@ class NodeAnswer(ResponseModel):
         description="its cells, and who holds their parts; only `GET /nodes/{name}` fills it"
     )
     storage_pools: dict[str, NodePool] = Field(description="without `default`, which is the disk of `capacity`")
+    block: BlockAnswer | None = Field(description="its place on Ceph's blocklist; only `GET` fills it")
     gpus: list[CardAnswer]
     mig_instances: list[SliceAnswer]
     worker: WorkerAnswer | None = Field(description="null until a worker reports; the embedded worker never does")
@@ -183,7 +186,7 @@ class EvacuateBody(StrictModel):
 DEFAULT_DRAIN = DrainBody()
 
 
-def node_answer(node: NodeView, hardware: NodeHardware | None = None) -> NodeAnswer:
+def node_answer(node: NodeView, hardware: NodeHardware | None = None, block: Block | None = None) -> NodeAnswer:
     pools = node.gpus.counts()
     cards = pools.pop("")
     custom = [supply for supply in node.supplies if is_custom(supply.name) and supply.is_present]
@@ -200,6 +203,7 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None) -> NodeAns
         custom_resources_in_file=sorted(in_file),
         hardware_resources={name: amounts for name, amounts in sums.items() if hardware_map.is_summed(name)},
         hardware=hardware,
+        block=block and BlockAnswer.of(block),
         pressed_for=() if node.state is NodeState.MISSING else pressure.causes_of(node.metrics),
         storage_pools=pool_figures.of_node(node.supplies, node.metrics),
         gpus=node.gpus.of(Unit.CARD),
@@ -213,7 +217,8 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None) -> NodeAns
 def list_nodes(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[NodeAnswer]:
     """List nodes by name."""
     found = node_registry.listing(ctx.database, paging.limit + 1, paging.last_name())
-    return paging.page(found, node_answer, lambda node: node.name)
+    blocked = {block.name: block for block in blocks.current(ctx.database)}
+    return paging.page(found, lambda node: node_answer(node, block=blocked.get(node.name)), lambda node: node.name)
 
 
 @router.post(
@@ -241,7 +246,8 @@ def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
     node = nodes.get(ctx.database, name)
     parts = hardware_map.of_node(ctx.database, node)
     problems = hardware_problems(node.metrics)
-    return node_answer(node, node_hardware(parts, problems) if parts or problems else None)
+    block = next((block for block in blocks.current(ctx.database) if block.name == name), None)
+    return node_answer(node, node_hardware(parts, problems) if parts or problems else None, block)
 
 
 @router.put("/{name}", operation_id="node_update", responses=errors(404, 409))

@@ -38,13 +38,15 @@ RESOURCE_FIELDS: Final = (
 )
 MEASURED: Final = (
     *("metrics", "failed_collectors", "capacity", "memory_shortfall_mb"),
-    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for"),
+    *("gpus", "mig_instances", "worker", "ranks_last_until", "pressed_for", "block"),
     *RESOURCE_FIELDS[1:],
 )
 GPU_TABLES: Final = {
     "gpus": ("uuid", "model", "memory_mb", "state", "bound_to"),
     "mig_instances": ("uuid", "profile", "kind", "parent_gpu_uuid", "state", "bound_to"),
 }
+BLOCK_COLUMNS: Final = ("name", "state", "addresses", "removed", "requested_at", "reason")
+BLOCK_STATES: Final = {"pending": "not yet blocked", "blocked": "blocked", "lifting": "being unblocked"}
 NAMES_SHOWN_MAX: Final = 4
 FENCING_SECONDS_MAX: Final = 1800  # for several attempts on several levels
 Name = Annotated[str, Argument(help="The node's name", autocompletion=completion.nodes)]
@@ -142,6 +144,8 @@ def list_nodes(cli: CliContext) -> None:
             node["state"] += ", emulated"
         if cli.output.is_human and any(pool["offline"] for pool in node.get("storage_pools", {}).values()):
             node["state"] += ", pool offline"
+        if cli.output.is_human and node.get("block"):
+            node["state"] += f", {BLOCK_STATES[node['block']['state']]}"
         if cli.output.is_human and node.get("pressed_for"):
             node["state"] += f", {' and '.join(node['pressed_for'])} pressure"
         if cli.output.is_human and node.get("ranks_last_until"):
@@ -175,6 +179,7 @@ def show(cli: CliContext, name: Name) -> None:
     if not output.is_human:
         output.record(node)
         return
+    block = node.pop("block", None)  # compat(0.3.0): its API has none
     guests = node["metrics"].pop(WITHOUT_PAGE_REPORTING, None)
     node["metrics"].pop(HARDWARE_PROBLEMS, None)  # they follow the cells
     node["metrics"].pop("storage_pools", None)  # they have a table
@@ -194,6 +199,11 @@ def show(cli: CliContext, name: Name) -> None:
         if node[key]:
             output.text()
             output.listing(node[key], columns)
+    if block:
+        output.text(f"\nThis node is {BLOCK_STATES[block['state']]} in Ceph: {', '.join(block['addresses'])}.")
+        output.text(
+            block["reason"] or "fleet lifts the block when the node has returned, and has ended its old guests."
+        )
     if worker and worker.get("emulated"):
         output.text("\nThis node has no KVM, so its guests are emulated and slow. `fleet node check` on it says why.")
     if shortfall_mb := node.get("memory_shortfall_mb"):
@@ -464,6 +474,25 @@ def fence(
         cli.output.text(f"Otherwise, once the node is missing: fleet node evacuate {name} --fenced")
     if fencing["state"] != "done":
         raise Exit(REFUSED)
+
+
+@app.command()
+def blocks(cli: CliContext) -> None:
+    """List the nodes that fleet keeps on Ceph's blocklist, also removed nodes."""
+    cli.output.listing(cli.api.get("/blocks")["items"], BLOCK_COLUMNS, title="blocks")
+
+
+@app.command()
+def unblock(
+    cli: CliContext,
+    name: Annotated[str, Argument(help="A name from `fleet node blocks`")],
+    fenced: Annotated[bool, Option("--fenced", help="Confirm that the host is off, or has restarted")] = False,
+) -> None:
+    """Take a removed node off Ceph's blocklist. A registered node leaves it by itself."""
+    if not fenced:
+        remedy = f"power it off, then confirm that: fleet node unblock {name} --fenced"
+        raise Misused(f"if {name} still runs its old guests, they could write to their disks again", remedy)
+    cli.output.record(cli.api.request("POST", f"/blocks/{segment(name)}/lift", {"fenced": True}))
 
 
 @app.command()

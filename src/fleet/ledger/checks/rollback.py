@@ -27,6 +27,23 @@ class Blocker(NamedTuple):
 
 FEATURES: Final = (
     _Feature(
+        since="r0025",
+        name="a node with an RBD pool",  # an earlier release would evacuate it without a block
+        users=Sql("""
+            SELECT '' AS namespace, b.name, '' AS uuid FROM node_blocks b JOIN nodes n ON n.name = b.name
+            WHERE n.state <> 'deleted' AND LENGTH(b.pools) > 2 ORDER BY b.name LIMIT :limit
+        """),
+        remedy="move its disks to another pool, and take the pool out of NODE_STORAGE_POOLS",
+    ),
+    _Feature(
+        since="r0025",
+        name="a node on Ceph's blocklist",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM node_blocks WHERE state <> 'none' ORDER BY name LIMIT :limit
+        """),
+        remedy="bring the node back, or remove it and run `fleet node unblock`",
+    ),
+    _Feature(
         since="r0024",
         name="an unfinished move of a disk",
         users=Sql("""

@@ -622,6 +622,22 @@ table(
 )
 
 table(
+    "node_blocks",  # `model/blocks.py`; a row outlives its node
+    column("name", Name, primary_key=True),
+    column("identity", String(255), ""),
+    column("pools", JSON),
+    column("addresses", JSON),
+    column("state", String(16), index=True),
+    column("entries", JSON),
+    column("reason", Text),
+    column("request_id", Uuid, ""),
+    column("requested_at", Moment, null=True),
+    column("lifts", BigInteger, "0"),
+    column("revision", BigInteger, "0"),
+    since=25,
+)
+
+table(
     "backtests",
     column("id", Uuid, primary_key=True),
     column("state", String(16)),

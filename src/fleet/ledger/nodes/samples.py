@@ -16,7 +16,16 @@ from fleet.ledger.capacity import pending, totals
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.row_by_row import chunks, work_in_chunks, work_on_each
 from fleet.ledger.db.statements import Batch, Record, Sql, WideSelect, each, to_json
-from fleet.ledger.nodes import gpu_refresh, loads, node_rows, offered_hardware, offered_pools, returning, supplies
+from fleet.ledger.nodes import (
+    blocks,
+    gpu_refresh,
+    loads,
+    node_rows,
+    offered_hardware,
+    offered_pools,
+    returning,
+    supplies,
+)
 from fleet.ledger.records import events
 from fleet.model import capacity, custom_resources, storage_pools
 from fleet.model.cluster_config import ClusterConfig
@@ -254,7 +263,9 @@ def _declare_pools(conn: Connection, node: Record, sample: SampleIn, config: Clu
     reported = storage_pools.pools_in(sample.metrics)
     why_absent = sample.failed.get(storage_pools.METRIC, offered_pools.REMOVED)
     pools = offered_pools.declare(conn, node["id"], reported, config.disk_overcommit_ratio, why_absent)
-    offered_pools.record_changes(conn, node["name"], storage_pools.pools_in(json.loads(node["metrics"] or "{}")), pools)
+    earlier = storage_pools.pools_in(json.loads(node["metrics"] or "{}"))
+    offered_pools.record_changes(conn, node["name"], earlier, pools)
+    blocks.record_addresses(conn, node["name"], earlier, pools)
     stored = {name: asdict(pool) for name, pool in pools.items()}
     return replace(sample, metrics={**sample.metrics, storage_pools.METRIC: stored})
 

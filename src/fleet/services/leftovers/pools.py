@@ -13,6 +13,7 @@ from typing import Final
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import ExpectedInstance
 from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import blocks
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
@@ -165,6 +166,9 @@ class PoolPlace:
             for domain in domains[node.name]:
                 if domain.uuid == entry.instance_uuid and self._is_defined_in(domain, entry):
                     return f"domain {domain.name} on node {node.name} names it; see `fleet ctl audit-domains`"
+        for block in blocks.current(self.db) if self.storage else ():
+            if block.is_pending and self.pool in block.pools:
+                return f"node {block.name} may use it, and is not on Ceph's blocklist yet; see `fleet node blocks`"
         if instance and entry.kept_path and instance.state is not InstanceState.DELETED:
             return f"instance {instance.name} still exists, and may need it"
         move = instance.disk_move if instance else None

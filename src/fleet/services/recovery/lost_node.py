@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
+from fleet.ledger.nodes import blocks
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan, ReleaseCharges, SettleMove
 from fleet.ledger.records import instances, migration, operations
@@ -38,6 +39,7 @@ def give_up(ctx: Context, name: str, caller: Caller) -> None:
         _require_no_evacuation(ctx, name, instances.get(ctx.database, uuid))
     node = nodes.schedule(ctx.database, name, Scheduling.CORDONED, caller)
     for _ in range(ROUNDS_MAX):
+        blocks.request(ctx.database, name, ctx.new_uuid(), caller.by)  # anew, because a sample counts as a return
         left = observed_domains.involved(ctx.database, node.node_id, ignored_param=MOUNTS)
         if not left:
             remove(ctx, name, caller)

@@ -9,11 +9,13 @@ from typing import Final
 
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import Stranded
+from fleet.ledger.nodes import blocks
 from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, Handover
 from fleet.model.lifecycle import InstanceState
+from fleet.model.node import NodeState
 from fleet.model.operation import OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -28,6 +30,11 @@ STRANDED_BATCH: Final = 500
 
 def remove(ctx: Context, name: str, caller: Caller) -> None:
     """Raises Conflict if the node still has charges."""
+    node = nodes.get(ctx.database, name)
+    # A restored or rebuilt ledger can lack the charges of the guests that a silent node last reported.
+    is_empty = node.row is not None and not node.row.used.instances
+    if is_empty and node.state is NodeState.MISSING and node.metrics.get("instances_active"):
+        blocks.request(ctx.database, name, ctx.new_uuid(), caller.by)
     nodes.remove(ctx.database, name, caller)
     end_stranded(ctx)
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import drains, maintenance_nodes
+from fleet.ledger.nodes import blocks, drains, maintenance_nodes
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import descents, disk_snapshots, instances, migration, operations, tasks, waiting
 from fleet.ledger.records.events import Event
@@ -38,6 +38,7 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     # An instance may have been restored or rebuilt since the backup.
     disk_snapshots.end_rotations(db)
     descents.forget_all(db)
+    blocks.forget(db)
     apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
     return rows
 

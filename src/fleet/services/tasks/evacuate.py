@@ -7,7 +7,7 @@ from typing import Final
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.checks import observed_domains
-from fleet.ledger.nodes import abilities, drains, node_registry, samples
+from fleet.ledger.nodes import abilities, blocks, drains, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, tasks
@@ -37,7 +37,7 @@ from fleet.services.base.features import has_feature
 from fleet.services.inventory import nodes
 from fleet.services.operations.forecast import Forecast
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fencing
+from fleet.services.recovery import fencing, sole_writer
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
@@ -105,6 +105,7 @@ def step(ctx: Context, task: Task) -> None:
         return
     has_returned = node.state is NodeState.ACTIVE or _fresh_sample(ctx, node) is not None
     if not has_returned:
+        blocks.request(ctx.database, node.name, task.id, task.by)
         has_detached = _detach_instances(ctx, task, node)
         has_returned = _has_worker_returned(ctx, task, node, has_detached=has_detached)
     retries = steps.retries(task)
@@ -189,6 +190,10 @@ def _judge(ctx: Context, task: Task, node: NodeView, move: Move, loss: Loss) -> 
         return replace(move, destination=None, why=verdict.why)
     way = Way.RESTART if verdict.action == EvacuationMethod.RESTART else Way.REBUILD
     shared_pools = disk_actions.shared_pools(verdict.disk_actions)
+    # The destination's gate would make it wait too, but in a place that another move can use.
+    used_pools = {disk.pool for disk in instance.disks}
+    if task.id and (unblocked := sole_writer.why_pending(ctx.database, node.name, used_pools)):
+        return replace(move, state=MoveState.WAITING, why=unblocked)
     able = receivers(source, peers.values(), way, shared_pools)
     if ONLY_DISKS in details:
         able = [name for name in able if has_feature(ctx.database, name, Feature.PARTIAL_RESTORE)]

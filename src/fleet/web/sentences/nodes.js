@@ -23,6 +23,12 @@ const SCHEDULING = {
   draining: "The node is being drained",
 };
 
+const BLOCKS = {
+  pending: "The node is to be put on Ceph's blocklist",
+  blocked: "The node is on Ceph's blocklist",
+  lifting: "The node is being taken off Ceph's blocklist",
+  none: "The node's block has ended",
+};
 const MAINTENANCE = {
   waiting: "The node waits for a later wave of the maintenance",
   draining: "The node is being emptied for maintenance",
@@ -99,6 +105,7 @@ export const NODES = {
       ? "A test of the fence agent was requested"
       : `A power cut of the node was requested${automatic ? ", because it is missing" : ""}`,
   "fencing ended": fencingEnded,
+  "node block changed": ({ state, reason }) => `${BLOCKS[state] ?? "The node's block has changed"}${reasonOf(reason)}`,
 
   "task started": ({ kind, moves }) => `The ${task(kind)} began${moves ? ` with ${counted(moves, "move")}` : ""}`,
   "task ended": ({ kind, state, reason }) => `The ${task(kind)} ${ended(state)}${reasonOf(reason)}`,

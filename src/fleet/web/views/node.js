@@ -5,6 +5,7 @@ import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { amount, sentence } from "../lib/format.js";
 import { live } from "../lib/live.js";
+import { blockNotice } from "../ui/blocks.js";
 import { cellMap } from "../ui/cells.js";
 import { eventList } from "../ui/events.js";
 import { fencingTable } from "../ui/fencing.js";
@@ -45,6 +46,7 @@ export const nodeView = (name) =>
       pageHeader(node.name, nodeBadges(node), nodeActions(node)),
       node.state === "missing" &&
         notice("bad", "The node sends no samples. If it is dead, fence it, then evacuate it."),
+      node.block && blockNotice(node.block),
       node.worker?.emulated &&
         notice(
           "warn",

@@ -4,6 +4,7 @@ import { rebalanceButton } from "../actions/maintenance.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { RESOURCES, duration, pairTexts, resourceStyle } from "../lib/format.js";
+import { blockNotice } from "../ui/blocks.js";
 import { loadChart, loadReader } from "../ui/chart.js";
 import { filterBar, pagedList } from "../ui/list.js";
 import { badge, nodeLink, pageHeader, usage } from "../ui/widgets.js";
@@ -23,10 +24,11 @@ export async function findNodes(cursor, test) {
   return { items, next_cursor: cursor };
 }
 
-export const nodeBadges = ({ state, scheduling, worker, storage_pools: pools, pressed_for: causes }) => [
+export const nodeBadges = ({ state, scheduling, worker, block, storage_pools: pools, pressed_for: causes }) => [
   badge(state),
   causes.map((cause) => badge(`${cause} pressure`, "warn")),
   scheduling !== "enabled" && badge(scheduling),
+  block && badge(block.state === "pending" ? "block pending" : "blocked", "bad"),
   worker?.emulated && badge("emulated", "warn"),
   Object.values(pools).some((pool) => pool.offline) && badge("pool offline", "bad"),
 ];
@@ -103,8 +105,10 @@ function matches(node, search) {
 
 export function nodesView() {
   const withLoad = loadReader();
+  let blocksOfRemoved = [];
   async function load(cursor, { search = "" }) {
-    const page = await findNodes(cursor, (node) => matches(node, search));
+    const [page, blocks] = await Promise.all([findNodes(cursor, (node) => matches(node, search)), get("/blocks")]);
+    blocksOfRemoved = blocks.items.filter((block) => block.removed);
     return { ...page, items: await withLoad(page.items) };
   }
   return [
@@ -112,7 +116,7 @@ export function nodesView() {
     filterBar({ name: "search", label: "Name, label, region or state" }),
     pagedList({
       load,
-      draw: nodeGrid,
+      draw: (nodes) => [blocksOfRemoved.map(blockNotice), nodeGrid(nodes)],
       none: ["No nodes found. To add one, run ", el("code", "fleet node register NAME"), "."],
     }),
   ];

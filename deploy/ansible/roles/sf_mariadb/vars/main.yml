@@ -60,6 +60,7 @@ sf_mariadb_table_grants:
   namespace_keys: &keys {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}
   # An update of created_at locks the namespace.
   namespaces: {api: *no_delete, reconciler: [SELECT, UPDATE:created_at]}
+  node_blocks: {api: *no_delete, reconciler: *no_delete}
   node_gpu_pools: {api: *all, reconciler: *all}
   node_gpus: {api: *all, reconciler: *all}
   node_labels: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT]}

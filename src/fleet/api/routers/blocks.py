@@ -1,0 +1,53 @@
+"""`/blocks`: the nodes that fleet keeps on Ceph's blocklist. Admin only."""
+
+from typing import Annotated
+
+from fastapi import Path
+from pydantic import Field
+
+from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.problems import errors
+from fleet.api.read_only import reads_only
+from fleet.api.routing import make_router
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.ledger.nodes import blocks
+from fleet.model.blocks import BlockState
+from fleet.model.body_problems import StrictModel
+from fleet.model.input_errors import invalid
+from fleet.services.recovery import unblocking
+
+router = make_router("nodes", "/blocks")
+
+
+class BlockAnswer(ResponseModel):
+    name: str = Field(description="of the node; the address, if the ledger knows no such node")
+    state: BlockState
+    addresses: list[str] = source("all_addresses")
+    removed: bool = source("is_removed", description="the node is not registered, so only the admin lifts the block")
+    reason: NullIfEmpty = Field(description="what holds up the next state")
+    requested_at: Timestamp | None = Field(description="null: fleet has found its entry in Ceph")
+
+
+class BlocksAnswer(ResponseModel):
+    items: list[BlockAnswer]
+
+
+class LiftBody(StrictModel):
+    fenced: bool = Field(default=False, description="Confirms that the host is off, or has restarted since its block")
+
+
+@router.get("", operation_id="block_list")
+@reads_only
+def list_blocks(ctx: ContextDep, caller: AdminDep) -> BlocksAnswer:
+    """List the nodes that fleet keeps on Ceph's blocklist, also removed nodes."""
+    return BlocksAnswer(items=[BlockAnswer.of(block) for block in blocks.current(ctx.database)])
+
+
+@router.post("/{name}/lift", operation_id="block_lift", status_code=202, responses=errors(404, 409))
+def lift_block(
+    ctx: ContextDep, caller: AdminDep, name: Annotated[str, Path(pattern="^[!-~]{1,63}$")], body: LiftBody
+) -> BlockAnswer:
+    """Have the reconciler take a removed node off Ceph's blocklist."""
+    if not body.fenced:
+        raise invalid("fenced", "must be true; power the host off first, or its old guests could write again")
+    return BlockAnswer.of(unblocking.lift_removed(ctx.database, name, caller.by))

@@ -1,0 +1,109 @@
+"""Each way to a disk that a silent node may run waits for that node's block."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from fleet.agent.dispatch import carry_out
+from fleet.ledger.records import operations
+from fleet.model.leftovers import PoolPage
+from fleet.model.lifecycle import OperationKind
+from fleet.services.leftovers.pools import PoolPlace
+from fleet.services.operations.cancel import cancel
+from fleet.services.operations.delete import delete_instance
+from fleet.services.operations.migrate import migrate_instance
+from fleet.services.operations.power import change_power
+from fleet.services.recovery import lost_node
+from fleet.storage.markers import marker_key
+from tests.support.block_setup import ADMIN, BlockSite
+from tests.support.fleet_setup import execute
+
+
+@pytest.fixture
+def site(db, tmp_path):
+    return BlockSite(db, tmp_path)
+
+
+def give_up(site, name):
+    site.freeze(name)
+    lost_node.give_up(site.ctx, name, ADMIN)
+
+
+def restart_with_marker_of(site, name):
+    site.drivers["a"].foreign_markers = Mock(return_value={"vms": [marker_key(name)]})
+    change_power(site.ctx, site.uuid, None, OperationKind.STOP)
+    assert not site.work()
+    change_power(site.ctx, site.uuid, None, OperationKind.START)
+
+
+@pytest.mark.parametrize("fence", [BlockSite.evacuate, give_up])
+def test_delete_of_orphaned_disks_waits(site, fence):
+    fence(site, "a")
+    delete_instance(site.ctx, site.uuid, None)
+    assert "node a may still run the guest" in site.work()
+    site.reconcile()
+    assert not site.work()
+
+
+@pytest.mark.parametrize("fence", [BlockSite.evacuate, give_up])
+def test_evacuation_waits_for_the_dead_destination_of_an_earlier_attempt(site, fence):
+    task = site.evacuate("a")
+    site.reconcile()
+    [move] = site.step(task).moves
+    site.drivers[move.destination].guest = Mock(side_effect=SystemExit)  # it dies with the guest running
+    with pytest.raises(SystemExit):
+        site.work()
+    fence(site, move.destination)
+    site.step(task)
+    site.step(task)
+
+    assert f"node {move.destination} may still run the guest" in site.work()
+    assert site.runs_on() == {"a", move.destination}
+    site.reconcile()
+    site.work()
+    assert site.instance().state == "running"
+
+
+def test_evacuation_by_a_reconciler_that_knows_no_blocks_waits(site):
+    execute(site.db, "DELETE FROM node_blocks WHERE name = 'a'")
+    site.evacuate("a")
+    assert "node a may still run the guest, is silent" in site.work()
+    assert site.runs_on() == {"a"}
+
+
+@pytest.mark.parametrize("fence", [BlockSite.evacuate, give_up])
+def test_start_waits_for_a_silent_node_that_has_marked_the_disks(site, fence):
+    site.freeze("b")
+    restart_with_marker_of(site, "b")
+    assert "is silent" in site.work()
+    fence(site, "b")
+    assert "blocklist yet" in site.work()
+    site.reconcile()
+    site.work()
+    assert site.runs_on() == {"a"}
+
+
+def test_marker_of_a_failed_migration_counts_only_until_its_clean_up(site):
+    migrate_instance(site.ctx, site.instance(), "b")
+    [move] = operations.unfinished(site.db, site.uuid)
+    carry_out(site.workers["b"], move.uuid)
+    cancel(site.ctx, operations.get(site.db, move.uuid))
+    site.work()
+    site.work()
+    site.freeze("b")
+    restart_with_marker_of(site, "b")
+    assert not site.work()
+    assert site.runs_on() == {"a"}
+
+
+def test_leftover_is_in_use_until_a_removed_node_is_blocked(site):
+    entry = Mock(instance_uuid=site.ctx.new_uuid(), suffix="", kept_path=None, is_nested=False)
+    entry.name = entry.instance_uuid
+    inquiry = Mock(whole_pool=Mock(return_value=PoolPage("vms", (entry,))))
+    place = PoolPlace(
+        db=site.db, inquiry=inquiry, key="vms@ceph", pool="vms", storage="ceph", nodes=[Mock()], cluster=[]
+    )
+    give_up(site, "a")
+    assert "node a may use it" in place.leftovers()[0].in_use
+    site.reconcile()
+    assert place.leftovers()[0].in_use is None

@@ -1,0 +1,125 @@
+"""Three simulated nodes that share a pool without locks, and a stand-in for Ceph's blocklist."""
+
+from dataclasses import asdict, replace
+
+from fleet.agent.dispatch import carry_out
+from fleet.agent.questions import answer_question
+from fleet.agent.unblocking import Unblocker
+from fleet.hypervisor.simulated.driver import simulated_hypervisor
+from fleet.ledger.nodes import blocks, samples
+from fleet.ledger.records import instances, leases, operations
+from fleet.model.domain import DomainState
+from fleet.model.errors import WorkerSilent
+from fleet.model.storage_pools import PoolSample
+from fleet.services.access.authentication import Caller
+from fleet.services.base.calls import NodeScope
+from fleet.services.recovery import blocker
+from fleet.services.tasks import evacuate, steps
+from fleet.storage.blocklist import Listing
+from tests.support import fleet_setup, placement_setup
+from tests.support.attempts import AsNode, worker_of
+from tests.support.fleet_setup import execute
+
+ADMIN = Caller(namespace="system", key="admin")
+ADDRESSES = {"a": ["192.0.2.1", "2001:db8::1"], "b": ["192.0.2.2"], "c": ["192.0.2.3"]}
+
+
+class StandInBlocklist:
+    slots = 2
+
+    def __init__(self):
+        self.cluster = "fsid"
+        self.entries = {}
+
+    def read(self):
+        return Listing(self.cluster, list(self.entries.values()))
+
+    def add(self, entry):
+        self.entries[entry.address, entry.slot] = entry
+
+    def remove(self, entry):
+        self.entries.pop((entry.address, entry.slot), None)
+
+    def addresses(self):
+        return sorted({address for address, _ in self.entries})
+
+
+class BlockSite:
+    """The instance `uuid` runs on the node a."""
+
+    def __init__(self, db, folder):
+        self.db = db
+        self.ctx = replace(placement_setup.context(db), ask=self._ask)
+        self.ceph = StandInBlocklist()
+        self.lease = leases.acquire(db, "reconciler", "test", 3600)
+        self.drivers = {name: simulated_hypervisor(folder, name) for name in ADDRESSES}
+        self.ids = {name: fleet_setup.register(db, name, backend="simulated") for name in ADDRESSES}
+        self.dead = set()
+        self.workers = {}
+        for name, node_id in self.ids.items():
+            worker = worker_of(self.ctx, self.drivers.__getitem__)
+            control = AsNode(NodeScope(db, self.ctx, name, node_id))
+            self.workers[name] = replace(worker, control=control, node=name, lockless_pools=frozenset({"vms"}))
+        self.sample("a")
+        self.uuid = placement_setup.created(self.ctx, disk_gb=2, pool="vms").uuid
+        self.work()
+        self.sample("b")
+        self.sample("c")
+
+    def sample(self, name, **fields):
+        pool = PoolSample(storage="ceph", total_gb=99, free_gb=99, foreign_gb=0, identity="fsid/1/id")
+        pools = {"vms": {**asdict(pool), "client_addresses": ADDRESSES[name], **fields}}
+        fleet_setup.publish(self.db, name, cpus=8, cpu_max_per_instance=8, disk_gb=9, storage_pools=pools)
+        self.ctx.views.refresh()
+
+    def freeze(self, name):
+        self.dead.add(name)
+        for table in ("node_metrics", "scheduler_node_capacity"):
+            execute(self.db, f"UPDATE {table} SET sample_at = sample_at - 900000000 WHERE node_id = {self.ids[name]}")
+        samples.mark_missing(self.db, 800)
+        self.ctx.views.refresh()
+
+    def thaw(self, name):
+        self.dead.discard(name)
+        execute(self.db, "UPDATE node_blocks SET requested_at = requested_at - 1000000")
+        self.sample(name)
+
+    def evacuate(self, name):
+        self.freeze(name)
+        return self.step(evacuate.start(self.ctx, evacuate.preview(self.ctx, name), ADMIN))
+
+    def step(self, task):
+        execute(self.db, "UPDATE task_moves SET retry_at = 0")
+        evacuate.step(self.ctx, steps.get(self.ctx, task.id))
+        return steps.get(self.ctx, task.id)
+
+    def reconcile(self):
+        blocker.advance(self.ctx, self.ceph, self.lease)
+
+    def work(self):
+        """Let the living nodes attempt each open operation once, and return what those still wait for."""
+        execute(self.db, "UPDATE operations SET next_attempt_at = 0")
+        for operation in operations.all_open(self.db, self.uuid):
+            if operation.node not in self.dead:
+                carry_out(self.workers[operation.node], operation.uuid)
+        return " ".join(operation.error for operation in operations.all_open(self.db, self.uuid) if operation.error)
+
+    def block(self, name="a"):
+        return blocks.get(self.db, name)
+
+    def instance(self):
+        return instances.get(self.db, self.uuid)
+
+    def runs_on(self):
+        return {
+            name
+            for name, driver in self.drivers.items()
+            if any(domain.state is DomainState.RUNNING for domain in driver.domains())
+        }
+
+    def _ask(self, _node_id, question):
+        name = question["node"]
+        if name in self.dead:
+            raise WorkerSilent("it is frozen")
+        worker = self.workers[name]
+        return answer_question(worker.hypervisor_of, name, question, unblocker=Unblocker(worker))
