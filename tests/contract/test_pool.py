@@ -87,7 +87,7 @@ def test_pool_is_offline_while_it_cannot_be_reached(rig: PoolRig) -> None:
         assert Verdict.FAILED in {finding.verdict for finding in rig.pool.check(None, has_libvirt=True)}
 
     rig.pool.require_online()
-    rig.pool.probe_write()
+    assert not rig.pool.probe().offline
     assert rig.pool.entries().entries == ()
 
 
@@ -250,7 +250,8 @@ def test_purge_removes_only_an_entry_that_is_as_listed(rig: PoolRig) -> None:
     rig.volumes.create(ROOT, 1)
     rig.volumes.aside(SUFFIX).take_all()
     rig.volumes.create(ROOT, 1)
-    current, root, aside = rig.pool.entries().entries
+    measured = (rig.pool.measure(entry.name) for entry in rig.pool.entries().entries)
+    current, aside, root = sorted(filter(None, measured), key=lambda entry: entry.name)
     assert (aside.suffix, aside.disks) == (SUFFIX, (ROOT,))
     rig.volumes.add_marker("arriving")
 

@@ -4,6 +4,7 @@ import re
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -12,6 +13,7 @@ from fleet.agent.hardware_check import check_hardware
 from fleet.config import ConfigError, Settings
 from fleet.hypervisor.libvirt.boot import firmware
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.disks.open_check import failure_to_open
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.measure.facts import GpuReading
@@ -29,6 +31,7 @@ KSM_UNITS = ("sf-ksm.service", "ksmtuned.service")  # they keep KSM off while th
 
 def check_host(settings: Settings) -> Iterator[Finding]:
     host = None
+    open_in_qemu = None
     try:
         link = LibvirtConnection(settings.libvirt_uri)
         host = link.call(link.host, LIBVIRT_SECONDS)
@@ -38,6 +41,7 @@ def check_host(settings: Settings) -> Iterator[Finding]:
         for name in ("kvm", "firmware"):
             yield Finding(name, Verdict.SKIPPED, "it needs libvirt")
     else:
+        open_in_qemu = partial(failure_to_open, link)
         yield Finding("libvirt", Verdict.OK, host.version)
         yield check_kvm(host)
         yield check_firmware(host)
@@ -47,7 +51,9 @@ def check_host(settings: Settings) -> Iterator[Finding]:
     yield from check_gpus(gpus.read)
     pools = Pools.of(settings)
     for name in pools.names:
-        yield from pools[name].check(host.qemu_user if host else None, has_libvirt=host is not None)
+        yield from pools[name].check(
+            host.qemu_user if host else None, has_libvirt=host is not None, open_in_qemu=open_in_qemu
+        )
     yield from check_hardware(settings, _domains(settings) if host else None, _gpu_addresses(gpus))
 
 

@@ -13,6 +13,9 @@ def answer(driver: Hypervisor, question: Message) -> Message:
         match question:
             case {"leftovers": "list", "pool": pool, "start": start}:
                 return {"page": asdict(driver.pool_entries(pool, start))}
+            case {"leftovers": "measure", "pool": pool, "name": name}:
+                entry = driver.measure_entry(pool, name)
+                return {"entry": None if entry is None else asdict(entry)}
             case {"leftovers": "user", "pool": pool, "name": name}:
                 return {"user": driver.entry_user(pool, name)}
             case {"leftovers": "purge", "pool": pool, "name": name, "stamp": stamp, "id": leftover_id}:

@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -329,12 +329,11 @@ class Resources:
                 memory = {}
             else:
                 memory_sent[name] = (self.monotonic(), frozenset(memory))
-            pools = {pool: asdict(figures) for pool, figures in sample.pools.items()}
             reports[ids[name]] = sample_calls.SampleReport(
                 sample=row,
                 guest_memory=memory,
                 hardware_problems=tuple(sample.hardware_problems),
-                pools=pools or None,
+                **sample_calls.pool_fields(sample.pools),
                 guest_loads={uuid: list(load) for uuid, load in sample.guest_loads.items()},
             )
         try:

@@ -23,7 +23,7 @@ from fleet.model.hardware import NO_HARDWARE, Assignment
 from fleet.model.idleness import Activity
 from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.interfaces import Interface
-from fleet.model.leftovers import PoolPage
+from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.migration import THROTTLE_SECONDS_DEFAULT
 from fleet.model.progress import Cancelled, Progress, never, no_progress
@@ -494,6 +494,10 @@ class Hypervisor(Protocol):
     def pool_entries(self, pool: str, start: str = "") -> PoolPage:
         """List what fleet has put into a pool, with or without an owner, from the name `start` on."""
         return PoolPage()
+
+    def measure_entry(self, pool: str, name: str) -> PoolEntry | None:
+        """For an entry that was listed as UNMEASURED. None: it is gone."""
+        return None
 
     def entry_user(self, pool: str, name: str) -> str | None:
         """Say which domain of this node, or whose lock, holds a file of the entry."""

@@ -1,6 +1,5 @@
 """Measures a node's further storage pools. Each has its own thread, so one that hangs delays no sample."""
 
-import errno
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,10 +9,8 @@ from typing import Final
 
 from fleet.measure.sample import part_of
 from fleet.model.capacity import foreign_disk_gb
-from fleet.model.driver_errors import StorageOffline
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
-from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.pool import NO_ANSWER, Pool
 from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger
@@ -61,7 +58,6 @@ class _MeasuredPool:
         self.name = pool.name
         self._pool = pool
         self._share = share
-        self._write_limit = TimeLimit(ANSWER_SECONDS)
         self._scan_limit = TimeLimit(SCAN_SECONDS_MAX)
         self._scanned_at = float("-inf")
         reservation_gb = round(reserved_bytes / GIB, 3)
@@ -69,30 +65,24 @@ class _MeasuredPool:
         self.latest = replace(self._unmeasured, offline=str(pool.offline(NO_ANSWER)))
 
     def measure(self, now: float) -> None:
-        try:
-            self._pool.require_online()
-            self._require_writable()
-        except StorageOffline as offline:
-            _log.error("pool.offline", pool=self.name, reason=str(offline))
-            self.latest = replace(self._unmeasured, offline=str(offline))
+        before = self.latest
+        self._unmeasured = replace(self._pool.probe(), storage=before.storage, reservation_gb=before.reservation_gb)
+        if self._unmeasured.offline:
+            _log.error("pool.offline", pool=self.name, reason=self._unmeasured.offline)
+            self.latest = self._unmeasured
             return
-        self.latest = replace(self.latest, offline="")  # the scan may take long
-        if self.latest.total_gb is None or now - self._scanned_at >= SCAN_INTERVAL_SECONDS:
+        # The scan may take long.
+        self.latest = replace(
+            self._unmeasured, total_gb=before.total_gb, free_gb=before.free_gb, foreign_gb=before.foreign_gb
+        )
+        is_outdated = before.total_gb is None or before.is_full != self.latest.is_full
+        if is_outdated or now - self._scanned_at >= SCAN_INTERVAL_SECONDS:
             self._scanned_at = now
             try:
                 self.latest = self._scan_limit.run(self._scan)
             except OSError as error:
                 _log.warning("pool.not_measured", pool=self.name, reason=str(error))
                 self.latest = self._unmeasured
-
-    def _require_writable(self) -> None:
-        try:
-            self._write_limit.run(self._pool.probe_write)
-        except TimeoutError as error:
-            raise self._pool.offline(NO_ANSWER) from error
-        except OSError as error:
-            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the figures show a full pool
-                raise self._pool.offline(f"cannot be written: {error.strerror or error}") from error
 
     def _scan(self) -> PoolSample:
         """The disks of all guests are own use, also those of a shared storage's other nodes: they are charged."""

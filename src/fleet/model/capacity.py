@@ -109,6 +109,11 @@ def limit_disk_gb(total_gb: int, reservation_gb: Decimal, foreign_gb: int, ratio
     return max(0, offered_milli * to_milli(ratio) // (THOUSAND * THOUSAND))
 
 
+def braked_limit_gb(limit_gb: int, used_gb: int, free_gb: int, reservation_gb: Decimal) -> int:
+    """Lower a limit so that its headroom is really free, whatever the overcommit ratio."""
+    return min(limit_gb, used_gb + max(0, int(free_gb - reservation_gb)))
+
+
 def foreign_disk_gb(total_gb: int, available_gb: int, own_gb: int) -> int:
     return max(0, total_gb - available_gb - own_gb)
 

@@ -86,6 +86,9 @@ class Footprint:
     stamp: str  # changes when a file comes, goes or is written, but not when the whole is renamed
 
 
+UNMEASURED: Final = Footprint(0, 0, "")  # no purge accepts this stamp
+
+
 @dataclass(frozen=True, slots=True)
 class PoolEntry:
     """A guest's folder, a folder that was set aside, or a disk or staged restore inside a guest's folder."""
@@ -94,6 +97,7 @@ class PoolEntry:
     disks: tuple[str, ...]
     footprint: Footprint
     kept_path: str | None = None  # the file that a note names; only the host of that file reports it
+    location: str | None = None  # None: it is at its name in the folder of the page
 
     @property
     def instance_uuid(self) -> str:
@@ -124,6 +128,7 @@ class PoolPage:
     folder: str = ""  # the pool's path on the node
     entries: tuple[PoolEntry, ...] = ()
     next_start: str | None = None  # None: this is the last page
+    has_identity: bool = False  # then the page counts only if the ledger has accepted the pool from that node
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,9 +35,14 @@ class RbdLocation:
     storage: str
     total_gb: int | None = None  # as the operator declares it
 
+    @property
+    def path(self) -> str:
+        """For messages."""
+        return _RBD_PREFIX + self.ceph_pool
+
     def __str__(self) -> str:
         total = "" if self.total_gb is None else f":{self.total_gb}G"
-        return f"{_RBD_PREFIX}{self.ceph_pool}{total}@{self.storage}"
+        return f"{self.path}{total}@{self.storage}"
 
 
 Location = PoolLocation | RbdLocation

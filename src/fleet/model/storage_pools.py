@@ -31,18 +31,26 @@ class PoolSample:
     reservation_gb: float = 0
     identity: str = ""  # equal on the nodes that share the pool; empty if unknown, or if its kind has none
     client_addresses: Sequence[str] = ()  # the storage must block these to fence the node
+    devices: str = ""  # those of its cluster that hold it; see `pool_identity.py`
+    has_declared_total: bool = False
+    is_full: bool = False  # writes wait for room
 
     @property
     def counter(self) -> str:
         """The `shared` of its supply."""
         return self.storage and _COUNTER_PREFIX + self.storage
 
-    def limit_gb(self, ratio: Decimal) -> int | None:
-        if self.offline:
+    def limit_gb(self, ratio: Decimal, used_gb: int = 0) -> int | None:
+        """`used_gb` is the value of its counter."""
+        if self.offline or self.is_full:
             return 0
         if self.total_gb is None or self.foreign_gb is None:
             return None
-        return capacity.limit_disk_gb(self.total_gb, Decimal(f"{self.reservation_gb:.3f}"), self.foreign_gb, ratio)
+        reservation_gb = Decimal(f"{self.reservation_gb:.3f}")
+        limit_gb = capacity.limit_disk_gb(self.total_gb, reservation_gb, self.foreign_gb, ratio)
+        if self.identity and self.free_gb is not None:  # a full cluster stalls the guests of all nodes
+            return capacity.braked_limit_gb(limit_gb, used_gb, self.free_gb, reservation_gb)
+        return limit_gb
 
 
 def pools_in(metrics: Mapping[str, Any]) -> dict[str, PoolSample]:

@@ -39,15 +39,17 @@ class Questions:
     client: redis.Redis  # must allow blocking calls
 
     def ask(self, node_id: int, question: Message) -> Message:
+        """A question that takes long names its own `answer_seconds`."""
+        seconds = question.get("answer_seconds", ANSWER_SECONDS)
         key = f"{queue_name(node_id)}:answers:{uuid4()}"
         with suppress(redis.RedisError):  # drops an idle connection to a former primary, dead or demoted
             require_primary(self.client, self.client.execute_command("HELLO"))  # type: ignore[no-untyped-call]
         with queue_errors():
             if not self.client.publish(_channel(node_id), json.dumps({**question, "answer_to": key})):
                 raise WorkerSilent("the node's worker (sf-worker) does not run, or cannot reach the queue")
-            found = next(filter(None, (self.client.blpop([key], timeout=1) for _ in range(ANSWER_SECONDS))), None)
+            found = next(filter(None, (self.client.blpop([key], timeout=1) for _ in range(seconds))), None)
         if found is None:
-            raise WorkerSilent(f"the node's worker (sf-worker) did not answer within {ANSWER_SECONDS} s")
+            raise WorkerSilent(f"the node's worker (sf-worker) did not answer within {seconds} s")
         if len(found[1]) > ANSWER_BYTES_MAX:
             raise WorkerUnavailable(
                 f"{MALFORMED}: it has more than {ANSWER_BYTES_MAX // 1024**2} MiB; upgrade the node"

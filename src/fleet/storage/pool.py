@@ -13,7 +13,7 @@ docstring says otherwise.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -21,8 +21,9 @@ from typing import Final, NamedTuple
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, unfit_request
 from fleet.model.findings import Finding
-from fleet.model.leftovers import PoolPage
+from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.progress import Cancelled, Progress, never, no_progress
+from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB
 from fleet.storage.files import is_present
 from fleet.storage.home import VARIABLES
@@ -33,6 +34,8 @@ from fleet.storage.volume import PendingVolume, Volume
 NO_ANSWER: Final = "does not answer"
 STAGING_PREFIX: Final = "restore-"
 UNUSED_IMAGE_SECONDS: Final = 86_400  # how long a cache or a pool keeps an image that no disk needs
+
+OpenInQemu = Callable[[Volume], str | None]  # returns why QEMU cannot open a network disk
 
 
 class NotMarked(Exception):
@@ -60,7 +63,7 @@ class QemuUser(NamedTuple):
 class PoolSpace(NamedTuple):
     total_bytes: int
     free_bytes: int
-    is_declared: bool = False  # the total is a stated figure, so NODE_SHARE does not divide it
+    is_declared: bool = False  # the total is stated, or a cluster's, so NODE_SHARE does not divide it
 
 
 class Aside(ABC):
@@ -320,18 +323,22 @@ class Pool(ABC):
 
     @abstractmethod
     def require_online(self) -> None:
-        """Raises StorageOffline, within a time limit. This writes nothing."""
+        """Raises StorageOffline, within a time limit. This writes nothing. A full pool is online."""
+
+    def require_unstalled(self) -> None:  # noqa: B027 - optional
+        """Raises StorageOffline if QEMU is known to wait for the pool, also for room in it. This never blocks."""
 
     @abstractmethod
     def offline(self, cause: str) -> StorageOffline:
         """Return the error that names the pool, its place and this cause."""
 
     @abstractmethod
-    def probe_write(self) -> None:
-        """Write a little and read it back. A full pool raises ENOSPC or EDQUOT."""
+    def probe(self) -> PoolSample:
+        """For sf-resources: write a little, within a time limit. Return the state, without figures and `storage`."""
 
     @abstractmethod
-    def space(self) -> PoolSpace: ...
+    def space(self) -> PoolSpace:
+        """The figures may be as old as the node's last `guests_mb`."""
 
     @abstractmethod
     def guests_mb(self) -> int:
@@ -342,7 +349,9 @@ class Pool(ABC):
         """For `fleet node mark-pool`: put a further pool online. Return whether it changed. Raises NotMarked."""
 
     @abstractmethod
-    def check(self, qemu: QemuUser | None, *, has_libvirt: bool) -> Iterator[Finding]:
+    def check(
+        self, qemu: QemuUser | None, *, has_libvirt: bool, open_in_qemu: OpenInQemu | None = None
+    ) -> Iterator[Finding]:
         """For `fleet node check`. `qemu` is None if QEMU has no user of its own, or if that is unknown."""
 
     @abstractmethod
@@ -354,7 +363,11 @@ class Pool(ABC):
 
     @abstractmethod
     def entries(self, start: str = "") -> PoolPage:
-        """List what fleet has put into the pool, from the name `start` on."""
+        """List what fleet has put into the pool, from the name `start` on. A footprint may be UNMEASURED."""
+
+    def measure(self, entry: str) -> PoolEntry | None:
+        """Return the entry with its footprint. None: it is gone."""
+        return next((found for found in self.entries(entry.partition("/")[0]).entries if found.name == entry), None)
 
     @abstractmethod
     def locations_in(self, entry: str) -> list[str]:

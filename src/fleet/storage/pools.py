@@ -8,7 +8,7 @@ from fleet.config import Settings
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.machine_config import NodeKeys
-from fleet.model.pool_setting import PoolLocation, RbdLocation
+from fleet.model.pool_setting import Location, PoolLocation, RbdLocation
 from fleet.model.units import GIB
 from fleet.storage.blocklist import Blocklist
 from fleet.storage.directory.folders import PoolFolders, PoolMarker
@@ -17,17 +17,27 @@ from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.pool import GuestVolumes, Pool
 from fleet.storage.rbd.blocklist import CephBlocklist
 from fleet.storage.rbd.commands import Ceph
+from fleet.storage.rbd.pool import RbdPool
 
 
 class Pools:
     """Any thread may use it. In the local folder `notes`, a pool remembers what it must know while it is offline."""
 
-    def __init__(self, locations: Mapping[str, PoolLocation], *, notes: str, reserved_bytes: int = 0) -> None:
+    def __init__(
+        self, locations: Mapping[str, Location], *, notes: str, reserved_bytes: int = 0, keys: NodeKeys | None = None
+    ) -> None:
+        """An RBD pool needs the `keys` for Ceph."""
         self.further = tuple(name for name in locations if name != DEFAULT_POOL)
         self.names = (DEFAULT_POOL, *self.further)
         self.reserved_bytes = reserved_bytes  # to keep free in each pool
-        folders = PoolFolders(locations, notes=notes)
-        self._pools: dict[str, Pool] = {name: DirectoryPool(name, folders) for name in self.names}
+        paths = {name: location for name, location in locations.items() if isinstance(location, PoolLocation)}
+        folders = PoolFolders(paths, notes=notes)
+        self._pools: dict[str, Pool] = {name: DirectoryPool(name, folders) for name in paths}
+        for name, location in locations.items():
+            if isinstance(location, RbdLocation):
+                assert keys is not None
+                ceph = Ceph(config_file=keys.ceph_config_file, user=keys.ceph_user, key_file=keys.ceph_key_file)
+                self._pools[name] = RbdPool(name, location, ceph=ceph, fleet_id=keys.ceph_fleet_id, notes=notes)
 
     @classmethod
     def of(cls, settings: NodeKeys) -> Self:
@@ -35,6 +45,7 @@ class Pools:
             {DEFAULT_POOL: settings.default_pool, **settings.node_storage_pools},
             notes=settings.blobs_path,
             reserved_bytes=int(settings.node_disk_reservation_gb * GIB),
+            keys=settings,
         )
 
     def __getitem__(self, name: str) -> Pool:

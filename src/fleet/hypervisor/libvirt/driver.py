@@ -64,7 +64,7 @@ from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refus
 from fleet.model.features import Feature
 from fleet.model.idleness import Activity
 from fleet.model.image import Image
-from fleet.model.leftovers import PoolPage
+from fleet.model.leftovers import PoolEntry, PoolPage
 from fleet.model.load import GuestCounters
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Cancelled, Progress, never, no_progress
@@ -523,6 +523,9 @@ class LibvirtHypervisor(Hypervisor):
 
     def pool_entries(self, pool: str, start: str = "") -> PoolPage:
         return self._leftovers.entries(self.pools[pool], start)
+
+    def measure_entry(self, pool: str, name: str) -> PoolEntry | None:
+        return self._leftovers.measure_entry(self.pools[pool], name)
 
     def entry_user(self, pool: str, name: str) -> str | None:
         return self._leftovers.entry_user(self.pools[pool], name)

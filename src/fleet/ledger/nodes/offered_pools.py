@@ -55,7 +55,7 @@ def _holding_disks(conn: Connection, node_id: int, why_absent: str) -> dict[str,
 def _supply_of(name: str, pool: PoolSample, before: Supply | None, ratio: Decimal) -> Supply:
     """Like a node's limit, the total stays if the sample lacks a figure. Only an online pool can change its storage."""
     before = before or Supply(resource_name(name), total=0, shared=pool.counter)
-    limit_gb = pool.limit_gb(ratio)
+    limit_gb = pool.limit_gb(ratio, before.used)
     return Supply(
         before.name,
         total=before.total if limit_gb is None else limit_gb,

@@ -1,6 +1,7 @@
 """The node calls of sf-resources."""
 
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator
@@ -13,6 +14,7 @@ from fleet.model.figures import FIGURE_MAX
 from fleet.model.gpu_report import UNITS_MAX
 from fleet.model.resources import AMOUNT_MAX
 from fleet.model.sample import HARDWARE_PROBLEMS, SampleIn
+from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import Lane, NodeScope, node_call
 from fleet.services.inventory.offer_limits import offer_problem
 from fleet.services.inventory.pool_limits import pools_problem
@@ -64,6 +66,19 @@ class SampleReport:
     hardware_problems: tuple[str, ...] = ()  # no metric yet: an earlier API refuses a sample with an unknown list
     pools: Any = None  # likewise; `_with_checked_pools` validates them
     guest_loads: Any = None  # a `GuestLoad` for each uuid; `ledger/nodes/loads.py` checks them
+    identified_pools: dict[str, Any] | None = None  # they replace their entries in `pools`; see `pool_fields`
+
+
+def pool_fields(pools: Mapping[str, PoolSample]) -> dict[str, Any]:
+    """Return the fields of a report.
+
+    compat(0.3.0): its API neither compares identities nor blocks a dead node, so it must see such a pool as offline.
+    """
+    plain = {name: asdict(pool) for name, pool in pools.items()}
+    identified = {name: plain[name] for name, pool in pools.items() if pool.identity}
+    for name in identified:
+        plain[name] = {"storage": pools[name].storage, "offline": f"pool {name} needs a newer release of sf-api"}
+    return {"pools": plain or None, "identified_pools": identified or None}
 
 
 def _with_checked_hardware(report: SampleReport) -> SampleIn:
@@ -78,10 +93,13 @@ def _with_checked_hardware(report: SampleReport) -> SampleIn:
     return replace(sample, metrics={**sample.metrics, HARDWARE_PROBLEMS: problems}) if problems else sample
 
 
-def _with_checked_pools(sample: SampleIn, pools: Any) -> SampleIn:
+def _with_checked_pools(sample: SampleIn, report: SampleReport) -> SampleIn:
     """Pools that are out of bounds go offline, and the rest of the sample counts."""
+    pools = report.pools
     if pools is None:
         return sample
+    if isinstance(pools, dict) and report.identified_pools:
+        pools = pools | report.identified_pools
     if problem := pools_problem(pools):
         cause = f"the API refuses the node's report of its pools: {problem}"
         return replace(sample, failed={**sample.failed, storage_pools.METRIC: cause})
@@ -96,8 +114,7 @@ def _printable(text: str) -> str:
 def publish(scope: NodeScope, reports: dict[int, SampleReport]) -> None:
     """Store the reports, which are keyed by node id, and add the length of each node's queue."""
     taken = {
-        node_id: _with_checked_pools(_with_checked_hardware(report), report.pools)
-        for node_id, report in reports.items()
+        node_id: _with_checked_pools(_with_checked_hardware(report), report) for node_id, report in reports.items()
     }
     scope.require(*taken, *(sample.node_name for sample in taken.values()))
     try:

@@ -13,7 +13,7 @@ from typing import Final
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.checks.observed_domains import ExpectedInstance
 from fleet.ledger.db.database import Database
-from fleet.ledger.nodes import blocks
+from fleet.ledger.nodes import blocks, node_figures
 from fleet.ledger.nodes.pool_nodes import PoolNode
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
@@ -44,11 +44,11 @@ class PoolPlace:
 
     def leftovers(self) -> list[Leftover]:
         """Raises Conflict if no node can list the pool."""
-        page = self._read()
+        reader, page = self._read()
         expected = observed_domains.named(self.db, {entry.instance_uuid for entry in page.entries})
         suspects = [entry for entry in page.entries if self._origin(entry, expected.get(entry.instance_uuid))]
         kept = self._kept_disks() if any(is_note(entry.name) for entry in suspects) else {}
-        suspects = [entry for entry in suspects if not is_note(entry.name)]
+        suspects = self.inquiry.measured(reader, self.pool, [entry for entry in suspects if not is_note(entry.name)])
         suspects.extend(kept)
         if not suspects:
             return []
@@ -68,7 +68,7 @@ class PoolPlace:
                 id=str(entry.id_in(self.key)),
                 origin=origin,
                 name=entry.name,
-                path=entry.kept_path or f"{page.folder}/{entry.name}",
+                path=entry.kept_path or entry.location or f"{page.folder}/{entry.name}",
                 footprint=entry.footprint,
                 pool=self.pool,
                 storage=self.storage if self.storage and not entry.kept_path else None,
@@ -98,12 +98,19 @@ class PoolPlace:
         # Only the guest's own node can keep a change of its disks out.
         return self.inquiry.purge(home if home and home in self.nodes else self.nodes[0], leftover)
 
-    def _read(self) -> PoolPage:
+    def _read(self) -> tuple[PoolNode, PoolPage]:
         *others, last = self.nodes
         for node in others:
             with suppress(Conflict):
-                return self.inquiry.whole_pool(node, self.pool)
-        return self.inquiry.whole_pool(last, self.pool)
+                return node, self._read_on(node)
+        return last, self._read_on(last)
+
+    def _read_on(self, node: PoolNode) -> PoolPage:
+        """Under a name that the ledger has refused, the disks of all other nodes would seem to have no owner."""
+        page = self.inquiry.whole_pool(node, self.pool)
+        if page.has_identity and self.pool in node_figures.offline_pools(self.db, [node.name])[node.name]:
+            raise Conflict(f"node {node.name}: pool {self.pool} is offline; `fleet node show` says why", node=node.name)
+        return page
 
     def _kept_disks(self) -> dict[PoolEntry, PoolNode]:
         """All nodes of a shared pool see a note, but only one node sees the disk that it names."""
@@ -207,7 +214,8 @@ class PoolPlace:
         if not needed:
             return
         entries = self.inquiry.page(home, self.pool, instance.uuid).entries if home else ()
-        original = next((entry for entry in entries if entry.name == instance.uuid), None)
+        listed = [entry for entry in entries if entry.name == instance.uuid]
+        original = next(iter(self.inquiry.measured(home, self.pool, listed)), None) if home else None
         if original is None or not needed.issubset(original.disks):
             problem = f"node {instance.node} lacks disks of instance {instance.name}, so this may be the only copy"
             raise Conflict(problem, state="in_use")

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 from pydantic import BaseModel
@@ -13,7 +13,7 @@ from fleet.model.disks import Disk
 from fleet.model.domain import Domain
 from fleet.model.errors import Conflict, WorkerUnavailable
 from fleet.model.features import Feature
-from fleet.model.leftovers import ENTRY_NAME, Leftover, PoolEntry, PoolPage
+from fleet.model.leftovers import ENTRY_NAME, UNMEASURED, Leftover, PoolEntry, PoolPage
 from fleet.model.node import NodeState
 from fleet.queue.questions import MALFORMED
 from fleet.services.base.context import NodeAccess
@@ -21,10 +21,16 @@ from fleet.services.operations.node_queries import Answer, ask_domains, ask_node
 
 PAGES_MAX: Final = 2000
 PARALLEL_NODES: Final = 16
+PARALLEL_ENTRIES: Final = 4
+SLOW_ANSWER_SECONDS: Final = 20  # for a question that takes several calls to a storage cluster
 
 
 class _PageAnswer(BaseModel, defer_build=True):
     page: PoolPage
+
+
+class _EntryAnswer(BaseModel, defer_build=True):
+    entry: PoolEntry | None
 
 
 class _UserAnswer(BaseModel, defer_build=True):
@@ -56,16 +62,30 @@ class Inquiry:
             page = self.page(node, pool, start)
             entries |= {entry.name: entry for entry in page.entries if ENTRY_NAME.fullmatch(entry.name)}
             if page.next_start is None:
-                return PoolPage(page.folder, tuple(entries.values()))
+                return replace(page, entries=tuple(entries.values()))
             start = page.next_start
         raise _failure(node, MALFORMED)
+
+    def measured(self, node: PoolNode, pool: str, entries: Sequence[PoolEntry]) -> list[PoolEntry]:
+        """Return the entries with their footprints, except those that have gone."""
+
+        def measure(name: str) -> PoolEntry | None:
+            answer = self._ask(node, "measure", _EntryAnswer, pool=pool, name=name, answer_seconds=SLOW_ANSWER_SECONDS)
+            if answer.entry is not None and answer.entry.name != name:
+                raise _failure(node, MALFORMED)
+            return answer.entry
+
+        complete = [entry for entry in entries if entry.footprint != UNMEASURED]
+        names = [entry.name for entry in entries if entry.footprint == UNMEASURED]
+        with ThreadPoolExecutor(PARALLEL_ENTRIES) as threads:
+            return [*complete, *filter(None, threads.map(measure, names))]
 
     def user(self, node: PoolNode, pool: str, name: str) -> str | None:
         return self._ask(node, "user", _UserAnswer, pool=pool, name=name).user
 
     def purge(self, node: PoolNode, leftover: Leftover) -> bool:
         entry = {"pool": leftover.pool, "name": leftover.name, "stamp": leftover.footprint.stamp, "id": leftover.id}
-        return self._ask(node, "purge", _PurgeAnswer, **entry).finished
+        return self._ask(node, "purge", _PurgeAnswer, answer_seconds=SLOW_ANSWER_SECONDS, **entry).finished
 
     def set_aside(self, node: PoolNode, uuid: str, disk: Disk, suffix: str) -> str | None:
         return self._ask(node, "set_aside", _AsideAnswer, uuid=uuid, disk=asdict(disk), suffix=suffix).path

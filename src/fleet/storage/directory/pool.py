@@ -1,5 +1,6 @@
 """A pool that is a folder."""
 
+import errno
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -10,6 +11,7 @@ from fleet.model.disks import DEFAULT_POOL
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.findings import Finding
 from fleet.model.leftovers import PoolPage
+from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB
 from fleet.storage.directory import entries
 from fleet.storage.directory.aside import bases_of_aside_disks
@@ -19,8 +21,10 @@ from fleet.storage.directory.marking import mark_pool
 from fleet.storage.directory.volumes import DirectoryVolumes
 from fleet.storage.file_locks import possible_use
 from fleet.storage.footprints import files_below, guests_occupied_mb, require_unchanged
-from fleet.storage.pool import GuestVolumes, Pool, PoolSpace, QemuUser
+from fleet.storage.mounted_folder import ANSWER_SECONDS
+from fleet.storage.pool import NO_ANSWER, GuestVolumes, OpenInQemu, Pool, PoolSpace, QemuUser
 from fleet.storage.write_probe import write_and_read_back
+from fleet.time_limit import TimeLimit
 
 
 class DirectoryPool(Pool):
@@ -29,6 +33,7 @@ class DirectoryPool(Pool):
         self.storage = folders.locations[name].storage
         self.folder = folders.path_of(name)
         self._folders = folders  # of all such pools, because no two may be on one file system
+        self._write_limit = TimeLimit(ANSWER_SECONDS)
 
     def require_online(self) -> None:
         self._folders.require_online(self.name)
@@ -36,8 +41,18 @@ class DirectoryPool(Pool):
     def offline(self, cause: str) -> StorageOffline:
         return self._folders.offline(self.name, cause)
 
-    def probe_write(self) -> None:
-        write_and_read_back(str(self.folder))
+    def probe(self) -> PoolSample:
+        try:
+            self.require_online()
+            self._write_limit.run(lambda: write_and_read_back(str(self.folder)))
+        except StorageOffline as offline:
+            return PoolSample(offline=str(offline))
+        except TimeoutError:
+            return PoolSample(offline=str(self.offline(NO_ANSWER)))
+        except OSError as error:
+            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:  # the figures show a full pool
+                return PoolSample(offline=str(self.offline(f"cannot be written: {error.strerror or error}")))
+        return PoolSample()
 
     def space(self) -> PoolSpace:
         usage = os.statvfs(self.folder)
@@ -59,7 +74,9 @@ class DirectoryPool(Pool):
     def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:
         return mark_pool(self._folders, self.name, any_file_system=any_file_system, again=again)
 
-    def check(self, qemu: QemuUser | None, *, has_libvirt: bool) -> Iterator[Finding]:
+    def check(
+        self, qemu: QemuUser | None, *, has_libvirt: bool, open_in_qemu: OpenInQemu | None = None
+    ) -> Iterator[Finding]:
         if self.name == DEFAULT_POOL:
             return check_storage(self.folder, qemu, is_shared=bool(self.storage), has_libvirt=has_libvirt)
         return check_further_pool(self, qemu)

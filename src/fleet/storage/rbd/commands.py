@@ -29,6 +29,7 @@ _LOG_LINE: Final = re.compile(r"\d{4}-\d\d-\d\dT")
 # `rados` and `ceph` exit with 1 for most errors, and `rbd` with 2 for a missing image, pool or key file alike.
 _ERROR_NUMBER: Final = re.compile(r"\((\d+)\) [A-Z]|\[errno (\d+)\]")
 _NOT_CONNECTED: Final = re.compile(r"couldn't connect|error connecting to the cluster|failed to fetch mon config")
+_SILENT_MONITORS: Final = "failed to fetch mon config (--no-mon-config to skip)"  # `rados` logs all other causes
 _NO_POOL: Final = re.compile(r"error opening (?:default )?pool '?([^\s':]+)'?: \(2\)")
 
 
@@ -102,7 +103,7 @@ class Ceph:
         number = _error_number(program, status, stderr)
         detail = summary_of(stderr) or f"{program} ended with status {status}"
         if _NOT_CONNECTED.search(stderr):
-            if number == errno.ETIMEDOUT or "timed out" in stderr:
+            if number == errno.ETIMEDOUT or "timed out" in stderr or stderr.strip() == _SILENT_MONITORS:
                 return errno.ETIMEDOUT, f"the monitors of {self.config_file} do not answer"
             if number in {errno.EACCES, errno.EPERM} or "handle_auth_bad_method" in stderr:
                 return errno.EACCES, f"Ceph refuses the key in {self.key_file} for client.{self.user}"

@@ -14,7 +14,7 @@ from fleet.hypervisor.libvirt.disks.file_users import FileUsers
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.driver_errors import HypervisorError, StorageOffline, file_errors, refused
-from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolPage, is_note
+from fleet.model.leftovers import ENTRY_NAME, UUID_CHARACTERS, PoolEntry, PoolPage, is_note
 from fleet.storage import kept_disks
 from fleet.storage.file_locks import require_unlocked
 from fleet.storage.footprints import CHANGED, require_unchanged
@@ -106,6 +106,9 @@ class GuestLeftovers:
 
     def entries(self, pool: Pool, start: str) -> PoolPage:
         return self._read(pool, partial(pool.entries, start))
+
+    def measure_entry(self, pool: Pool, name: str) -> PoolEntry | None:
+        return self._read(pool, partial(pool.measure, name))
 
     def entry_user(self, pool: Pool, name: str) -> str | None:
         _require_entry_name(name)

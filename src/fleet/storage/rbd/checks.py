@@ -1,0 +1,60 @@
+"""The part of `fleet node check` about an RBD pool."""
+
+import errno
+from collections.abc import Iterator
+from typing import Final
+
+from fleet.model.findings import Finding, Verdict
+from fleet.storage.pool import OpenInQemu
+from fleet.storage.rbd.commands import summary_of
+from fleet.storage.rbd.images import SECRET_UUID, RbdImages
+
+_MANUAL: Final = "see docs/operator/ceph.md"
+
+
+def remedy_for(error: OSError, images: RbdImages) -> str:
+    user = f"client.{images.ceph.user}"
+    remedies: dict[int | None, str] = {
+        errno.EACCES: f"compare the file with `ceph auth get-key {user}`; the user also needs mon 'profile rbd'",
+        errno.EPERM: _grant(images),
+        errno.ENXIO: f"correct NODE_STORAGE_POOLS, or create the pool and run `rbd pool init {images.ceph_pool}`",
+        errno.ETIMEDOUT: f"check `ceph status`, mon_host in {images.ceph.config_file}, and the firewall",
+        errno.ESHUTDOWN: "`fleet node show` says whether fleet has blocked this node, and what it waits for",
+    }
+    return remedies.get(error.errno, _MANUAL)
+
+
+def check_profile(pool: str, images: RbdImages) -> Iterator[Finding]:
+    """A user cannot read its own capabilities. But `profile rbd` denies this question, and `allow r` does not."""
+    try:
+        images.ceph.run("ceph", "fs", "ls")
+    except OSError:
+        return
+    problem = f"pool {pool}: client.{images.ceph.user} has other capabilities than mon 'profile rbd'"
+    risk = "with only 'allow r', a guest cannot write after a crash"
+    yield Finding("pool", Verdict.WARNING, f"{problem}; {risk}", _grant(images))
+
+
+def check_qemu(pool: str, images: RbdImages, open_in_qemu: OpenInQemu) -> Finding:
+    """libvirt reveals no private secret. But QEMU can only miss an image once driver, secret and AppArmor work."""
+    failure = open_in_qemu(images.volume("absent"))
+    if failure is None or ("error reading header" in failure and "No such file" in failure):
+        return Finding("qemu", Verdict.OK, f"pool {pool}: QEMU reaches Ceph with libvirt's secret")
+    set_key = f"run `virsh secret-set-value {SECRET_UUID} --file {images.ceph.key_file}`"
+    causes = {
+        "no secret with": (f"libvirt lacks the secret {SECRET_UUID}", f"define it; {_MANUAL}"),
+        "does not have a value": ("libvirt's secret has no key", set_key),
+        "Unknown driver": ("QEMU lacks its RBD driver", "install qemu-block-extra"),
+        "error reading conf file": (
+            f"QEMU cannot read {images.ceph.config_file}",
+            "give it the mode 0644; AppArmor allows only /etc/ceph/*.conf",
+        ),
+        "error connecting": ("QEMU cannot connect to Ceph with the key in libvirt's secret", set_key),
+    }
+    unknown = (f"QEMU cannot open a disk: {summary_of(failure)}", _MANUAL)
+    problem, remedy = next((cause for sign, cause in causes.items() if sign in failure), unknown)
+    return Finding("qemu", Verdict.FAILED, f"pool {pool}: {problem}", remedy)
+
+
+def _grant(images: RbdImages) -> str:
+    return f"give client.{images.ceph.user} mon 'profile rbd' and osd 'profile rbd pool={images.ceph_pool}'"

@@ -1,0 +1,145 @@
+"""Listing and purging the images of guests. The functions raise OSError.
+
+| entry         | images                                  |
+|---------------|-----------------------------------------|
+| `UUID`        | all that the guest has now              |
+| `UUID/PART`   | one of its disks                        |
+| `UUID.SUFFIX` | what was set aside under that suffix    |
+
+A purge has the steps of `directory/entries.py`, but renames each image. A kill can therefore split an entry into two
+leftovers. A full pool allows no rename, so there the images are deleted in place; no operation can claim them then.
+"""
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from fleet.model.driver_errors import refused
+from fleet.model.leftovers import UNMEASURED, UUID_CHARACTERS, AsideReason, Footprint, PoolEntry, PoolPage
+from fleet.storage.footprints import CHANGED
+from fleet.storage.rbd.commands import side_by_side
+from fleet.storage.rbd.images import RbdImages
+from fleet.storage.rbd.names import MARK, NVRAM, RECEIPT, GuestImage
+
+PAGE_ENTRIES: Final = 5000
+
+
+class _Measured(NamedTuple):
+    part: str
+    size_bytes: int = 0
+    changed_at_us: int = 0
+
+
+def read_page(images: RbdImages, start: str) -> PoolPage:
+    """This is one call. A footprint takes three calls for each disk, so only `measure` reads it."""
+    by_entry = _by_entry(images)
+    names = sorted(name for name in by_entry if name >= start)
+    return PoolPage(
+        folder=images.ceph_pool,
+        entries=tuple(PoolEntry(name, _disks(by_entry[name]), UNMEASURED) for name in names[:PAGE_ENTRIES]),
+        next_start=names[PAGE_ENTRIES] if len(names) > PAGE_ENTRIES else None,
+        has_identity=True,
+    )
+
+
+def members_of(images: RbdImages, entry: str) -> list[GuestImage]:
+    return _by_entry(images).get(entry, [])
+
+
+def measure(images: RbdImages, entry: str) -> PoolEntry | None:
+    members = members_of(images, entry)
+    if not members:
+        return None
+    footprint = _footprint(images, members)
+    if not footprint.changed_at_us:
+        footprint = Footprint(footprint.size_bytes, _changed_at_us(images, members[0]), footprint.stamp)
+    pattern = members[0] if len(members) == 1 else members[0]._replace(part="*")
+    return PoolEntry(entry, _disks(members), footprint, location=images.location(str(pattern)))
+
+
+def require_unchanged(images: RbdImages, entry: str, stamp: str) -> list[GuestImage]:
+    """Return its images."""
+    members = members_of(images, entry)
+    if _footprint(images, members).stamp != stamp:
+        raise refused(CHANGED)
+    return members
+
+
+def possible_use(images: RbdImages, names: Sequence[str]) -> str | None:
+    for name, addresses in zip(names, side_by_side(images.watchers, names), strict=True):
+        if addresses:
+            return f"the Ceph client at {addresses[0]} has {images.location(name)} open"
+    return None
+
+
+def withdraw(images: RbdImages, entry: str, stamp: str, leftover_id: str, *, is_full: bool) -> str:
+    purging = f"{AsideReason.PURGING}-{leftover_id}"
+    purging_entry = f"{entry[:UUID_CHARACTERS]}.{purging}"
+    if entry == purging_entry:
+        return entry
+    listed = require_unchanged(images, entry, stamp)
+    if is_full:
+        return entry
+    withdrawn = _rename(images, listed, f"{AsideReason.WITHDRAWN}-{leftover_id}")
+    arrived = set(members_of(images, entry)) - set(withdrawn)
+    use = possible_use(images, [str(image) for image in withdrawn if image.disk])
+    if arrived or use or _footprint(images, withdrawn).stamp != stamp:
+        replaced = {image.disk or image.part for image in arrived}
+        _rename(images, [image for image in withdrawn if (image.disk or image.part) not in replaced], listed[0].suffix)
+        raise refused(use or CHANGED)
+    _rename(images, withdrawn, purging)
+    return purging_entry
+
+
+def _by_entry(images: RbdImages) -> dict[str, list[GuestImage]]:
+    by_entry = defaultdict(list)
+    for image in filter(None, map(GuestImage.parse, images.names(anew=True))):
+        by_entry[f"{image.uuid}.{image.suffix}" if image.suffix else image.uuid].append(image)
+        if image.disk and not image.suffix:
+            by_entry[f"{image.uuid}/{image.part}"].append(image)
+    return by_entry
+
+
+def _disks(members: Iterable[GuestImage]) -> tuple[str, ...]:
+    return tuple(sorted({image.disk for image in members if image.disk}))
+
+
+def _footprint(images: RbdImages, members: Sequence[GuestImage]) -> Footprint:
+    measured = sorted(side_by_side(partial(_measure_image, images), members))
+    return Footprint(
+        size_bytes=sum(image.size_bytes for image in measured),
+        changed_at_us=max((image.changed_at_us for image in measured), default=0),
+        stamp=hashlib.sha256(str(list(map(tuple, measured))).encode()).hexdigest()[:16],
+    )
+
+
+def _measure_image(images: RbdImages, image: GuestImage) -> _Measured:
+    if image.part.startswith((MARK, NVRAM, RECEIPT)):  # their names change with their content
+        return _Measured(image.part)
+    try:
+        size_bytes = images.own_bytes(str(image))
+    except FileNotFoundError:  # a killed create or remove has left only the name
+        return _Measured(image.part)
+    return _Measured(image.part, size_bytes, _changed_at_us(images, image) if image.disk else 0)
+
+
+def _changed_at_us(images: RbdImages, image: GuestImage) -> int:
+    try:
+        return images.changed_at_us(str(image))
+    except FileNotFoundError:
+        return 0
+
+
+def _rename(images: RbdImages, members: Sequence[GuestImage], suffix: str) -> list[GuestImage]:
+    def rename(image: GuestImage) -> GuestImage:
+        renamed = image._replace(suffix=suffix)
+        try:
+            if renamed != image:
+                images.rename(str(image), str(renamed))
+        except FileNotFoundError:
+            images.remove_if_broken(str(image))
+        return renamed
+
+    return side_by_side(rename, members)
