@@ -264,7 +264,7 @@ class OperationAttempt:
             self.worker.free_slot()  # a driver asks only while it waits
             return self.cancelled()
 
-        if spec.needed_image is not None:
+        if spec.needed_image is not None and self.driver.needs_image(spec):
             self.driver.fetch_image(spec.needed_image, self.progress, cancelled)
             self.take_slot()
 

@@ -12,6 +12,7 @@ from fleet.model.errors import FencedOff
 from fleet.model.operation import WorkResult
 from fleet.services.operations import clean, create, held_operation
 from fleet.services.operations.preflight import must_stay
+from fleet.storage.listings import shared_listings
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -39,10 +40,11 @@ def run(attempt: OperationAttempt) -> WorkResult:
     attempt.require_storage()
     attempt.fault("worker_before_hypervisor_create")
     try:
-        _require_unused(attempt, spec)
-        attempt.fetch_image(spec)
-        restore.install_for_create(attempt, spec, job.definition)
-        attempt.driver.create(spec, attempt.start_progress)
+        with shared_listings():
+            _require_unused(attempt, spec)
+            attempt.fetch_image(spec)
+            restore.install_for_create(attempt, spec, job.definition)
+            attempt.driver.create(spec, attempt.start_progress)
     except HypervisorError as error:
         if error.fault is Fault.CANCELLED:
             return _give_up(attempt, error.detail)

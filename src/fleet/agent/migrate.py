@@ -18,6 +18,7 @@ from fleet.model.operation import MigrationStep, WorkResult
 from fleet.services.operations import finish_migration, migrate
 from fleet.services.operations.hardware_moves import STARTED
 from fleet.services.operations.migrate import MigrationJob
+from fleet.storage.listings import shared_listings
 from fleet.telemetry import get_logger, logged_errors
 
 _log = get_logger(__name__)
@@ -35,6 +36,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
     return result
 
 
+@shared_listings()
 def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
     assert job.definition is not None
     attempt.require_storage()
@@ -46,7 +48,7 @@ def _prepare(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
         _require_cpu(attempt, job)
         attempt.fetch_image(spec)
         buffered_disks = attempt.driver.receive(spec, attempt.progress, shared_pools=job.shared_pools)
-        if job.needs_variables:
+        if job.needs_variables or attempt.driver.has_local_variables(spec.uuid, spec.pool):
             variables = attempt.call(migrate.variables)
             if isinstance(variables, WorkResult):
                 return variables

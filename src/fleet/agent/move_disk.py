@@ -62,7 +62,7 @@ def _carry_out(attempt: OperationAttempt, job: DiskMoveJob) -> WorkResult:
             raise
         kept = f"{move.spare_pool}/{attempt.instance_uuid}"
     attempt.fault("worker_after_hypervisor_discard_spare")
-    return attempt.settle(move_disk.done, problem, kept)
+    return attempt.settle(move_disk.done, problem, kept, attempt.guest())
 
 
 def _locate(attempt: OperationAttempt, name: str) -> DiskMove | None:

@@ -58,7 +58,9 @@ def run(attempt: OperationAttempt) -> WorkResult:
         else:
             attempt.driver.reboot(uuid, cancelled, grace)
     except HypervisorError as error:
-        may_wait = leased.kind is OperationKind.START and error.fault is Fault.DISK_LOCKED
+        # A pool counts a killed QEMU as a client for a while. compat(0.3.0): its API lets only a start wait.
+        is_after_kill = leased.kind is OperationKind.REBOOT and leased.forced and error.transient
+        may_wait = error.fault is Fault.DISK_LOCKED and (leased.kind is OperationKind.START or is_after_kill)
         if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
             return waits
         if (error.transient or leased.step == AFTER_RESTART) and attempt.may_retry:

@@ -5,7 +5,7 @@
 | the domain's record          | it has a later revision than the ledger, or is protected          |
 | markers in a shared folder   | another node has marked the folder, or this node lacks the domain |
 | the domains of other nodes   | a delete finds no domain, a create is late, or it evacuates       |
-| QEMU's lock                  | never: the driver refuses by itself                               |
+| QEMU's lock, or a watcher    | never: the driver refuses by itself                               |
 
 Ordinary work therefore makes no further call. compat(0.3.0): its API sends no revision, and lacks these calls.
 """

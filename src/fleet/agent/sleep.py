@@ -12,11 +12,12 @@ from typing import Final
 
 from fleet.agent import hardware
 from fleet.agent.attempt import OperationAttempt, WorkerContext
-from fleet.model.driver_errors import HypervisorError
+from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.idleness import AwakeInstance, IdleTimer
+from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import WorkResult
 from fleet.model.progress import ProgressReport
-from fleet.services.operations import sleep
+from fleet.services.operations import disk_waits, sleep
 from fleet.services.operations.hardware import Equipment
 from fleet.telemetry import get_logger, logged_errors
 
@@ -100,6 +101,9 @@ def restore_first(
     try:
         hardware.start(attempt, equipment)
     except HypervisorError as error:
+        may_wait = attempt.leased.kind is OperationKind.START and error.fault is Fault.DISK_LOCKED
+        if may_wait and (waits := attempt.call(disk_waits.wait_for_lock, error.detail)):
+            return waits
         if error.transient and attempt.may_retry:
             return attempt.retry(error.detail)
         return give_up(f"the sleeping guest was not restored: {error.detail}; a forced stop discards its memory")

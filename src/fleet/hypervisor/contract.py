@@ -437,6 +437,10 @@ class Hypervisor(Protocol):
         A stopped guest arrives without hardware and GPUs. Any other is REFUSED if it has a device.
         """
 
+    def needs_image(self, spec: DomainSpec) -> bool:
+        """False: `create` and `receive` read no file of the image, because the root disk's pool has all they need."""
+        return spec.needed_image is not None
+
     def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
         """Download the image, so that `create` and `receive` need not wait. Others who need it share the download."""
         return
@@ -510,6 +514,14 @@ class Hypervisor(Protocol):
     def delete_adopted_disks(self, uuid: str) -> Mapping[str, str]:
         """Stop an adopted domain and delete its disks. Return the disks that stay, each with the reason."""
         return {}
+
+    def save_variables(self, uuid: str) -> None:
+        """Keep the guest's UEFI variables where an evacuation finds them. Only for a guest that belongs here."""
+        return
+
+    def has_local_variables(self, uuid: str, root_pool: str) -> bool:
+        """After `receive`: whether the guest needs `take_in_variables` even if that pool is shared."""
+        return False
 
     def hand_out_variables(self, uuid: str) -> bytes:
         """Return the UEFI variables of a guest that is about to migrate, packed. Empty: there is nothing to send."""

@@ -223,6 +223,7 @@ class MigrationEndpoint:
     networks: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # name: (kind, source), default first
     shared_cpus: str = ""  # the CPU list for guests without dedicated cores; empty: all
     unshared_cells: tuple[int, ...] = ()  # the NUMA cells that have none of these CPUs
+    network_access: Mapping[str, str] = field(default_factory=dict)  # by pool; see `Pool.network_access`
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from fleet.storage.markers import Markers
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.pools import Pools
 from fleet.storage.swap import swaps_in
+from fleet.storage.volume import Volume
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +29,13 @@ class GuestStorage:
     def volumes(self, uuid: str, pool: str) -> GuestVolumes:
         """This does not ask whether the pool is online."""
         return self.pools[pool].volumes(uuid)
+
+    def pool_of(self, uuid: str, volume: Volume) -> str | None:
+        return next((pool for pool in self.pools.names if self.volumes(uuid, pool).holds(volume)), None)
+
+    def shares_folder(self, uuid: str, pool: str) -> bool:
+        """Whether other nodes see the files in the guest's folder of this pool."""
+        return self.pools.is_shared(pool) and self.volumes(uuid, pool).folder_is_in_pool
 
     def variables_folder(self, uuid: str, disks: Sequence[Disk]) -> Path:
         """Return where the UEFI variables are. `disks` are all that the guest has."""
@@ -53,6 +61,11 @@ class GuestStorage:
 
     def markers(self, uuid: str, pool: str) -> Markers:
         return Markers(self.volumes(uuid, pool), self.node)
+
+    def begin_create(self, uuid: str, pools: Iterable[str]) -> None:
+        """`creating`, for volumes that take long to fill."""
+        with self.creating(uuid, pools):
+            pass
 
     @contextmanager
     def creating(self, uuid: str, pools: Iterable[str]) -> Iterator[None]:

@@ -320,6 +320,7 @@ class Pool(ABC):
     name: str
     storage: str  # its name, if nodes share the pool
     folder: Path  # on this node; FOLDER/UUID is a guest's `GuestVolumes.folder`
+    network_access = ""  # a `Volume.network_source` that shows this node's credentials; empty: the volumes are files
 
     @abstractmethod
     def require_online(self) -> None:

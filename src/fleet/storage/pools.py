@@ -57,6 +57,9 @@ class Pools:
     def is_shared(self, name: str) -> bool:
         return name in self._pools and bool(self._pools[name].storage)
 
+    def network_access(self) -> dict[str, str]:
+        return {name: pool.network_access for name, pool in self._pools.items() if pool.network_access}
+
     def require_online(self, name: str) -> None:
         self[name].require_online()
 

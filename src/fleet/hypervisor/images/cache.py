@@ -88,6 +88,11 @@ class ImageCache:
                 paths.append(path)
             yield CachedFiles(kernel=paths[0], initrd=paths[1]) if image.initrd else CachedFiles(disk=paths[0])
 
+    def disk_path(self, image: Image) -> Path | None:
+        """Return where `holding` puts the image's disk. None: it is a kernel."""
+        (_, path), *_ = _paths(self.folder, image)
+        return None if image.initrd else path
+
     def complete_files(self) -> list[Path]:
         """The stem of each path is the file's digest."""
         return [path for path in self.folder.glob(_FILES) if path.suffix != ".part"]

@@ -1,20 +1,21 @@
 """The part of the libvirt driver that creates a guest, or prepares its arrival."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from fleet.hypervisor.contract import DomainSpec
-from fleet.hypervisor.images.cache import ImageCache
+from fleet.hypervisor.images.cache import CachedFiles, ImageCache
 from fleet.hypervisor.libvirt import launch
-from fleet.hypervisor.libvirt.boot import firmware
+from fleet.hypervisor.libvirt.boot import firmware, saved_variables
 from fleet.hypervisor.libvirt.boot.guest_files import for_present_disk, write_disks, write_guest_files
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.data_disks import DataDisks
+from fleet.hypervisor.libvirt.disks.opening import require_no_writer
 from fleet.hypervisor.libvirt.hardware import passthrough
 from fleet.hypervisor.libvirt.hardware.assignment import GuestHardware
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
@@ -29,6 +30,7 @@ from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refus
 from fleet.model.network import NetworkKind, NodeNetwork
 from fleet.model.progress import Progress, no_progress
 from fleet.storage.guests import GuestStorage
+from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 
 
@@ -44,6 +46,7 @@ class GuestCreation:
     firmware_descriptors: Sequence[Path]
     networks: Sequence[NodeNetwork]
 
+    @shared_listings()
     def create(self, spec: DomainSpec, progress: Progress = no_progress) -> None:
         if spec.gpu_profile:
             problem = f"{spec.name} asks for GPU slices ({spec.gpu_profile}); libvirt guests get whole cards only"
@@ -80,22 +83,36 @@ class GuestCreation:
             if disk.name in spec.unconfirmed_disks:
                 self.data_disks.grow_disk(spec.uuid, disk.name, disk.size_gb)
 
+    @shared_listings()
     def receive(
         self, spec: DomainSpec, progress: Progress = no_progress, *, shared_pools: frozenset[str] = frozenset()
     ) -> Sequence[str]:
         if self.link.has_domain(spec.uuid):
             raise HypervisorError(Fault.DOMAIN_DIFFERS, f"a domain {spec.uuid} is on this node already")
-        with self.images.holding(spec.needed_image, progress) as image:
+        saved_variables.drop_local_folders(self.storage, spec.uuid)  # of an earlier stay
+        with self._holding_image(spec, progress) as image:
             confirmed = [disk for disk in spec.disks if disk.name not in spec.unconfirmed_disks]
             unshared = self.storage.begin_receive(spec.uuid, spec.pools, confirmed, shared_pools)
             if DEFAULT_POOL in unshared:
-                disks = write_guest_files(self.storage.home(spec.uuid), unshared, spec, image).disks
+                disks = write_guest_files(self.storage.home(spec.uuid), unshared, spec, image, progress).disks
             else:
-                disks = write_disks(unshared, spec, image)
+                disks = write_disks(unshared, spec, image, progress)
             host = self.link.call(self.link.host, START_SECONDS)
             folder = self.storage.variables_folder(spec.uuid, spec.disks)
             firmware.prepare_uefi(folder, spec, host, self.firmware_descriptors)
         return [disk.name for disk in disks if not disk.volume.direct_io]
+
+    def needs_image(self, spec: DomainSpec) -> bool:
+        if spec.needed_image is None:
+            return False
+        disk = self.images.disk_path(spec.needed_image)
+        with file_errors(f"pool {spec.pool} cannot be read", transient=True):
+            return disk is None or self.storage.volumes(spec.uuid, spec.pool).needs_image_file(disk)
+
+    def _holding_image(self, spec: DomainSpec, progress: Progress) -> AbstractContextManager[CachedFiles]:
+        if spec.needed_image is None or self.needs_image(spec):
+            return self.images.holding(spec.needed_image, progress)
+        return nullcontext(CachedFiles(disk=self.images.disk_path(spec.needed_image)))
 
     def _create_new(self, spec: DomainSpec, host: Host, attached: Sequence[NodeNetwork], progress: Progress) -> None:
         volumes = self.storage.online(spec.uuid, spec.pools)
@@ -104,12 +121,15 @@ class GuestCreation:
         self.access.finish_restore(spec.uuid, spec.pools)
         _require_data(volumes, spec)
         spec = for_present_disk(root, spec)
-        with self.images.holding(spec.needed_image, progress) as image:
+        saved_variables.load(root)
+        with self._holding_image(spec, progress) as image:
             shared = self.confinement.read_shared_cpus(spec.hardware.cell)
             xml = ""
             try:
                 with self.storage.creating(spec.uuid, spec.pools):
-                    files = write_guest_files(home, volumes, spec, image)
+                    files = write_guest_files(home, volumes, spec, image, progress)
+                if spec.starts:
+                    require_no_writer(self.storage, spec.uuid, [disk for disk in files.disks if not disk.volume.is_new])
                 files = replace(files, uefi=firmware.prepare_uefi(root.folder, spec, host, self.firmware_descriptors))
                 xml = domain_xml(spec, host, files, attached, shared)
                 xml = self.access.keep_owners(xml, spec.uuid, spec.pools, host)
@@ -166,5 +186,6 @@ def _require_data(volumes: Mapping[str, GuestVolumes], spec: DomainSpec) -> None
         in_pool = volumes[disk.pool]
         with file_errors("the guest's folder cannot be used"):
             if disk.name not in spec.unconfirmed_disks and not in_pool.find(disk.name):
-                problem = f"disk {disk.name} of {spec.name} is not in {in_pool.folder}"
-                raise refused(f"{problem}; check what is mounted there")
+                problem = f"disk {disk.name} of {spec.name} is not in {in_pool.place}"
+                remedy = "check what is mounted there" if in_pool.folder_is_in_pool else "see `fleet storage leftovers`"
+                raise refused(f"{problem}; {remedy}")

@@ -29,7 +29,7 @@ from fleet.hypervisor.contract import (
 )
 from fleet.hypervisor.images.cache import ImageCache
 from fleet.hypervisor.libvirt import adoption, managed_save, power, resizing
-from fleet.hypervisor.libvirt.boot import firmware, moved_variables, travelling_variables
+from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables, travelling_variables
 from fleet.hypervisor.libvirt.boot.seed_reader import SeedContent, read_seed
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
@@ -72,8 +72,11 @@ from fleet.model.sizes import GuestSizes, Size
 from fleet.model.units import MIB
 from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import VARIABLES
+from fleet.storage.listings import shared_listings
 from fleet.storage.pools import Pools
 from fleet.storage.stale_copy import delete_stale_copies
+from fleet.time_limit import TimeLimit
 
 
 @dataclass(eq=False)
@@ -100,6 +103,7 @@ class LibvirtHypervisor(Hypervisor):
         self._hardware = GuestHardware(self._link, self._confinement)
         self._reads = BoundedReads(self._link, self.folder)
         self._sizes = SizeReader(self._link, self._storage, self._reads)
+        self._saving = TimeLimit(GUEST_SECONDS)
         self._access = DiskAccess(self._link, self._storage)
         self._data_disks = DataDisks(
             link=self._link, storage=self._storage, access=self._access, confinement=self._confinement
@@ -168,6 +172,7 @@ class LibvirtHypervisor(Hypervisor):
                 guests=str(self.folder),
                 images=str(self.images.folder),
                 pools={pool: str(self.pools[pool].folder) for pool in self.pools.further},
+                network_access=self.pools.network_access(),
                 networks=networks,
                 shared_cpus=self._confinement.shared_cpus(connection).cpus,
                 unshared_cells=self._confinement.unshared_cells(connection),
@@ -215,6 +220,9 @@ class LibvirtHypervisor(Hypervisor):
         of_domains = self.files_in_use()  # read first: a disk is set aside after its domain is gone
         bases = self._leftovers.needed_images()
         return None if bases is None else {*of_domains, *bases}
+
+    def needs_image(self, spec: DomainSpec) -> bool:
+        return self._creation.needs_image(spec)
 
     def fetch_image(self, image: Image, progress: Progress, cancelled: Cancelled) -> None:
         with self.images.holding(image, progress, cancelled):
@@ -300,6 +308,7 @@ class LibvirtHypervisor(Hypervisor):
         for pool in self._storage.shared(uuid, pools):
             self._reads.run(self._storage.markers(uuid, pool).add_domain)
 
+    @shared_listings()
     def foreign_markers(self, uuid: str, pools: Collection[str]) -> Mapping[str, Sequence[str]]:
         by_pool = {pool: self._storage.markers(uuid, pool) for pool in self._storage.shared(uuid, pools)}
         return {pool: markers.foreign_keys() for pool, markers in by_pool.items() if markers.has_disk()}
@@ -353,7 +362,7 @@ class LibvirtHypervisor(Hypervisor):
         self._link.call(remove, self._link.seconds_for(uuid, power_limits.DESTROY))
         self._seeds.pop(uuid, None)
         self._link.changed(uuid)
-        with file_errors(f"the disks of {uuid} cannot be removed", transient=True):
+        with file_errors(f"the disks of {uuid} cannot be removed", transient=True), shared_listings(anew=True):
             self._copies.discard_copy(uuid)
             self._copies.abandon_fork(uuid, by_pool.keys())
             self._storage.require_unlocked(uuid, by_pool)
@@ -361,7 +370,21 @@ class LibvirtHypervisor(Hypervisor):
             for volumes in by_pool.values():
                 volumes.delete_all()
         moved_variables.remove_old(self._storage, former)
+        saved_variables.drop_local_folders(self._storage, uuid)
         self._confinement.follow()
+
+    def save_variables(self, uuid: str) -> None:
+        definition = self._link.on_domain(uuid, self._link.definition)
+        if definition is None or not definition.nvram or definition.domain.pool not in self.pools.names:
+            return
+        root = self._storage.volumes(uuid, definition.domain.pool)
+        if not root.folder_is_in_pool and self.pools.is_online(root.pool):
+            with suppress(TimeoutError):  # it goes on in the background
+                self._saving.run(partial(saved_variables.save_changes, root, Path(definition.nvram)))
+
+    def has_local_variables(self, uuid: str, root_pool: str) -> bool:
+        root = self._storage.volumes(uuid, root_pool)
+        return not root.folder_is_in_pool and is_present(root.folder / VARIABLES)
 
     def hand_out_variables(self, uuid: str) -> bytes:
         moved_variables.follow_root(self._link, self._storage, uuid)
@@ -377,6 +400,7 @@ class LibvirtHypervisor(Hypervisor):
             uefi = firmware.require_firmware(self._host(), self.firmware_descriptors)
             travelling_variables.take_in(self._storage.volumes(uuid, root_pool).folder, packed, uefi)
 
+    @shared_listings()
     def migrate(self, spec: MigrationSpec) -> None:
         def rewrite(xml: str) -> str:
             xml = moved_variables.beside_root(self._storage, xml)

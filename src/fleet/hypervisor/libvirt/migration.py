@@ -10,6 +10,7 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from ipaddress import ip_address
@@ -29,7 +30,7 @@ from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
 from fleet.hypervisor.libvirt.pki import TLS
-from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_names
+from fleet.hypervisor.libvirt.xml.disks import with_buffered_disks, with_disk_names, with_network_access
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain, read_definition, with_machine
 from fleet.hypervisor.libvirt.xml.hardware import NO_GPUS, SharedCpus, carrier_xml, with_hardware
 from fleet.hypervisor.libvirt.xml.tuning import without_io_thread
@@ -83,7 +84,8 @@ class OutgoingMigration:
         call: Future[None] | None = None
         abort: HypervisorError | None = None
         pause_seconds = 0
-        send = partial(link.on_domain, uuid, self._migrate, COPY_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
+        migrate = partial(copy_context().run, self._migrate)  # it shares the caller's listings of pools
+        send = partial(link.on_domain, uuid, migrate, COPY_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
         while (job := self._await_job(pause_seconds)) is not None:
             now = time.monotonic()
             is_sending = self._is_migration(job)
@@ -187,6 +189,7 @@ class OutgoingMigration:
         hardware = hardware_on_arrival(self.link.definition(domain).domain, self.spec, is_saved=is_saved)
         self.prepare(domain)
         stored = read_definition(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
+        self._require_copies_are_files(stored)
         self._require_files_defined(stored)
         for pool in stored.domain.pools:
             markers = self.storage.markers(self.spec.uuid, pool)
@@ -198,11 +201,13 @@ class OutgoingMigration:
             if self.spec.running:
                 raise refused("the guest's kernel has just panicked")
             domain.destroy()
+            self.prepare(domain)
         if not domain.isActive() and self.spec.running:
             raise refused("the guest has just stopped")
-        disks = stored.domain.disks
-        if disks[0].pool not in self.spec.shared_pools and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
-            require_sent(self.storage.variables_folder(self.spec.uuid, disks))
+        root = self.storage.volumes(self.spec.uuid, stored.domain.pool)
+        shares_variables = root.folder_is_in_pool and root.pool in self.spec.shared_pools
+        if not shares_variables and domain.state()[0] != lib.VIR_DOMAIN_RUNNING:
+            require_sent(root.folder)
         if not domain.isActive():
             # This definition holds only until the guest stops again.
             carrier = with_plain_cpu(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE))
@@ -210,7 +215,7 @@ class OutgoingMigration:
                 carrier = with_machine(carrier, self.spec.machine)
             carrier = carrier_xml(carrier, self.confinement.shared_cpus(domain.connect()))
             domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED)
-        disk_changes.attach(lib, domain)
+        disk_changes.attach(lib, domain, self.storage)
         self._send(domain, hardware)
 
     def _send(self, domain: Any, hardware: Assignment) -> None:
@@ -277,6 +282,14 @@ class OutgoingMigration:
                     raise
         domain.migrateToURI3(self.spec.endpoint.uri, parameters, flags)
 
+    def _require_copies_are_files(self, stored: ParsedDomain) -> None:
+        """The destination opens a network disk under the same name, so libvirt would copy it onto itself."""
+        network_pools = {*self.storage.pools.network_access(), *self.spec.endpoint.network_access}
+        for disk in self._copied_disks(stored):
+            if disk.pool in network_pools:
+                problem = f"pool {disk.pool} is another storage on the other node, and a migration copies only files"
+                raise refused(f"{problem}; move disk {disk.name} to another pool first")
+
     def _require_files_defined(self, stored: ParsedDomain) -> None:
         """Only the disks of the definition are copied, but the clean-up deletes whole folders."""
         unshared = {*self.spec.pools, *stored.domain.pools} - self.spec.shared_pools
@@ -304,6 +317,7 @@ class OutgoingMigration:
         if not self.spec.keeps_io_thread:
             xml = without_io_thread(xml)
         xml = with_buffered_disks(xml, self.spec.buffered_disks)
+        xml = with_network_access(xml, endpoint.network_access)
         return with_hardware(self.rewrite(xml), hardware, NO_GPUS, shared)
 
     def _restore(self, domain: Any) -> bool:

@@ -37,8 +37,8 @@ _MODULE: Final = "<memory model='dimm'><target><size unit='MiB'>{:d}</size><node
 _log = get_logger(__name__)
 
 
-def read_sizes(link: LibvirtConnection, domain: Any) -> GuestSizes:
-    disk_gb = whole_gb(domain.blockInfo(ROOT_TARGET)[0])
+def read_sizes(link: LibvirtConnection, domain: Any, root_bytes: int | None = None) -> GuestSizes:
+    disk_gb = whole_gb(domain.blockInfo(ROOT_TARGET)[0] if root_bytes is None else root_bytes)
 
     def size(xml: str) -> Size:
         defined = read_definition(xml).domain

@@ -14,10 +14,10 @@ START_WAIT_SECONDS_MAX: Final = 600  # a start has no deadline; NFS 4 keeps a de
 _WORDING: Final = {DiskWait.LOCK: WAITS_FOR_LOCK, DiskWait.STORAGE: WAITS_FOR_STORAGE}
 
 
-@operation_call("operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START)
+@operation_call("operation.wait_for_lock", OperationKind.EVACUATE, OperationKind.START, OperationKind.REBOOT)
 def wait_for_lock(operation: HeldOperation, problem: Text) -> WorkResult | None:
     """None: a start has waited for long enough, and must fail. An evacuation ends at its deadline instead."""
-    if operation.leased.kind is OperationKind.START:
+    if operation.leased.kind is not OperationKind.EVACUATE:
         stored = operations.get(operation.db, operation.leased.uuid)
         if stored is not None and now_us(operation.db) - stored.created_at >= START_WAIT_SECONDS_MAX * 1_000_000:
             return None

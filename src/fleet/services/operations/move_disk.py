@@ -31,6 +31,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from fleet.hypervisor.contract import GuestInfo
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.plan import Plan, Written
@@ -47,7 +48,7 @@ from fleet.model.operation import RECOVERY, Interruption, WorkResult
 from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.operations import clean, guests
 from fleet.services.operations.data_disks import DEADLINE_SECONDS, DiskJob, end_as_read, interruption_of, job_for
-from fleet.services.operations.held_operation import HeldOperation, Id, Text, operation_call
+from fleet.services.operations.held_operation import HeldOperation, Id, Text, facts_of, operation_call
 from fleet.services.operations.power import POWERED
 from fleet.services.operations.repair_disks import is_repaired_too_often
 from fleet.services.operations.submit import TRIES_MAX, submit
@@ -138,7 +139,7 @@ def located(operation: HeldOperation, pool: str) -> DiskMove | None:
 
 
 @operation_call("disk_move.done", OperationKind.MOVE_DISK)
-def done(operation: HeldOperation, error: Text, kept: Text | None) -> WorkResult:
+def done(operation: HeldOperation, error: Text, kept: Text | None, guest: GuestInfo | None = None) -> WorkResult:
     """The spare is gone, or is `kept` at this place. `error` says why the disk has not moved."""
     events = clean.kept_events(operation, SPARE_KEPT, path=kept) if kept else ()
 
@@ -147,6 +148,8 @@ def done(operation: HeldOperation, error: Text, kept: Text | None) -> WorkResult
         plan = replace(disk_moves.ending(operation.db, instance), events=events)
         if move.phase is MovePhase.SWITCHED:
             event = operation.event("disk moved", **move.as_payload())
+            # The root disk may have lost its base, which the next migration must know.
+            plan = replace(plan, changes=(*plan.changes, operation.change(guest=facts_of(guest))))
         elif RECOVERY in operation.leased.params:
             event = operation.event("disks repaired", disks=[move.disk])
         else:

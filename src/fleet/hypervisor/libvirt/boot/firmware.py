@@ -6,7 +6,8 @@ fleet chooses the firmware and copies its template itself. libvirt would create 
 |-------------------------------|------------------------------------------------------------------------|
 | create, rebuild               | are the template, unless the folder has some already                   |
 | fork, snapshot                | are copied with `read_variables`                                       |
-| any move on shared storage    | stay where they are                                                    |
+| any move on a shared folder   | stay where they are                                                    |
+| any move on a network disk    | are sent ahead, or come from the pool; see `saved_variables.py`        |
 | migration with a copied disk  | are sent ahead; see `travelling_variables.py`                          |
 | move of the root disk         | follow it; see `moved_variables.py`                                    |
 | delete                        | go with the folder. libvirt is never allowed to delete them            |
@@ -29,7 +30,7 @@ from fleet.hypervisor.libvirt.host import AARCH64, Host
 from fleet.hypervisor.libvirt.xml.domain import UefiFiles
 from fleet.model.driver_errors import Fault, HypervisorError, file_errors, refused
 from fleet.model.image import Firmware
-from fleet.storage.files import is_present
+from fleet.storage.files import is_present, make_folder
 from fleet.storage.home import VARIABLES
 
 # libvirt changes a file's owner, but not its mode. Only the worker and QEMU can pass through INSTANCES_PATH.
@@ -125,7 +126,8 @@ def write_variables(folder: Path, content: bytes, *, replace: bool = True) -> No
     """Write the variables of a guest that does not run, atomically. Without `replace`, existing ones stay."""
     temporary = folder / f"{uuid4()}.new"
     with file_errors("the guest's UEFI variables cannot be written"):
-        folder.mkdir(parents=True, exist_ok=True)
+        if not is_present(folder):
+            make_folder(folder)
         try:
             with temporary.open("wb") as file:
                 file.write(content.rstrip(b"\0"))  # most of arm64's 64 MiB is padding, and stays a hole

@@ -17,10 +17,9 @@ from fleet.hypervisor.libvirt.boot.seed_dates import dated
 from fleet.hypervisor.libvirt.xml.disks import DATA_TARGETS, ROOT_TARGET, DefinedDisk
 from fleet.hypervisor.libvirt.xml.domain import GuestFiles
 from fleet.model.disks import ROOT
-from fleet.model.driver_errors import file_errors, refused, unfit_request
+from fleet.model.driver_errors import file_errors, refused
 from fleet.model.interfaces import Interface
-from fleet.model.units import GIB
-from fleet.storage.formats.qcow2 import virtual_bytes
+from fleet.model.progress import Progress, no_progress
 from fleet.storage.home import GuestHome
 from fleet.storage.pool import GuestVolumes
 
@@ -29,10 +28,14 @@ _yaml: Callable[..., Any] = partial(yaml.safe_dump, sort_keys=False, width=float
 
 
 def write_guest_files(
-    home: GuestHome, volumes: Mapping[str, GuestVolumes], spec: DomainSpec, image: CachedFiles
+    home: GuestHome,
+    volumes: Mapping[str, GuestVolumes],
+    spec: DomainSpec,
+    image: CachedFiles,
+    progress: Progress = no_progress,
 ) -> GuestFiles:
     """`volumes` are the guest's, by pool. What an earlier attempt has written stays."""
-    disks = write_disks(volumes, spec, image)
+    disks = write_disks(volumes, spec, image, progress)
     content = seed(
         uuid=spec.uuid,
         name=spec.host_name or spec.name,
@@ -54,7 +57,9 @@ def write_guest_files(
     )
 
 
-def write_disks(volumes: Mapping[str, GuestVolumes], spec: DomainSpec, image: CachedFiles) -> tuple[DefinedDisk, ...]:
+def write_disks(
+    volumes: Mapping[str, GuestVolumes], spec: DomainSpec, image: CachedFiles, progress: Progress
+) -> tuple[DefinedDisk, ...]:
     """Give each disk in these pools a blank volume, unless it has one."""
     disks = []
     with file_errors(f"the disks of {spec.name} cannot be written"):
@@ -62,11 +67,9 @@ def write_disks(volumes: Mapping[str, GuestVolumes], spec: DomainSpec, image: Ca
             if disk.pool not in volumes:
                 continue
             base = image.disk if disk.name == ROOT else None
-            image_gb = 0 if base is None else virtual_bytes(base) / GIB
-            if disk.size_gb < image_gb:
-                problem = f"a disk of {disk.size_gb} GiB is too small for its image, which has {image_gb:.1f} GiB"
-                raise unfit_request(problem)
-            volume = volumes[disk.pool].create(disk.name, disk.size_gb, image=base, restored=spec.own_disk)
+            volume = volumes[disk.pool].create(
+                disk.name, disk.size_gb, image=base, restored=spec.own_disk, progress=progress
+            )
             disks.append(DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=target))
     return tuple(disks)
 

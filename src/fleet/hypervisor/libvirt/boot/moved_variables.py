@@ -81,7 +81,7 @@ def remove_old(storage: GuestStorage, former: ParsedDomain | None) -> None:
 
 def remove_from(volumes: GuestVolumes) -> None:
     if not volumes.find(ROOT):  # on shared storage, another node may have moved the disk back
-        (volumes.folder / VARIABLES).unlink(missing_ok=True)
+        volumes.delete_variables()
 
 
 def _is_behind(storage: GuestStorage, definition: ParsedDomain) -> bool:

@@ -1,4 +1,4 @@
-"""Takes a guest's UEFI variables along when its disk is copied to another node.
+"""Takes a guest's UEFI variables along to a node that does not share their folder.
 
 QEMU sends them with the guest's memory, but writes them to the destination's file only when the guest continues. A
 stopped guest never does, and a paused one may not. So they are also sent ahead, through the control plane:

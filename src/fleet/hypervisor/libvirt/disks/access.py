@@ -6,15 +6,19 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from fleet.hypervisor.disk_rules import lacks_file
-from fleet.hypervisor.libvirt.boot import moved_variables
+from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks import owners
+from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.disks.swaps import GuestSwaps
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.power import START_SECONDS
 from fleet.hypervisor.libvirt.xml.domain import read_definition
 from fleet.model.driver_errors import StorageOffline, unfit_request
+from fleet.storage.files import is_present
 from fleet.storage.guests import GuestStorage
+from fleet.storage.home import VARIABLES
+from fleet.storage.listings import shared_listings
 from fleet.telemetry import get_logger, logged_errors
 
 T = TypeVar("T")
@@ -41,6 +45,12 @@ class DiskAccess:
         """`finish_restore`, for work that also reads the UEFI variables or boots the guest."""
         self.finish_restore(uuid)
         moved_variables.follow_root(self.link, self.storage, uuid)
+        definition = self.link.on_domain(uuid, self.link.definition)
+        if definition is not None and definition.nvram:
+            root = self.storage.volumes(uuid, definition.domain.pool)
+            # libvirt would make a missing file from the template, which would then replace the pool's copy.
+            if not root.folder_is_in_pool and not is_present(root.folder / VARIABLES):
+                saved_variables.load(root)
 
     def finish_own_restore(self, uuid: str) -> None:
         """For a clean-up: the guest may have moved to another node by now, whose restore is still under way."""
@@ -69,9 +79,10 @@ class DiskAccess:
         """Call this before QEMU opens or changes the domain's disks."""
         guest = self.link.definition(domain).domain
         for pool, volumes in self.storage.online(guest.uuid, guest.pools).items():
-            if self.storage.pools.is_shared(pool):
+            if self.storage.shares_folder(guest.uuid, pool):
                 owners.renew_labels(self.link.libvirt, domain, volumes.folder, self.link.host(domain.connect()))
 
+    @shared_listings()
     def require_files(self, domain: Any, names: Collection[str] | None = None) -> None:
         """Name a missing disk before QEMU fails with its command line. `names` are the disks to open; None: all."""
         if domain.isActive():  # its process may still hold a deleted file, which a copy can save
@@ -79,20 +90,26 @@ class DiskAccess:
         stored = read_definition(domain.XMLDesc(self.link.libvirt.VIR_DOMAIN_XML_INACTIVE))
         if stored.domain.adopted:
             return
+        uuid = stored.domain.uuid
         disks = [disk for disk in stored.disks if names is None or disk.name in names]
-        by_pool = self.storage.online(stored.domain.uuid, {disk.pool for disk in disks})
         for disk in disks:
+            pool = self.storage.pool_of(uuid, disk.volume) or disk.pool
+            volumes = self.storage.online(uuid, [pool])[pool]
             with suppress(OSError):  # QEMU may reach a file that the worker cannot
-                if not by_pool[disk.pool].exists(disk.volume):
+                if not volumes.exists(disk.volume):
                     raise lacks_file(disk.name)
 
+    @shared_listings()
     def prepare_all(self, domain: Any) -> None:
         """`prepare`, for a process that opens every disk."""
         self.require_files(domain)
         self.prepare(domain)
+        if not domain.isActive():
+            prepare_opening(self.link.libvirt, self.storage, domain)
 
     def keep_owners(self, xml: str, uuid: str, pools: Iterable[str], host: Host) -> str:
-        """Adapt a definition to the shared pools among these."""
-        for pool in filter(self.storage.pools.is_shared, pools):
-            xml = owners.keep_owners(xml, self.storage.volumes(uuid, pool).folder, host)
+        """Adapt a definition to the shared folders among these pools."""
+        for pool in pools:
+            if self.storage.shares_folder(uuid, pool):
+                xml = owners.keep_owners(xml, self.storage.volumes(uuid, pool).folder, host)
         return xml

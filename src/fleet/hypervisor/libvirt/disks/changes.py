@@ -17,6 +17,7 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.disk_rules import asleep, disk_in_use, lacks_disk, lacks_file
 from fleet.hypervisor.libvirt import metadata
+from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.disks.sizes import whole_gb
 from fleet.hypervisor.libvirt.host import has_room_for_native_io
 from fleet.hypervisor.libvirt.xml.disk_ports import has_free_port
@@ -65,17 +66,19 @@ def undefine(lib: Any, domain: Any, name: str) -> None:
     repeat_list(lib, domain, stored)
 
 
-def attach(lib: Any, domain: Any) -> tuple[str, ...]:
+def attach(lib: Any, domain: Any, storage: GuestStorage) -> tuple[str, ...]:
     """Plug in the disks that a running guest lacks, and return those for which it has no port.
 
     The oldest comes first, so a blank disk never takes the port of one that the guest has used and released.
     """
-    stored = stored_tree(lib, domain)
-    repeat_list(lib, domain, stored)
+    repeat_list(lib, domain, stored_tree(lib, domain))
     for defined in detached_disks(lib, domain, domain.XMLDesc(0)):
-        element = element_of(stored, defined.name)
         live = live_tree(domain)
-        if element is not None and has_free_port(live):
+        if not has_free_port(live):
+            break
+        prepare_opening(lib, storage, domain, [defined.name])
+        element = element_of(stored_tree(lib, domain), defined.name)
+        if element is not None:
             remove(element, "address")  # the running guest may lack that port, or use it otherwise
             if is_tunable(live):
                 tune_disk(element, io_thread=uses_io_thread(live), native_io=has_room_for_native_io())
@@ -117,17 +120,41 @@ def grow(lib: Any, domain: Any, name: str, size_gb: int, shared: SharedCpus, sto
     if defined is None:
         raise refused(f"the guest has no disk {name}")
     [listed] = [disk for disk in listed_disks(metadata_of(stored)) if disk.name == name]
-    if element_of(live_tree(domain), name) is None and name in attach(lib, domain):
+    if element_of(live_tree(domain), name) is None and name in attach(lib, domain, storage):
         volumes = storage.volumes(domain.UUIDString(), defined.pool)
         real_gb = _grow_without_port(volumes, defined, listed.size_gb, size_gb)
     else:
-        real_gb = _grow_in_qemu(lib, domain, defined, size_gb, shared)
+        present_gb = whole_gb(size_bytes(storage, domain.UUIDString(), domain, defined))
+        real_gb = max(present_gb, size_gb)
+        # No lock keeps another program from growing a network disk, and the guest then still sees the old size.
+        is_unseen = defined.volume.network_source is not None and present_gb > listed.size_gb and domain.isActive()
+        if real_gb > present_gb or is_unseen:
+            _grow_in_qemu(lib, domain, defined, real_gb, shared, storage)
     stored = stored_tree(lib, domain)
     if listed.size_gb != real_gb:
         put_disk(stored, replace(listed, size_gb=real_gb), defined.volume)
         domain.connect().defineXML(ET.tostring(stored, encoding="unicode"))
     repeat_list(lib, domain, stored)
     return real_gb
+
+
+def size_bytes(storage: GuestStorage, uuid: str, holder: Any, disk: DefinedDisk) -> int:
+    """`holder` is the domain of the guest `uuid`, or its reader.
+
+    libvirt knows a network disk's size only from QEMU, which may have missed a growth. A resize to less would cut it.
+    """
+    if disk.volume.network_source is None:
+        return int(holder.blockInfo(disk.target)[0])
+    return stored_bytes(storage, uuid, disk)
+
+
+def stored_bytes(storage: GuestStorage, uuid: str, disk: DefinedDisk) -> int:
+    volumes = storage.volumes(uuid, storage.pool_of(uuid, disk.volume) or disk.pool)
+    with file_errors(f"disk {disk.name} cannot be read", transient=True):
+        try:
+            return volumes.size_bytes(disk.volume)
+        except FileNotFoundError:
+            raise lacks_file(disk.name) from None
 
 
 def is_saved(domain: Any) -> bool:
@@ -146,14 +173,14 @@ def _require_volume(volumes: GuestVolumes, disk: DefinedDisk) -> None:
             raise lacks_file(disk.name)
 
 
-def _grow_in_qemu(lib: Any, domain: Any, defined: DefinedDisk, size_gb: int, shared: SharedCpus) -> int:
+def _grow_in_qemu(
+    lib: Any, domain: Any, defined: DefinedDisk, size_gb: int, shared: SharedCpus, storage: GuestStorage
+) -> None:
     """A stopped guest is started paused. libvirt destroys it again if the worker dies."""
-    present_gb = whole_gb(domain.blockInfo(defined.target)[0])
-    if present_gb >= size_gb:
-        return present_gb
     require_awake(domain)
     is_stopped = not domain.isActive()
     if is_stopped:
+        prepare_opening(lib, storage, domain)
         carrier = carrier_xml(domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE), shared)
         domain = domain.connect().createXML(carrier, lib.VIR_DOMAIN_START_PAUSED | lib.VIR_DOMAIN_START_AUTODESTROY)
     try:
@@ -161,7 +188,6 @@ def _grow_in_qemu(lib: Any, domain: Any, defined: DefinedDisk, size_gb: int, sha
     finally:
         if is_stopped:
             domain.destroy()
-    return size_gb
 
 
 def _grow_without_port(volumes: GuestVolumes, disk: DefinedDisk, present_gb: int, size_gb: int) -> int:
@@ -180,6 +206,8 @@ def repeat_list(lib: Any, domain: Any, stored: ET.Element) -> None:
     live_metadata = metadata_of(live_tree(domain))
     if domain.isActive() and listed_disks(live_metadata) != disks:
         list_disks(live_metadata, disks)
+        if "own_disk" in metadata_of(stored):  # the move of a root disk can add it
+            live_metadata["own_disk"] = "yes"
         metadata.write(lib, domain, live_metadata, lib.VIR_DOMAIN_AFFECT_LIVE)
 
 

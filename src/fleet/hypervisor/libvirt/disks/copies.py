@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fleet.hypervisor.contract import DiskCopyOut, DiskSource, DomainSpec, SizeCheck, any_size
 from fleet.hypervisor.images.cache import ImageCache
-from fleet.hypervisor.libvirt.boot import firmware, moved_variables
+from fleet.hypervisor.libvirt.boot import firmware, moved_variables, saved_variables
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.fork import DiskCopy
@@ -43,11 +43,12 @@ class GuestCopies:
         self._require_reserved_disks(source, spec)
         self.storage.begin_create(spec.uuid, spec.pools)
         disks = [disk for disk in spec.disks if disk.size_gb]
-        copy = DiskCopy(self.link, volumes, self.confinement.read_shared_cpus().cpus)
+        copy = DiskCopy(self.link, self.storage, volumes, self.confinement.read_shared_cpus().cpus)
         copy.run(source, disks, self.images.reservation_bytes, progress, cancelled)
         variables = firmware.read_variables(self.storage.variables_folder(source, spec.disks))
         if variables is not None:
             firmware.write_variables(self.storage.variables_folder(spec.uuid, spec.disks), variables, replace=False)
+            saved_variables.save(volumes[spec.pool])
 
     def copy_out(
         self,
@@ -98,7 +99,7 @@ class GuestCopies:
 
     def abandon_fork(self, uuid: str, pools: Collection[str]) -> None:
         """End an unfinished `copy_disk` into the pools that `delete` is about to clear."""
-        DiskCopy(self.link, self.storage.online(uuid, pools)).abandon()
+        DiskCopy(self.link, self.storage, self.storage.online(uuid, pools)).abandon()
 
     def _require_reserved_disks(self, source: str, fork: DomainSpec) -> None:
         definition = self.link.on_domain(source, self.link.definition)

@@ -35,7 +35,7 @@ class DataDisks:
             host = self.link.host(domain.connect())
             label = partial(self.access.keep_owners, uuid=uuid, pools=[disk.pool], host=host)
             disk_changes.define(self.link.libvirt, domain, disk, volumes, label)
-            return disk.name not in disk_changes.attach(self.link.libvirt, domain)
+            return disk.name not in disk_changes.attach(self.link.libvirt, domain, self.storage)
 
         is_attached = self.access.change(uuid, add)
         if is_attached is None:
@@ -77,7 +77,7 @@ class DataDisks:
             volumes.release()
 
     def attach_disks(self, uuid: str) -> tuple[str, ...]:
-        return self.access.change(uuid, partial(disk_changes.attach, self.link.libvirt)) or ()
+        return self.access.change(uuid, partial(disk_changes.attach, self.link.libvirt, storage=self.storage)) or ()
 
     def stored_data_disks(self, uuid: str, pools: Collection[str]) -> Sequence[Disk]:
         disks = []

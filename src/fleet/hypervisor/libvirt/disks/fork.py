@@ -23,6 +23,8 @@ from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, volume_element
 from fleet.model.disks import Disk
 from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_cancelled, refused
 from fleet.model.progress import Cancelled, Progress, ProgressReport
+from fleet.storage.guests import GuestStorage
+from fleet.storage.listings import shared_listings
 from fleet.storage.pool import GuestVolumes
 from fleet.storage.volume import PendingVolume
 
@@ -56,6 +58,7 @@ class _Attempt(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class DiskCopy:
     link: LibvirtConnection
+    storage: GuestStorage
     volumes: Mapping[str, GuestVolumes]  # of the fork, by pool
     reader_cpus: str = ""  # a CPU list; empty: all
 
@@ -95,6 +98,7 @@ class DiskCopy:
         """End the mirrors of a worker that died. They would prevent migrations and other forks of the source."""
         self._discard(self._tags())
 
+    @shared_listings(anew=True)
     def _has_all(self, disks: Iterable[Disk]) -> bool:
         return all(self.volumes[disk.pool].find(disk.name) for disk in disks)
 
@@ -124,7 +128,8 @@ class DiskCopy:
         lib = self.link.libvirt
         guest = connection.lookupByUUIDString(attempt.source)
         jobs = {}
-        for domain, held in open_disks(lib, guest, disks, attempt.reader_name, self.reader_cpus, title=attempt.key):
+        opened = open_disks(lib, self.storage, guest, disks, attempt.reader_name, self.reader_cpus, title=attempt.key)
+        for domain, held in opened:
             for disk in held:
                 _begin_mirror(lib, domain, disk, copies[disk.name])
             jobs[domain.UUIDString()] = [copies[disk.name].temporary.location for disk in held]
@@ -173,5 +178,5 @@ def _begin_mirror(lib: Any, domain: Any, disk: DefinedDisk, copy: PendingVolume)
 def _mirrors_to(domain: Any, copies: Sequence[str]) -> list[Mirror]:
     mirrors = mirrors_of(domain)
     if not mirrors.keys() >= set(copies):
-        raise ended_early("the source stopped or released a disk, or the node's disk is full")
+        raise ended_early("the source stopped or released a disk, or the pool is full")
     return [mirrors[location] for location in copies]

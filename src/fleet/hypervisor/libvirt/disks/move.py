@@ -32,8 +32,9 @@ from xml.etree import ElementTree as ET
 
 from fleet.hypervisor.contract import DiskMoveSpec
 from fleet.hypervisor.disk_rules import spare_in_use
-from fleet.hypervisor.libvirt.boot import moved_variables
+from fleet.hypervisor.libvirt.boot import moved_variables, saved_variables
 from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection, destroy
+from fleet.hypervisor.libvirt.disks import changes
 from fleet.hypervisor.libvirt.disks.access import DiskAccess
 from fleet.hypervisor.libvirt.disks.changes import disk_named, live_tree, repeat_list, require_awake, stored_tree
 from fleet.hypervisor.libvirt.disks.mirrors import CAUGHT_UP, begin_mirror, ended_early, mirror_progress, mirrors_of
@@ -64,6 +65,7 @@ from fleet.model.driver_errors import (
 from fleet.model.progress import ProgressReport
 from fleet.model.units import GIB
 from fleet.storage.guests import GuestStorage
+from fleet.storage.listings import shared_listings
 from fleet.storage.stale_copy import StaleCopy
 from fleet.storage.volume import Volume
 from fleet.telemetry import get_logger, logged_errors
@@ -113,7 +115,7 @@ class DiskMoves:
         self._call(uuid, partial(self._redo_lost_switch, name=name))
         disks = self._settle_guest(uuid)
         disk = next((disk for disk in disks if disk.name == name), None)
-        if disk is not None and self._pool_of(uuid, disk.volume) is None:
+        if disk is not None and self.storage.pool_of(uuid, disk.volume) is None:
             raise refused(f"the guest's definition has disk {name} outside the node's pools")
         return None if disk is None else disk.pool
 
@@ -159,12 +161,13 @@ class DiskMoves:
         self.access.prepare(guest)
         stored = defined_disks(lib, guest, [spec.disk.name])
         self.access.require_files(guest, [spec.disk.name])
-        [(holder, [original])] = open_disks(lib, guest, stored, _reader_name(spec.uuid), reader_cpus)
+        [(holder, [original])] = open_disks(lib, self.storage, guest, stored, _reader_name(spec.uuid), reader_cpus)
         key = uuid4().hex
         note = f'<move key="{key}" target="{original.target}"/>'
         try:
             _write_note(lib, holder, note)
-            volume = self._create_target(spec, original, holder.blockInfo(original.target)[0], reserved_bytes)
+            disk_bytes = changes.size_bytes(self.storage, spec.uuid, holder, original)
+            volume = self._create_target(spec, original, disk_bytes, reserved_bytes)
             if original.volume.direct_io and not volume.direct_io:
                 holder = self._buffered_reader(guest, holder, original, spec, reader_cpus)
                 _write_note(lib, holder, note)
@@ -194,6 +197,7 @@ class DiskMoves:
         [element] = labelled.findall("devices/disk")
         return element
 
+    @shared_listings()
     def _create_target(self, spec: DiskMoveSpec, original: DefinedDisk, size_bytes: int, reserved_bytes: int) -> Volume:
         """QEMU keeps the name of an open volume, so the target has its final name from the start."""
         disk = spec.disk
@@ -207,8 +211,11 @@ class DiskMoves:
         content = f"disk {disk.name} in pool {disk.pool}"
         target.require_room(source.occupied_bytes(original.volume), reserved_bytes, content)
         StaleCopy(source, disk.name).keep()
-        is_restored = source.is_restored(original.volume)
-        volume = target.create(disk.name, size_gb, image=original.volume.base, restored=is_restored)
+        # The copy of a clone has the image's data too. Under another name, a later node would expect an overlay.
+        loses_image = target.uses_image_file and not source.uses_image_file
+        is_own_disk = loses_image or source.is_restored(original.volume)
+        base = original.volume.base if target.uses_image_file else None
+        volume = target.create(disk.name, size_gb, image=base, restored=is_own_disk)
         if self.storage.pools.is_shared(disk.pool):
             self.storage.markers(spec.uuid, disk.pool).add_domain()
         return volume
@@ -238,6 +245,7 @@ class DiskMoves:
         target = self.storage.volumes(spec.uuid, job.copy.pool)
         if job.copy.name == ROOT:
             moved_variables.copy_to(self.link.definition(guest), target.folder)
+            saved_variables.save(target)
         if not target.exists(job.copy.volume):  # an attempt that had stalled has taken it for its own
             raise ended_early("its target was removed")
         target.make_durable()
@@ -265,6 +273,7 @@ class DiskMoves:
             set_volume(element, disk.volume)
             guest.connect().defineXML(self._with_owners(guest, stored, disk.pool))
 
+    @shared_listings()
     def _set_source_aside(self, uuid: str, name: str, pool: str, *, may_have_left: bool = False) -> None:
         """A pool that fails must not hold up the guest that has left it.
 
@@ -296,7 +305,8 @@ class DiskMoves:
         if len(targets) != 1:
             raise refused(f"disk {name} has left pool {disk.pool}, but {len(targets)} other pools have such a disk")
         [(pool, found)] = targets
-        volume = replace(found, base=disk.volume.base, direct_io=disk.volume.direct_io)
+        base = disk.volume.base if by_pool[pool].uses_image_file else None
+        volume = replace(found, base=base, direct_io=disk.volume.direct_io)
         self._store_volume(guest, replace(disk, pool=pool, volume=volume))
 
     def _take_back(self, guest: Any, job: _Job) -> None:
@@ -315,12 +325,15 @@ class DiskMoves:
         def list_pools(guest: Any) -> None:
             lib = self.link.libvirt
             stored = stored_tree(lib, guest)
-            pools = {disk.name: self._pool_of(uuid, disk.volume) for disk in disks_in(stored)}
+            pools = {disk.name: self.storage.pool_of(uuid, disk.volume) for disk in disks_in(stored)}
             for disk in self._moved_disks(uuid, stored):
                 self._set_source_aside(uuid, disk.name, disk.pool, may_have_left=True)
             metadata = metadata_of(stored)
             disks = [replace(disk, pool=pools.get(disk.name) or disk.pool) for disk in listed_disks(metadata)]
             list_disks(metadata, disks)
+            root = disk_named(stored, ROOT)
+            if root is not None and self.storage.volumes(uuid, root.pool).is_restored(root.volume):
+                metadata["own_disk"] = "yes"
             guest.connect().defineXML(ET.tostring(stored, encoding="unicode"))
             repeat_list(lib, guest, stored)
 
@@ -348,11 +361,12 @@ class DiskMoves:
         try:
             for disk in self._moved_disks(uuid, live_tree(guest)):
                 self._set_source_aside(uuid, disk.name, disk.pool)
-                self._store_volume(guest, replace(disk, pool=self._pool_of(uuid, disk.volume) or disk.pool))
+                self._store_volume(guest, replace(disk, pool=self.storage.pool_of(uuid, disk.volume) or disk.pool))
         finally:
             end_pause(lib, guest, held=True)
         _write_note(lib, guest, None)
 
+    @shared_listings(anew=True)
     def _discard(self, guest: Any, name: str, pool: str, suffix: str | None) -> str | None:
         volumes = self.storage.volumes(guest.UUIDString(), pool)
         stored = disk_named(stored_tree(self.link.libvirt, guest), name)
@@ -379,12 +393,11 @@ class DiskMoves:
         volumes.release()
         return kept
 
-    def _pool_of(self, uuid: str, volume: Volume) -> str | None:
-        return next((pool for pool in self.storage.pools.names if self.storage.volumes(uuid, pool).holds(volume)), None)
-
     def _moved_disks(self, uuid: str, definition: ET.Element) -> list[DefinedDisk]:
         """Return the disks that are still listed in the pool which their volume has left."""
-        return [disk for disk in disks_in(definition) if self._pool_of(uuid, disk.volume) not in {None, disk.pool}]
+        return [
+            disk for disk in disks_in(definition) if self.storage.pool_of(uuid, disk.volume) not in {None, disk.pool}
+        ]
 
     def _with_owners(self, guest: Any, definition: ET.Element, pool: str) -> str:
         xml = ET.tostring(definition, encoding="unicode")

@@ -11,8 +11,10 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
 from xml.etree import ElementTree as ET
 
+from fleet.hypervisor.libvirt.disks.opening import prepare_opening
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disks_in, set_direct_io
 from fleet.model.driver_errors import unfit_request
+from fleet.storage.guests import GuestStorage
 
 READER_PREFIX: Final = "fleet-fork-"  # such domains are not listed
 _UUID_NAMESPACE: Final = UUID("7c1f0b0e-5a43-4f0c-9d55-3e6f1a8b2c47")
@@ -33,11 +35,18 @@ def defined_disks(lib: Any, guest: Any, names: Sequence[str]) -> list[DefinedDis
 
 
 def open_disks(
-    lib: Any, guest: Any, disks: Sequence[DefinedDisk], reader_name: str, cpus: str, *, title: str = ""
+    lib: Any,
+    storage: GuestStorage,
+    guest: Any,
+    disks: Sequence[DefinedDisk],
+    reader_name: str,
+    cpus: str,
+    *,
+    title: str = "",
 ) -> list[OpenDisks]:
     """Find or start a process for each disk.
 
-    The reader's locks keep every writer away, so its disks match whichever moment is taken of the guest's.
+    No guest starts on the disks of a reader, so they match whichever moment is taken of the guest's.
     """
     attached = {}
     if guest.isActive():
@@ -47,6 +56,7 @@ def open_disks(
     if in_use := [attached[disk.name] for disk in disks if disk.name in attached]:
         opened.append(OpenDisks(guest, in_use))
     if idle := [disk for disk in disks if disk.name not in attached]:
+        prepare_opening(lib, storage, guest, [disk.name for disk in idle])
         opened.append(OpenDisks(start_reader(lib, guest, idle, reader_name, cpus, title=title), idle))
     return opened
 

@@ -159,7 +159,7 @@ class DiskExport:
             raise HypervisorError(Fault.REFUSED, problem, transient=True, by_request=True)
         exports = {}
         frozen = False
-        for domain, held in open_disks(lib, guest, disks, self._reader_name, self.reader_cpus):
+        for domain, held in open_disks(lib, self.transit.storage, guest, disks, self._reader_name, self.reader_cpus):
             uuid = domain.UUIDString()
             if self._freeze.during(domain, partial(domain.backupBegin, self._backup_xml(uuid, held), None)):
                 frozen = True

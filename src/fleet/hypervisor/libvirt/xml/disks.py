@@ -48,8 +48,13 @@ def disk_element(disk: DefinedDisk) -> ET.Element:
 def set_volume(element: ET.Element, volume: Volume) -> None:
     """Point a disk's element at this volume. Its target and address stay."""
     remove(element, "source", "backingStore")
-    element.set("type", _type_of(volume))
     [driver] = element.findall("driver")
+    if volume.network_source is not None:
+        # QEMU takes a clone for wholly allocated. A mirror stays thin only if its source has this option.
+        driver.set("detect_zeroes", "unmap")
+    elif element.get("type") == "network":
+        driver.attrib.pop("detect_zeroes", None)
+    element.set("type", _type_of(volume))
     driver.set("type", volume.format)
     set_direct_io(element, is_direct=volume.direct_io)
     element.append(_source_of(volume))
@@ -80,6 +85,23 @@ def with_buffered_disks(xml: str, names: Iterable[str]) -> str:
         if (element := element_of(domain, name)) is not None:
             set_direct_io(element, is_direct=False)
     return ET.tostring(domain, encoding="unicode")
+
+
+def with_network_access(xml: str, access_by_pool: Mapping[str, str]) -> str:
+    """Give the network disks the credentials of a node. The text stays as it is if they have them."""
+    domain = ET.fromstring(xml)  # noqa: S314 - libvirt wrote it
+    has_changed = False
+    for disk in listed_disks(metadata_of(domain)):
+        element = element_of(domain, disk.name)
+        source = None if element is None else element.find("source[@protocol]")
+        if source is None or disk.pool not in access_by_pool:
+            continue
+        for wanted in ET.fromstring(access_by_pool[disk.pool]):  # noqa: S314 - a pool wrote it
+            for present in source.iterfind(wanted.tag):
+                if present.attrib != wanted.attrib:
+                    present.attrib = wanted.attrib
+                    has_changed = True
+    return ET.tostring(domain, encoding="unicode") if has_changed else xml
 
 
 def volume_element(volume: Volume) -> ET.Element:
