@@ -63,16 +63,16 @@ class GuestStorage:
         return Markers(self.volumes(uuid, pool), self.node)
 
     def begin_create(self, uuid: str, pools: Iterable[str]) -> None:
-        """`creating`, for volumes that take long to fill."""
-        with self.creating(uuid, pools):
-            pass
+        for pool in filter(self.pools.is_shared, pools):
+            self.markers(uuid, pool).creating()
 
     @contextmanager
     def creating(self, uuid: str, pools: Iterable[str]) -> Iterator[None]:
-        """Create the guest's volumes in this block. At its end, the shared pools have this node's marker."""
-        with shared_listings(), ExitStack() as markers:
+        """A quicker `begin_create`, for a block that only creates volumes. The markers are there at its end."""
+        with shared_listings(), file_errors("the guest's folder cannot be used"), ExitStack() as marking:
             for pool in filter(self.pools.is_shared, pools):
-                markers.enter_context(self.markers(uuid, pool).creating())
+                marker = self.markers(uuid, pool).for_create()
+                marking.enter_context(self.volumes(uuid, pool).setting_marker(marker))
             yield
 
     @shared_listings(anew=True)

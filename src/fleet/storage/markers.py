@@ -2,8 +2,7 @@
 
 import hashlib
 import socket
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
@@ -34,14 +33,18 @@ class Markers:
     def is_own_copy(self) -> bool:
         return _marker(_COPY, self.node) in self._present()
 
-    @contextmanager
-    def creating(self) -> Iterator[None]:
-        """Enclose a create on shared storage. A disk that another node began may be in use, and so is no `copy`."""
+    @shared_listings()
+    def creating(self) -> None:
+        """Prepare a create on shared storage."""
+        with file_errors("the guest's folder cannot be used"):
+            self.volumes.set_marker(self.for_create())
+
+    def for_create(self) -> str:
+        """A disk that another node began may be in use, and so is no `copy`."""
         # A shared home may hold no disk. Only the marker of `receiving` then shows that an evacuation found it there.
         is_taken_over = not self._present().isdisjoint(_marker(kind, self.node) for kind in (_SHARED, _DOMAIN))
         kind = _COPY if self._is_free() and not is_taken_over else _DOMAIN
-        with file_errors("the guest's folder cannot be used"), self.volumes.setting_marker(_marker(kind, self.node)):
-            yield
+        return _marker(kind, self.node)
 
     @shared_listings()
     def add_domain(self) -> None:

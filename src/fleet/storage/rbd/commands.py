@@ -22,6 +22,7 @@ R = TypeVar("R")
 ANSWER_SECONDS: Final = 20.0  # for the connection, and for each request to a monitor or an OSD
 CALL_SECONDS: Final = 60.0
 CALLS_AT_ONCE: Final = 8
+_OVERRIDES: Final = ("CEPH_ARGS", "CEPH_CONF", "CEPH_KEYRING")
 _DETAIL_CHARACTERS: Final = 300
 
 _KEY: Final = re.compile(r"A[A-Za-z0-9+/]{30,}={0,2}")
@@ -73,7 +74,7 @@ class Ceph:
             if not os.access(file, os.R_OK):
                 raise OSError(errno.ENOTCONN, f"{file} is missing, or closed to this user", call)
         options = [word for name, value in self.options(seconds).items() for word in (f"--{name}", value)]
-        environment = {name: value for name, value in os.environ.items() if name != "CEPH_ARGS"}
+        environment = {name: value for name, value in os.environ.items() if name not in _OVERRIDES}
         try:
             ended = subprocess.run(
                 [program, *options, *arguments],

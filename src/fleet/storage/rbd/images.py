@@ -194,8 +194,10 @@ class RbdImages:
     def remove(self, name: str) -> None:
         """This works in a full pool. EBUSY: a client has the image open. ENOTEMPTY: it has snapshots or clones."""
         try:
-            with suppress(FileNotFoundError):
-                self.ceph.run("rbd", "rm", "--no-progress", self.location(name), seconds=REMOVE_SECONDS)
+            self.ceph.run("rbd", "rm", "--no-progress", self.location(name), seconds=REMOVE_SECONDS)
+        except FileNotFoundError as error:
+            if name in self.names(anew=True):  # as in a full pool that lacks the object `rbd_trash`
+                raise OSError(errno.EIO, f"Ceph has kept the image ({error.strerror})", error.filename) from error
         finally:
             self.listing.invalidate()
 
