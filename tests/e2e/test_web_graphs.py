@@ -106,5 +106,7 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
     for cause, command in {"panicked": "reboot --hard", "paused": "start", "failed": "stop"}.items():
         guest = {"uuid": "i", "name": "db", "namespace": "shop", "cause": cause, "detail": "user"}
         assert f"fleet instance {command} i" in text_of(halted_guests={"items": [guest], "total": 1})
+    waiting = {**guest, "cause": "pool_full", "detail": "vms"}
+    assert "waits for pool vms, which is full" in text_of(halted_guests={"items": [waiting], "total": 1})
     stall = {"cause": "stalled", "since": "2026-01-01T00:00:00Z", "why": "no node can go"}
     assert "no node can go" in text_of(maintenance=stall)

@@ -35,8 +35,10 @@ class HaltedGuestAnswer(ResponseModel):
     uuid: str
     name: str
     namespace: str
-    cause: Literal["panicked", "paused", "failed"] = Field(description="`failed`: stopped with an error, as by a crash")
-    detail: str | None = Field(description="The reason for the pause, or the start of the error")
+    cause: Literal["panicked", "paused", "failed", "pool_offline", "pool_full"] = Field(
+        description="`failed`: stopped with an error, as by a crash"
+    )
+    detail: str | None = Field(description="The reason for the pause, the start of the error, or the pool")
 
 
 class MaintenanceTroubleAnswer(ResponseModel):

@@ -1,4 +1,4 @@
-"""The guests that have panicked, crashed or been paused. The search reads all guests, so the reconciler stores them."""
+"""The guests that have halted, or wait for a pool. The search reads all guests, so the reconciler stores them."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -103,7 +103,7 @@ GAUGES = (
     ),
     GaugeSpec(
         "scheduler_guests_halted",
-        "Guests that have panicked, are paused, or are stopped with an error.",
+        "Guests that have panicked, are paused, are stopped with an error, or wait for a pool.",
         "instances",
         ("namespace",),
     ),

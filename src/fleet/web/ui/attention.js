@@ -71,6 +71,16 @@ function haltedGuest({ uuid, name, namespace, cause, detail }) {
       what: ["The kernel of ", guest, " has panicked."],
       next: ["read its serial console, then run ", command("reboot --hard"), "."],
     };
+  if (cause === "pool_offline" || cause === "pool_full") {
+    const isFull = cause === "pool_full";
+    const remedy = isFull
+      ? "give the pool more room, or delete disks in it."
+      : "repair the storage; the page of the guest's node gives the cause.";
+    return {
+      what: [guest, ` waits for pool ${detail}, which is ${isFull ? "full" : "offline"}.`],
+      next: session.admin ? remedy : "ask the admin to repair the pool.",
+    };
+  }
   if (cause === "paused")
     return { what: [guest, " is paused. ", pauseText(detail)], next: ["run ", command("start"), "."] };
   return {
