@@ -93,6 +93,7 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     slots = SLOTS_OF_A_NODE if node else SLOTS_OF_MANY
     # First, because a guest that a killed worker has left frozen must not wait for the API.
     storage = _watch_storage(settings, drivers(node), daemon.stop) if node else None
+    pools = Pools.of(settings) if node else None
     client = connect(settings.redis_url, blocking=True)
     control = _reach_control_plane(settings, daemon, node, slots)
     if control is None or not daemon.wait_for("the queue's server", partial(ping, client)):
@@ -124,7 +125,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             free_slot=loop.free_slot,
             take_slot=loop.take_slot,
             require_storage=storage.require_online if storage else lambda: None,
-            require_pool=Pools.of(settings).require_online if node else lambda _pool: None,
+            require_pool=pools.require_online if pools else lambda _pool: None,
+            stalled_pools=pools.stalled if pools else tuple,
             fault=bootstrap.faults(daemon.environ),
         )
         threads = _watch_own_node(worker, loop) if node else _watch_many_nodes(worker, loop, given)
@@ -166,6 +168,7 @@ def _watch_own_node(worker: WorkerContext, loop: Worker) -> Threads:
     with logged_errors(_log, "nodes.unknown"):
         reporter.report.send()  # the node's id must not wait for libvirt
     loop.node_ids = reporter.report.node_ids
+    loop.stalled = worker.stalled_operations
     loop.noticed = partial(reporter.hint, Hint.NOTICE)
     loop.ended = partial(reporter.hint, Hint.OPERATION)
     return {"reports": reporter.run}

@@ -118,7 +118,7 @@ def joined_node(
         settings = {**ceph.node_settings(), **settings}
     caller = plane.client()
     caller.request("POST", "/nodes", {"name": state.name, "backend": "libvirt"})
-    config = _configure(plane, state, caller.request("POST", f"/nodes/{state.name}/token")["token"], settings)
+    config = configure(plane, state, caller.request("POST", f"/nodes/{state.name}/token")["token"], settings)
     services = {state / f"{name}.log": [command_path(name), "--config", str(config)] for name in DAEMONS}
     if worker:
         services[state / "sf-worker.log"] = [*worker, "--config", str(config)]
@@ -135,7 +135,7 @@ def joined_node(
         caller.close()
 
 
-def _configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapping[str, str]) -> Path:
+def configure(plane: LocalControlPlane, state: Path, token: str, settings: Mapping[str, str]) -> Path:
     """Write the node's configuration: the control plane's plus overrides."""
     token_file = state / "token"
     token_file.write_text(token)

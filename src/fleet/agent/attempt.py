@@ -16,7 +16,7 @@ from fleet.hypervisor.contract import DomainSpec, GuestInfo, Hypervisor
 from fleet.measure.facts import Machine
 from fleet.model.copy_deadline import LowWaterMark
 from fleet.model.domain import Domain
-from fleet.model.driver_errors import HypervisorError, StorageOffline, raise_if_cancelled
+from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline, raise_if_cancelled
 from fleet.model.errors import ApiUnavailable, FencedOff, FleetError
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operation import LeasedOperation, WorkResult
@@ -108,9 +108,22 @@ class WorkerContext:
     take_slot: Callable[[float], bool] = lambda _seconds: True  # False: none became free in that time
     require_storage: Callable[[], None] = lambda: None  # raises StorageOffline, after which the operation waits
     require_pool: Callable[[str], None] = lambda _pool: None  # likewise, for a further storage pool
+    stalled_pools: Callable[[], Collection[str]] = tuple  # those in which QEMU would wait; it answers at once
     fault: Callable[[str], None] = lambda _point: None
     monotonic: Callable[[], float] = time.monotonic
     sleep: Callable[[float], None] = time.sleep
+
+    def stalled_operations(self) -> set[str]:
+        """Return the operations under way that may hang with a pool. A delete or a forced stop ends by itself."""
+        held = [leased for leased in self.heartbeat.held.copy() if leased.pools]
+        stalled = set(self.stalled_pools()) if held else set()
+        return {
+            leased.uuid
+            for leased in held
+            if stalled.intersection(leased.pools)
+            and leased.kind is not OperationKind.DELETE
+            and not leased.is_forced_stop
+        }
 
     def remote_fault(self, point: str) -> None:
         """Reach a fault point that lies inside a call, if that call runs in another process."""
@@ -178,11 +191,13 @@ class OperationAttempt:
             self.require_storage()
         return result
 
-    def require_storage(self) -> None:
+    def require_storage(self, *, only_deletes: bool = False) -> None:
         """Raise StorageOffline unless all pools in which the guest has a disk on this node are online."""
         self.worker.require_storage()
         for pool in self.leased.pools:
             self.worker.require_pool(pool)
+        if not only_deletes:
+            self.require_unstalled()
         is_new_guest = self.leased.kind is OperationKind.CREATE and not self.leased.step
         if not is_new_guest and current_kind(self.leased) not in _WITHOUT_NEW_WRITER:
             self.require_sole_writer(self.leased.pools)
@@ -200,6 +215,13 @@ class OperationAttempt:
         if problem is not None:
             raise StorageOffline(problem)
         self._checked_pools |= unchecked
+
+    def require_unstalled(self) -> None:
+        """Raise StorageOffline if the guest's QEMU would wait for a pool. In a full pool, even its start may."""
+        for pool in self.worker.stalled_pools():
+            if pool in self.leased.pools:
+                self.worker.require_pool(pool)
+                raise StorageOffline(f"pool {pool} is full")
 
     def settle(self, call: NodeCall[Concatenate[LeasedOperation, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Report a successful result."""
@@ -235,6 +257,12 @@ class OperationAttempt:
     def start_progress(self, report: ProgressReport) -> None:
         """`progress` for a slow start, which a cancel aborts. A deadline must not: the start has its own limit."""
         self.progress(report)
+        try:
+            self.require_unstalled()
+        except StorageOffline as offline:  # the driver ends the start, and the next attempt waits
+            raise HypervisorError(
+                Fault.TIMED_OUT, "a pool of the guest is offline or full", by_request=True
+            ) from offline
         if self.leased.deadline_at is None:
             raise_if_cancelled(self.cancelled)
 

@@ -15,9 +15,11 @@ from fleet.services.operations.data_disks import DiskJob
 
 
 def run(attempt: OperationAttempt) -> WorkResult:
-    job = attempt.begin(data_disks.begin)
+    job = attempt.begin(data_disks.begin, needs_storage=False)
     if isinstance(job, WorkResult):
         return job
+    needs_qemu = job.running or job.sleeping
+    attempt.require_storage(only_deletes=attempt.leased.kind is OperationKind.REMOVE_DISK and not needs_qemu)
     if job.sleeping:  # its saved memory has the old devices
         return sleep.restore_first(attempt, job.equipment, lambda why: attempt.call(data_disks.failed, why))
     result = _carry_out(attempt, job, DiskChange.of(attempt.leased.params))

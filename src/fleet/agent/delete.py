@@ -40,7 +40,7 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def _require_storage(attempt: OperationAttempt) -> None:
     """A storage can stay offline for days. The files wait for it, but the guest must not run that long."""
     try:
-        attempt.require_storage()
+        attempt.require_storage(only_deletes=True)
     except StorageOffline:
         with logged_errors(_log, "guest.not_stopped", instance_id=attempt.instance_uuid):  # the next try repeats it
             attempt.driver.stop(attempt.instance_uuid, force=True)

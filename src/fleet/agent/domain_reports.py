@@ -24,12 +24,12 @@ RETRY_SECONDS: Final = 15.0
 _log = get_logger(__name__)
 
 
-def measured_domains(driver: Hypervisor) -> list[Domain]:
+def measured_domains(driver: Hypervisor, seconds: float | None = None) -> list[Domain]:
     """List the domains with the real size of their disks. The rest of a comparison does not depend on those."""
     domains = driver.domains()
     sizes: Mapping[str, Mapping[str, int]] = {}
     with logged_errors(_log, "disks.not_measured"):
-        sizes = driver.disk_sizes() if domains else {}
+        sizes = driver.some_disk_sizes(seconds=seconds) if domains else {}
     measured = []
     for domain in domains:
         sizes_gb = dict(sizes.get(domain.uuid, {}))

@@ -23,6 +23,7 @@ from fleet.services.operations.held_operation import SEED_OFFSET, facts_of
 from fleet.telemetry import get_logger, logged_errors
 
 SHUTDOWN_SECONDS: Final = 30.0  # a process that takes longer to end after its guest has powered off is stuck
+IDLE_SIZE_CALLS: Final = 1  # what an idle node costs its storage must not grow with its guests
 
 _log = get_logger(__name__)
 
@@ -130,7 +131,8 @@ class GuestWatcher:
     def match_disks(self) -> bool:
         """Whether no guest of the last poll has other disks, or disks of another size, than the ledger says."""
         managed = [guest for guest in self.report.guests if not guest.adopted and guest.uuid in self._domains]
-        real = self.driver.disk_sizes() if any(guest.disk_gb or guest.data_disks for guest in managed) else {}
+        has_disks = any(guest.disk_gb or guest.data_disks for guest in managed)
+        real = self.driver.some_disk_sizes(calls_max=IDLE_SIZE_CALLS) if has_disks else {}
         return all(_has_listed_disks(guest, self._domains[guest.uuid], real.get(guest.uuid, {})) for guest in managed)
 
     def expect_change(self) -> bool:

@@ -75,6 +75,8 @@ def run(attempt: OperationAttempt) -> WorkResult:
 def _is_cancelled(attempt: OperationAttempt) -> bool:
     """A guest may take longer to shut down than the worker's watchdog allows an operation without progress."""
     attempt.worker.progressed(attempt.leased.uuid)
+    if not attempt.leased.forced:
+        attempt.require_unstalled()  # the guest cannot save its data, so its timeout must not cut the power
     return attempt.cancelled()
 
 

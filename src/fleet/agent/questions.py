@@ -15,10 +15,11 @@ from fleet.hypervisor.contract import Hypervisor
 from fleet.measure.load_history import LoadHistory
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.machine_config import MACHINE_KEYS
-from fleet.queue.questions import Message
+from fleet.queue.questions import ANSWER_SECONDS, Message
 from fleet.services.operations.node_queries import LIMIT_MAX
 
 PAGE_BYTES: Final = 4 * 1024**2  # the domain that passes this size ends a page
+SIZES_SECONDS: Final = ANSWER_SECONDS - 2
 
 
 def answer_question(
@@ -78,7 +79,7 @@ def _console(driver: Hypervisor, question: Message) -> Message:
 def _domains(driver: Hypervisor, question: Message) -> Message:
     if question["adopt"]:
         driver.adopt(**question["adopt"])
-    domains = measured_domains(driver) if question.get("disks") else driver.domains()
+    domains = measured_domains(driver, SIZES_SECONDS) if question.get("disks") else driver.domains()
     if "only" in question:
         domains = [domain for domain in domains if domain.uuid == question["only"]]
     if not question.get("requests", True):

@@ -143,7 +143,7 @@ class RealNode:
         health = (self._probed_at if self._rounds_to_report > 0 else None, self._storage_problem)
         if not self.is_hypervisor:
             return health
-        pools = {name: (pool.offline, pool.total_gb) for name, pool in self.read_pools().items()}
+        pools = {name: (pool.offline, pool.is_full, pool.total_gb) for name, pool in self.read_pools().items()}
         return health, pools, self.gpus and self.gpus.units(), _domain_set(self.hypervisor), self._poll_hardware()
 
     def _poll_hardware(self) -> frozenset[tuple[str, str]] | None:

@@ -357,6 +357,12 @@ class Hypervisor(Protocol):
         """Read each disk's GiB, by uuid and name. A data disk without a file has 0; an unreadable one is left out."""
         return {}
 
+    def some_disk_sizes(
+        self, *, calls_max: int | None = None, seconds: float | None = None
+    ) -> Mapping[str, Mapping[str, int]]:
+        """`disk_sizes`, with limits for the disks that cost a call to their storage. Those take turns."""
+        return self.disk_sizes()
+
     def add_disk(self, uuid: str, disk: Disk) -> bool:
         """Give the domain a data disk, blank unless its file exists. False: the guest gets it at its next start.
 

@@ -63,4 +63,6 @@ def file_errors(problem: str, fault: Fault = Fault.REFUSED, *, transient: bool |
     try:
         yield
     except OSError as error:
+        if transient is None and isinstance(error, TimeoutError):  # the next attempt waits for the storage
+            transient = True
         raise HypervisorError(fault, f"{problem}: {error.filename}: {error.strerror}", transient=transient) from error

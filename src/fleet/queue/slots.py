@@ -10,6 +10,8 @@ namespace has two groups of operations: the urgent ones (deletes and forced stop
 | That ends when the groups of its urgency hold twice `slots` together.  | many namespaces that overload the node   |
 | A group has a limit of operations that have begun, waiting or not.     | waits of one group that take all threads |
 
+An operation that hangs with its storage is *stalled*. It counts neither for the slots nor for its group's limit.
+
 This module starts no thread and takes no lock.
 """
 
@@ -42,6 +44,7 @@ class Delivery:
     group: OperationGroup = UNKNOWN
     phase: Phase = Phase.QUEUED
     progressed_at: float = 0
+    is_stalled: bool = False
 
 
 @dataclass(slots=True)
@@ -49,8 +52,11 @@ class _Group:
     backlog: deque[Delivery] = field(default_factory=deque)
     begun: list[Delivery] = field(default_factory=list)
 
+    def unstalled(self) -> list[Delivery]:
+        return [delivery for delivery in self.begun if not delivery.is_stalled]
+
     def in_phase(self, phase: Phase) -> list[Delivery]:
-        return [delivery for delivery in self.begun if delivery.phase is phase]
+        return [delivery for delivery in self.unstalled() if delivery.phase is phase]
 
 
 class Slots:
@@ -111,7 +117,7 @@ class Slots:
 
     def _may_begin(self, key: OperationGroup) -> bool:
         group = self._groups[key]
-        if not group.backlog or len(group.begun) >= BEGUN_PER_GROUP * self._slots:
+        if not group.backlog or len(group.unstalled()) >= BEGUN_PER_GROUP * self._slots:
             return False
         alike = sum(len(other.begun) for other_key, other in self._groups.items() if other_key.urgent == key.urgent)
         return alike < BEGUN_PER_URGENCY * self._slots

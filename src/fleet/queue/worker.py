@@ -48,6 +48,7 @@ class Worker:
     stuck_seconds: float = 900.0
     restart_helps: Callable[[], bool] = lambda: True  # asked when an operation is stuck; False: it gets more time
     groups_of: Callable[[list[str]], Mapping[str, OperationGroup]] = lambda _uuids: {}  # asked only when it is busy
+    stalled: Callable[[], Collection[str]] = tuple  # the operations that hang with their storage; must be fast
     noticed: Callable[[], None] = lambda: None  # must be fast; a notice waits for no slot
     ended: Callable[[], None] = lambda: None  # called after each wake-up that had a slot
 
@@ -99,6 +100,7 @@ class Worker:
             self.alive()
             if time.monotonic() - checked_at >= CHECK_SECONDS:
                 checked_at = time.monotonic()
+                self._mark_stalled()
                 self._require_progress()
             node_ids = self.node_ids()
             self.inbox.serve(node_ids)
@@ -128,6 +130,15 @@ class Worker:
                 self.handle(uuid)
                 done += 1
         return done
+
+    def _mark_stalled(self) -> None:
+        stalled = self.stalled()
+        with self._changed:
+            for delivery in self._slots.begun():
+                delivery.is_stalled = delivery.uuid in stalled
+                if delivery.is_stalled:  # a restart would not help
+                    delivery.progressed_at = time.monotonic()
+            self._grant_slots()
 
     def _require_progress(self) -> None:
         oldest = time.monotonic() - self.stuck_seconds

@@ -63,6 +63,16 @@ class Pools:
     def require_online(self, name: str) -> None:
         self[name].require_online()
 
+    def stalled(self) -> list[str]:
+        """Return the pools in which QEMU is known to wait. This never blocks."""
+        names = []
+        for name in self.further:
+            try:
+                self._pools[name].require_unstalled()
+            except StorageOffline:
+                names.append(name)
+        return names
+
     def is_online(self, name: str) -> bool:
         try:
             self.require_online(name)

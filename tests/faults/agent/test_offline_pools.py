@@ -1,9 +1,11 @@
 """Storage pools from a node's report to the operations of its guests."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
+from fleet.ledger.checks import halted_guests
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
 from fleet.model.domain import DomainState
@@ -96,3 +98,38 @@ def test_invalid_pools_cost_a_daemon_only_its_pools(site: Outage) -> None:
         assert "the API refuses" in report(pools)["offline"]
         with pytest.raises(ValueError, match="storage_pools: "):
             nodes.SampleBody(metrics={"storage_pools": pools})
+
+
+def test_full_pool_lets_only_a_forced_stop_and_a_delete_pass(site: Outage) -> None:
+    site.publish("n1", storage_pools=POOLS)
+    guest = site.create("db", data_disks=DISKS)
+    site.carry_out(guest.operation_id)
+    carry_out = partial(site.carry_out, stalled_pools=lambda: ["bulk"])
+
+    assert carry_out(site.create("web", placement={"node": "n1"}).operation_id) is WorkResult.DONE
+    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True).operation_id
+    assert carry_out(stop) is WorkResult.DONE
+    start = change_power(site.context, guest.uuid, None, OperationKind.START).operation_id
+    assert carry_out(start) is WorkResult.WAITS
+    assert site.operation(start).error == "waits for its node's storage: pool bulk is full"
+    assert carry_out(delete_instance(site.context, guest.uuid, None).operation_id) is WorkResult.DONE
+
+
+def test_running_guests_that_wait_for_a_pool_need_attention(site: Outage) -> None:
+    def waiting(**metrics: object) -> dict:
+        site.publish("n1", **metrics)
+        return {guest.name: (guest.cause, guest.detail) for guest in halted_guests.listing(site.db)}
+
+    site.publish(storage_pools=POOLS)
+    guests = {"db": {"data_disks": DISKS}, "web": {}, "all-bulk": {"pool": "bulk"}, "off": {"data_disks": DISKS}}
+    for name, fields in guests.items():
+        created = site.create(name, placement={"node": "n1"}, **fields)
+        site.carry_out(created.operation_id)
+    site.carry_out(change_power(site.context, created.uuid, None, OperationKind.STOP).operation_id)
+    site.carry_out(site.create("elsewhere", placement={"node": "n2"}, data_disks=DISKS).operation_id)
+
+    for cause, fields in {"pool_offline": {"offline": "it hangs"}, "pool_full": {"is_full": True}}.items():
+        assert waiting(storage_pools={"bulk": fields}) == dict.fromkeys(["db", "all-bulk"], (cause, "bulk"))
+    in_default = dict.fromkeys(["db", "web"], ("pool_offline", "default"))
+    assert waiting(storage_pools=POOLS, storage_offline="it hangs") == in_default
+    assert waiting(storage_pools=POOLS) == {}

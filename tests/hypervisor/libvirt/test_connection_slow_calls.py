@@ -165,3 +165,31 @@ def test_destroy_waits_longer_for_more_memory(host_packages, monkeypatch):
     destroy(libvirt, domain_of(512))
     with pytest.raises(libvirt.libvirtError):
         destroy(libvirt, domain_of(1))
+
+
+def test_stalled_domains_leave_room_in_a_lane_and_get_no_statistics(host_packages, tmp_path):
+    libvirt = load_binding(host_packages)
+    driver = open_driver(TEST_DRIVER, tmp_path)
+    *holders, late = [uuid_of(number) for number in range(LANE_WIDTHS[Lane.GUEST] + 1)]
+    link = LibvirtConnection(TEST_DRIVER, lambda: ["default"])
+    release = threading.Event()
+    held = []
+
+    def hold(domain):
+        held.append(domain)
+        release.wait()
+
+    try:
+        for uuid in (*holders, late):
+            driver.create(DomainSpec(uuid=uuid, name="web", cpus=1, memory_mb=16, disk_gb=1))
+        assert link.call(partial(link.stats_without_stalled, groups=libvirt.VIR_DOMAIN_STATS_STATE, flags=0)) == []
+        for uuid in holders:
+            in_thread("slow", partial(link.on_domain, uuid, hold, lane=Lane.GUEST))
+        wait_until(lambda: len(held) == len(holders), seconds=SECONDS_MAX, what="a full lane")
+
+        with pytest.raises(HypervisorError, match="earlier calls"):
+            link.on_domain(late, hold, 0.1, lane=Lane.GUEST)
+        assert link.call(lambda _: "ran", SECONDS_MAX, lane=Lane.GUEST, uuid=uuid_of(99)) == "ran"
+    finally:
+        release.set()
+        remove_domains(libvirt.open(TEST_DRIVER))

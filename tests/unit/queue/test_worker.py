@@ -344,3 +344,17 @@ def test_single_round_continues_after_malformed_entry() -> None:
     WakeUps(client).put(WakeUp(str(uuid4()), 7))
 
     assert Worker(Inbox(client), lambda _uuid: stop.set(), lambda: [7], stop).burst() == 1
+
+
+def test_operations_that_hang_with_their_pool_leave_room_for_others() -> None:
+    release = Event()
+    done = Event()
+    hanging = [f"o{number}" for number in range(20)]
+
+    running = Running(Waiting(*hanging, "local"), lambda uuid: release.wait() if uuid in hanging else done.set())
+    running.worker.stalled = lambda: hanging
+    try:
+        assert done.wait(SECONDS_MAX)
+    finally:
+        release.set()
+        running.end()

@@ -16,6 +16,9 @@ connection of its own, events have another one, and the calls that can take long
 
 A call may wait for room in its lane for as long as it may then run. An abandoned call keeps its place until libvirt
 answers.
+
+A domain is *stalled* while one of its pools makes QEMU wait (`Pool.require_unstalled`). Statistics leave it out. If
+calls on such domains hold places in a full lane, the other domains get up to SPARE_PLACES more.
 """
 
 import errno
@@ -23,7 +26,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from enum import Enum, auto
 from functools import cache
@@ -45,6 +48,7 @@ T = TypeVar("T")
 CALL_SECONDS: Final = 15.0
 COPY_SECONDS: Final = 365 * 86_400  # a call's limit cannot grow, so the caller of a copy keeps a `CopyDeadline`
 CALLS_MAX: Final = 32
+SPARE_PLACES: Final = 2
 CANCEL_POLL_SECONDS: Final = 0.5
 # Calls to a dead peer end only when the keep-alive closes the connection.
 KEEP_ALIVE_SECONDS: Final = 5
@@ -68,8 +72,9 @@ LANE_WIDTHS: Final = {Lane.QUICK: CALLS_MAX, Lane.GUEST: 6, Lane.JOB: 6, Lane.ST
 class _Places:
     """The calls that run in one lane. Callers enter in the order of their arrival, unless their domain is busy."""
 
-    def __init__(self, width: int) -> None:
+    def __init__(self, width: int, stalled_domains: Callable[[], Collection[str]]) -> None:
         self._width = width
+        self._stalled_domains = stalled_domains
         self._changed = threading.Condition()
         self._running: list[str] = []  # the uuid of each call's domain; empty: none in particular
         self._waiting: dict[object, str] = {}
@@ -102,9 +107,12 @@ class _Places:
             self._changed.notify_all()
 
     def _next(self) -> object | None:
-        if self.is_full:
+        stalled = self._stalled_domains() if self.is_full else ()
+        stuck = [uuid for uuid in self._running if uuid in stalled]
+        if len(self._running) >= self._width + min(len(stuck), SPARE_PLACES):
             return None
-        return next((ticket for ticket, uuid in self._waiting.items() if not uuid or uuid not in self._running), None)
+        barred = {*self._running, *stalled}
+        return next((ticket for ticket, uuid in self._waiting.items() if not uuid or uuid not in barred), None)
 
 
 def import_libvirt(distribution: Path = Path("/usr/lib/python3/dist-packages")) -> tuple[Any, Any]:
@@ -163,7 +171,7 @@ def _start_event_loop(libvirt: Any) -> None:
 class LibvirtConnection:
     """Connects on first use. `host`, `find` and `definition` may block, so use them only inside `call`."""
 
-    def __init__(self, uri: str) -> None:
+    def __init__(self, uri: str, stalled_pools: Callable[[], Collection[str]] = tuple) -> None:
         self.libvirt, self.libvirt_qemu = import_libvirt()
         self.events: Counter[str] = Counter()  # by domain uuid
         self.power_events: Counter[str] = Counter()  # the resets and changes of state among `events`
@@ -175,9 +183,11 @@ class LibvirtConnection:
         self._listening: Any = None  # the connection for events
         # Never closed while they are alive: libvirt destroys some domains with the connection that started them.
         self._idle: list[Any] = []
-        self._lanes = {lane: _Places(width) for lane, width in LANE_WIDTHS.items()}
+        self._lanes = {lane: _Places(width, self._stalled_domains) for lane, width in LANE_WIDTHS.items()}
         self._event = threading.Condition()
         self._definitions: dict[str, ParsedDomain] = {}
+        self._stalled_pools = stalled_pools
+        self._pools_of: dict[str, frozenset[str]] = {}  # by uuid, as last read; an event does not clear it
         self._host: Host | None = None
         with _loop_lock:
             _start_event_loop(self.libvirt)
@@ -227,6 +237,25 @@ class LibvirtConnection:
         if self._lanes[Lane.STATS].is_full:
             raise HypervisorError(Fault.TIMED_OUT, "earlier reads of the guests' statistics have not ended")
         return self.call(read, seconds, lane=Lane.STATS)
+
+    def stats_without_stalled(self, connection: Any, groups: int, flags: int) -> list[tuple[Any, dict[str, Any]]]:
+        """`getAllDomainStats` without the stalled domains. Use it inside `read_stats`."""
+        if not self._stalled_pools():
+            return list(connection.getAllDomainStats(groups, flags))
+        self.definitions(connection)  # a new process does not know their pools yet
+        stalled = self._stalled_domains()
+        domains = [domain for domain in connection.listAllDomains() if domain.UUIDString() not in stalled]
+        return list(connection.domainListGetStats(domains, groups, flags)) if domains else []
+
+    def is_stalled(self, uuid: str) -> bool:
+        """This asks neither libvirt nor the storage, so it knows only the domains that an earlier call has found."""
+        return uuid in self._stalled_domains()
+
+    def _stalled_domains(self) -> set[str]:
+        stalled = self._stalled_pools()
+        if not stalled:
+            return set()
+        return {uuid for uuid, pools in self._pools_of.copy().items() if not pools.isdisjoint(stalled)}
 
     def seconds_for(self, uuid: str, limit: power_limits.PowerLimit) -> int:
         """Return the limit for the memory of this domain."""
@@ -282,6 +311,7 @@ class LibvirtConnection:
             definition = read_definition(xml)
             if not definition.domain.owned and domain.isActive():  # its memory may have been saved before its adoption
                 definition = read_definition(xml, domain.XMLDesc(self.libvirt.VIR_DOMAIN_XML_INACTIVE))
+            self._pools_of[uuid] = frozenset(definition.domain.pools)
             with self._event:
                 if (self.events[uuid], self.events[""]) == seen:
                     self._definitions[uuid] = definition

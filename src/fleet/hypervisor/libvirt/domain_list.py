@@ -32,7 +32,7 @@ def _read_sizes(link: LibvirtConnection, connection: Any) -> dict[int, dict[str,
     lib = link.libvirt
     link.host(connection)
     flags = lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_ACTIVE | link.qemu_flags(lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT)
-    listed = connection.getAllDomainStats(lib.VIR_DOMAIN_STATS_BALLOON | lib.VIR_DOMAIN_STATS_VCPU, flags)
+    listed = link.stats_without_stalled(connection, lib.VIR_DOMAIN_STATS_BALLOON | lib.VIR_DOMAIN_STATS_VCPU, flags)
     return {domain.ID(): stats for domain, stats in listed if domain.ID() > 0}
 
 

@@ -95,7 +95,7 @@ class LibvirtHypervisor(Hypervisor):
         self.images.in_use = self._files_to_keep
         self._listed: tuple[int, frozenset[str]] | None = None
         self._seeds: dict[str, SeedContent] = {}  # by uuid, without user data; a seed never changes
-        self._link = LibvirtConnection(self.uri)
+        self._link = LibvirtConnection(self.uri, self.pools.stalled)
         self._libvirt = self._link.libvirt
         self._storage = GuestStorage(self.pools, self.migration_uri)
         self._cpu_features = CpuFeatures(self._link)
@@ -291,6 +291,11 @@ class LibvirtHypervisor(Hypervisor):
     def disk_sizes(self) -> Mapping[str, Mapping[str, int]]:
         return self._sizes.of_all_disks()
 
+    def some_disk_sizes(
+        self, *, calls_max: int | None = None, seconds: float | None = None
+    ) -> Mapping[str, Mapping[str, int]]:
+        return self._sizes.of_all_disks(calls_max=calls_max, seconds=seconds)
+
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         names = {"name": name, "namespace": namespace}
 
@@ -305,7 +310,7 @@ class LibvirtHypervisor(Hypervisor):
         return None if definition is None else definition.domain.record
 
     def mark_folders(self, uuid: str, pools: Collection[str]) -> None:
-        for pool in self._storage.shared(uuid, pools):
+        for pool in self._storage.shared(uuid, set(pools).difference(self.pools.stalled())):
             self._reads.run(self._storage.markers(uuid, pool).add_domain)
 
     @shared_listings()
@@ -378,7 +383,7 @@ class LibvirtHypervisor(Hypervisor):
         if definition is None or not definition.nvram or definition.domain.pool not in self.pools.names:
             return
         root = self._storage.volumes(uuid, definition.domain.pool)
-        if not root.folder_is_in_pool and self.pools.is_online(root.pool):
+        if not root.folder_is_in_pool and root.pool not in self.pools.stalled() and self.pools.is_online(root.pool):
             with suppress(TimeoutError):  # it goes on in the background
                 self._saving.run(partial(saved_variables.save_changes, root, Path(definition.nvram)))
 
@@ -451,7 +456,10 @@ class LibvirtHypervisor(Hypervisor):
 
         if uuid not in self._seeds:
             self._reads.require_answer()
-        return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=self._reads.lane(uuid)) or GuestInfo()
+        lane = self._reads.lane(uuid)
+        if lane is Lane.GUEST and self._link.is_stalled(uuid):  # its QEMU or its agent may hang
+            return GuestInfo()
+        return self._link.on_domain(uuid, read, GUEST_SECONDS, lane=lane) or GuestInfo()
 
     def user_data(self, uuid: str) -> str | None:
         self._reads.require_answer()

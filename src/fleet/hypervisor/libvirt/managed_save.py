@@ -33,7 +33,7 @@ def read_activity(link: LibvirtConnection) -> dict[str, Activity]:
         flags = lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_RUNNING | lib.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
         return {
             domain.UUIDString(): Activity(stats["cpu.time"], sum(stats[key] for key in stats if key.endswith(".pkts")))
-            for domain, stats in connection.getAllDomainStats(wanted, link.qemu_flags(flags))
+            for domain, stats in link.stats_without_stalled(connection, wanted, link.qemu_flags(flags))
             if "cpu.time" in stats
         }
 

@@ -6,15 +6,14 @@ from typing import Final
 
 from fleet.hypervisor.libvirt import resizing
 from fleet.hypervisor.libvirt.bounded_reads import BoundedReads
-from fleet.hypervisor.libvirt.connection import LibvirtConnection
+from fleet.hypervisor.libvirt.connection import Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.disks.changes import stored_bytes
-from fleet.hypervisor.libvirt.disks.sizes import read_disk_sizes
+from fleet.hypervisor.libvirt.disks.sizes import DiskSizes
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk
 from fleet.model.disks import DEFAULT_POOL, ROOT
 from fleet.model.driver_errors import Fault, HypervisorError
 from fleet.model.sizes import GuestSizes
 from fleet.storage.guests import GuestStorage
-from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.time_limit import TimeLimit
 
 POOL_SECONDS: Final = 15.0
@@ -28,7 +27,7 @@ class SizeReader:
         self._link = link
         self._storage = storage
         self._reads = reads
-        self._pool_limit = TimeLimit(ANSWER_SECONDS)  # a further pool that hangs must not block the default one
+        self._disks = DiskSizes(link, storage)
 
     def of_guest(self, uuid: str) -> GuestSizes:
         """libvirt reads the root disk with the domain locked, so a pool that hangs would block a forced stop."""
@@ -37,19 +36,24 @@ class SizeReader:
         pool = DEFAULT_POOL if definition is None else definition.domain.pool
         if pool != DEFAULT_POOL and not self._storage.pools.is_online(pool):
             raise HypervisorError(Fault.REFUSED, f"pool {pool} is offline", transient=True)
+        lane = self._reads.lane(uuid)
+        if lane is Lane.GUEST and self._link.is_stalled(uuid):  # QEMU would read from all its disks
+            raise HypervisorError(Fault.REFUSED, "a pool of the guest is offline or full", transient=True)
         root_bytes = None
         for disk in definition.disks if definition is not None and not definition.domain.adopted else ():
             if disk.name == ROOT and disk.volume.network_source is not None:
                 root_bytes = self._network_bytes(uuid, disk, self._link.events[uuid])
         read = partial(resizing.read_sizes, self._link, root_bytes=root_bytes)
-        sizes = self._link.on_domain(uuid, read, lane=self._reads.lane(uuid))
+        sizes = self._link.on_domain(uuid, read, lane=lane)
         if sizes is None:
             raise HypervisorError(Fault.NO_SUCH_DOMAIN, f"there is no domain {uuid}")
         return sizes
 
-    def of_all_disks(self) -> Mapping[str, Mapping[str, int]]:
+    def of_all_disks(
+        self, *, calls_max: int | None = None, seconds: float | None = None
+    ) -> Mapping[str, Mapping[str, int]]:
         self._reads.require_answer()
-        return read_disk_sizes(self._link, self._storage, self._pool_limit)
+        return self._disks.read(calls_max=calls_max, seconds=seconds)
 
     def _ask_pool(self, uuid: str, disk: DefinedDisk, _events: int) -> int:
         """Each growth is an event. Until then, a resize that waits for a restart costs no call to the pool."""

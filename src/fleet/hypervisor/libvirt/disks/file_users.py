@@ -7,6 +7,7 @@
 | a volume of a storage pool | libvirt; an overlay in a pool counts even if no domain has it |
 | a symbolic link, a hard link, a second mount | the file's device and inode |
 | a folder that a guest has mounted | the file's parents |
+| a network disk | its name in those definitions |
 | a loop device | sysfs |
 | a domain of another host | nowhere, so a file on a network file system always counts as used |
 
@@ -60,8 +61,8 @@ class FileUsers:
                 self._add_path(os.fsdecode(name_file.read_bytes()).rstrip("\n"), f"/dev/{name_file.parts[-3]}")
 
     def user_of(self, path: str) -> str | None:
-        """Return who is known to use the file."""
-        return next((self._users[key] for key in _keys(path) if key in self._users), None)
+        """Return who is known to use the file, or the network disk of that name."""
+        return next((self._users[key] for key in (path, *_keys(path)) if key in self._users), None)
 
     def reason_to_keep(self, path: str) -> str | None:
         """None: nothing else can reach the file."""
@@ -106,6 +107,8 @@ class FileUsers:
             for element in ET.fromstring(document).iter():  # noqa: S314 - libvirt wrote it
                 for path in _named_paths(element):
                     self._add_path(path, user)
+                if element.tag == "source" and element.get("protocol"):
+                    self._users.setdefault(element.get("name", ""), user)
                 if element.tag == "source" and element.get("dir"):
                     self._folder_users |= dict.fromkeys(_keys(element.attrib["dir"]), user)
                 if element.tag in _IMAGE_ELEMENTS and not is_complete:

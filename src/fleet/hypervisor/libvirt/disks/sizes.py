@@ -1,33 +1,112 @@
-"""Reads the real sizes of disks."""
+"""Reads the real sizes of disks.
 
-from collections.abc import Mapping
+To give the size of any disk, QEMU reads from each of its network disks, and the whole guest stands still until they
+answer. NOWAIT does not help. So only the pools are asked about such a guest, with one call for each network disk.
+"""
+
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.xml.domain import ParsedDomain
-from fleet.model.disks import DEFAULT_POOL
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
+from fleet.model.driver_errors import StorageOffline
 from fleet.model.units import GIB
 from fleet.storage.guests import GuestStorage
-from fleet.storage.pool import GuestVolumes
+from fleet.storage.mounted_folder import ANSWER_SECONDS
+from fleet.storage.volume import Volume
 from fleet.time_limit import TimeLimit
 
+PARALLEL_CALLS: Final = 8
 
-def read_disk_sizes(link: LibvirtConnection, storage: GuestStorage, limit: TimeLimit) -> dict[str, dict[str, int]]:
-    """A guest with an offline pool is left out, because libvirt would open all its files."""
-    definitions = link.call(link.definitions)
-    further = {pool for definition in definitions for pool in definition.domain.pools} - {DEFAULT_POOL}
-    offline = {pool for pool in further if not storage.pools.is_online(pool)}
-    readable = {known.domain.uuid: known for known in definitions if offline.isdisjoint(known.domain.pools)}
-    sizes = link.call(partial(_ask_libvirt, link, definitions=readable))
-    for uuid, sizes_gb in sizes.items():
-        for disk in readable[uuid].domain.data_disks:
-            if disk.name not in sizes_gb:  # it is detached or missing
-                volumes = storage.volumes(uuid, disk.pool)
-                with suppress(OSError):
-                    sizes_gb[disk.name] = limit.run(partial(_stored_gb, volumes, disk.name))
-    return {uuid: sizes_gb for uuid, sizes_gb in sizes.items() if sizes_gb}
+
+class _StoredDisk(NamedTuple):
+    uuid: str
+    disk: Disk
+    volume: Volume | None  # None: it is detached
+
+
+class DiskSizes:
+    def __init__(self, link: LibvirtConnection, storage: GuestStorage) -> None:
+        self._link = link
+        self._storage = storage
+        self._limits = {pool: TimeLimit(ANSWER_SECONDS) for pool in storage.pools.names}
+        self._asked_at: dict[_StoredDisk, float] = {}
+        self._differing: set[_StoredDisk] = set()  # from their definitions, when they were last read
+
+    def read(self, *, calls_max: int | None = None, seconds: float | None = None) -> dict[str, dict[str, int]]:
+        """A guest with an offline pool is left out, because libvirt would open all its files."""
+        definitions = self._link.call(self._link.definitions)
+        further = {pool for definition in definitions for pool in definition.domain.pools} - {DEFAULT_POOL}
+        offline = {pool for pool in further if not self._storage.pools.is_online(pool)}
+        readable = [known for known in definitions if offline.isdisjoint(known.domain.pools)]
+        on_files = {known.domain.uuid: known for known in readable if not known.has_network_disk}
+        sizes = defaultdict(dict, self._link.call(partial(_ask_libvirt, self._link, definitions=on_files)))
+
+        stored_gb = {}
+        on_network = []
+        for known in readable:
+            uuid = known.domain.uuid
+            if not known.domain.owned or known.domain.adopted or (uuid in on_files and uuid not in sizes):
+                continue
+            volumes = {disk.name: disk.volume for disk in known.disks}
+            for disk in known.domain.disks if known.has_network_disk else known.domain.data_disks:
+                stored = _StoredDisk(uuid, disk, volumes.get(disk.name))
+                if stored.volume and stored.volume.network_source:
+                    on_network.append(stored)
+                elif disk.name not in sizes[uuid]:
+                    stored_gb[stored] = self._ask_pool(stored)
+        stored_gb |= self._ask_in_turn(on_network, calls_max, seconds)
+
+        for stored, size_gb in stored_gb.items():
+            if size_gb is not None and (size_gb or stored.disk.name != ROOT):
+                sizes[stored.uuid][stored.disk.name] = size_gb
+        return {uuid: sizes_gb for uuid, sizes_gb in sizes.items() if sizes_gb}
+
+    def _ask_in_turn(
+        self, disks: Sequence[_StoredDisk], calls_max: int | None, seconds: float | None
+    ) -> dict[_StoredDisk, int | None]:
+        """Repeated reads cover all disks. A disk that differs goes first, because an audit needs to see it twice."""
+
+        def ask(stored: _StoredDisk) -> int | None:
+            size_gb = self._ask_pool(stored)
+            asked_at[stored] = time.monotonic()
+            if size_gb == stored.disk.size_gb:
+                self._differing.discard(stored)
+            elif size_gb is not None:
+                self._differing.add(stored)
+            return size_gb
+
+        asked_at = {stored: self._asked_at.get(stored, float("-inf")) for stored in disks}
+        self._asked_at = asked_at
+        self._differing.intersection_update(disks)
+        due = sorted(disks, key=asked_at.__getitem__)[:calls_max]
+        due.sort(key=lambda stored: stored not in self._differing)
+        executor = ThreadPoolExecutor(PARALLEL_CALLS, thread_name_prefix="disk-size")
+        calls = {executor.submit(ask, stored): stored for stored in due}
+        answered = wait(calls, seconds).done
+        executor.shutdown(wait=False, cancel_futures=True)
+        return {calls[call]: call.result() for call in answered}
+
+    def _ask_pool(self, stored: _StoredDisk) -> int | None:
+        """0: the disk is missing. None: its size is unknown."""
+        volumes = self._storage.volumes(stored.uuid, stored.disk.pool)
+
+        def size_bytes() -> int:
+            self._storage.online(stored.uuid, [stored.disk.pool])  # an outage must not cost a time-out for each disk
+            if stored.volume and volumes.holds(stored.volume):
+                with suppress(FileNotFoundError):
+                    return volumes.size_bytes(stored.volume)
+            return max(map(volumes.size_bytes, volumes.find(stored.disk.name)), default=0)
+
+        with suppress(OSError, StorageOffline):
+            return whole_gb(self._limits[stored.disk.pool].run(size_bytes))
+        return None
 
 
 def whole_gb(size_bytes: int) -> int:
@@ -53,7 +132,3 @@ def _ask_libvirt(
             disk.name: whole_gb(by_target[disk.target]) for disk in disks if by_target.get(disk.target)
         }
     return sizes
-
-
-def _stored_gb(volumes: GuestVolumes, name: str) -> int:
-    return whole_gb(max(map(volumes.size_bytes, volumes.find(name)), default=0))

@@ -42,7 +42,7 @@ def _read_cpus_and_networks(link: LibvirtConnection, connection: Any) -> dict[st
             received_bytes=_by_device(stats, "net.", ".rx.bytes"),
             sent_bytes=_by_device(stats, "net.", ".tx.bytes"),
         )
-        for domain, stats in connection.getAllDomainStats(groups, flags)
+        for domain, stats in link.stats_without_stalled(connection, groups, flags)
     }
 
 

@@ -67,6 +67,7 @@ class ParsedDomain:
     files: frozenset[Path]
     disks: tuple[DefinedDisk, ...]  # meaningful only if fleet has created the domain
     disk_sources: tuple[str, ...]  # path or volume name of each writable disk that is not shareable
+    has_network_disk: bool  # also as the target of a copy
     nvram: str  # the file of the UEFI variables, if any
     gpus: Gpus
     cpu_lists: frozenset[str]  # those of its threads
@@ -291,6 +292,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         forwarded_from=metadata.get("forwarded_from", ""),
         files=frozenset(Path(path) for path in paths if path),
         disks=defined_disks,
+        has_network_disk=domain.find("devices/disk//source[@protocol]") is not None,
         disk_sources=tuple(
             source.get("file") or source.get("dev") or source.get("volume") or source.get("name") or ""
             for disk in domain.iterfind("devices/disk[@device='disk']")
