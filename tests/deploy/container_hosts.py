@@ -17,13 +17,14 @@ from tests.deploy.site import PrivateNetwork, descendant, new_site, wait_until
 from tests.provision import SYSTEMD_NSPAWN, required
 
 REFERENCE = {"c1": 12, "h1": 12, "h2": 12}
+SHARED_FOLDER = "/mnt/shared"  # the same folder on all hosts, in the place of NFS
 
 CREATE = """
 cd "$1"; name=$2 address=$3 image=$4 sitecustomize=$5
 mkdir -p $name/upper $name/work $name/root
 mount -t overlay overlay -o "volatile,lowerdir=$image,upperdir=$name/upper,workdir=$name/work" $name/root
 install -D -m 600 key.pub $name/root/root/.ssh/authorized_keys
-mkdir -p bytecode
+mkdir -p bytecode shared
 cp "$sitecustomize" $name/root/etc/python3.*/sitecustomize.py
 cp hosts $name/root/etc/hosts
 echo $name > $name/root/etc/hostname
@@ -71,6 +72,7 @@ class ContainerHost:
             *(f"--network-namespace-path=/run/netns/{self.name}", "--console=pipe", "--boot"),
             f"--bind-ro={images.wheelhouse(self.release)}:/srv/wheels",
             f"--bind={self.site.folder}/bytecode:{bytecode_cache.FOLDER}",
+            f"--bind={self.site.folder}/shared:{SHARED_FOLDER}",
             "--capability=CAP_NET_ADMIN",
         ]
         with (folder / "console.log").open("a") as log:
