@@ -147,6 +147,25 @@ def test_valid_values_are_normalized(tmp_path: Path, some_wheel: Path) -> None:
     assert [load_settings(path, {}).warnings for path in rendered] == [()] * len(GOOD)
 
 
+def test_host_of_both_groups_gets_both_users_of_ceph(tmp_path: Path, some_wheel: Path) -> None:
+    key = "AQB" + "a" * 35 + "=="
+    values = {
+        "sf_node_storage_pools": {"ceph": "rbd:vms:2T@ceph-1"},
+        "sf_ceph_conf": "[global]\nfsid = 0b1d3c1e-7a52-4f0e-9c11-5d1f6a2b3c4d\nmon_host = 127.0.0.1",
+        "sf_ceph_key": [{"entity": "client.fleet", "key": key}],
+        "sf_ceph_blocklist_key": key,
+        "sf_ceph_fleet_id": "abcd1234",
+    }
+
+    (rendered,) = render(tmp_path, some_wheel, [values], groups=["control", "hypervisors"])
+
+    settings = load_settings(rendered, {})
+    assert settings.ceph_fleet_id == "abcd1234"
+    assert settings.ceph_key_file == "/etc/sf/ceph/node.key"
+    assert settings.ceph_blocklist_key_file == "/etc/sf/ceph-blocklist.key"
+    assert key not in rendered.read_text()
+
+
 def test_label_that_yaml_may_have_changed_is_kept_with_a_warning(tmp_path: Path, some_wheel: Path) -> None:
     (tmp_path / "render.yml").write_text(RENDER)
     hosts = inventory(tmp_path, [{"sf_node_labels": {"gpu": True}}], ansible_connection="local")

@@ -95,6 +95,21 @@ def test_hardware_files_go_with_their_rollout(site):
     assert not any(file.exists() for file in files)
 
 
+@pytest.mark.parametrize(("old", "new"), [("", "CEPH_USER='b'\n"), ("CEPH_USER='a'\n", "")])
+def test_ceph_user_stays_with_its_key(site, old, new):
+    key_file = "CEPH_KEY_FILE='/key'\n"
+    site.roll_out("h1", "A", old + key_file)
+    site.roll_out("h1", "A", new + key_file + "+changed")
+
+    assert site.roll_back() == ["A", "A" + key_file + new, "A"]
+
+
+def test_release_from_before_ceph_gets_no_ceph_user(site):
+    site.roll_out("c1 h1 h2", "B", "CEPH_USER='a'\nCEPH_KEY_FILE='/key'\n")
+
+    assert site.roll_back() == ["A", "A", "A"]
+
+
 def test_interrupted_rollback_continues(site):
     site.roll_out("c1 h1", "B")
     site.roll_out("h2", "B", finishes=False)

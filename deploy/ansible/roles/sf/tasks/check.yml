@@ -8,6 +8,7 @@
     # Ansible rejects an empty delegate_to even in a task that it skips.
     sf_control_host: "{{ (sf_all_control | select('in', ansible_play_hosts) + sf_all_control + ['none']) | first }}"
     sf_run_time: "{{ now().timestamp() | int }}"
+    sf_any_rbd: "{{ hostvars | sf_any_rbd_pool(groups.get('hypervisors', [])) }}"
   vars:
     sf_all_control: "{{ groups.get('control', []) }}"
   run_once: true
@@ -19,7 +20,9 @@
     fail_msg: "{{ sf_faults | join('\n') }}"
   vars:
     sf_faults: "{{ sf_of_host + (sf_of_run if inventory_hostname == ansible_play_hosts[0] else []) }}"
-    sf_of_host: "{{ query('ansible.builtin.varnames', '^sf_') | sf_host_faults }}"
+    sf_of_host: >-
+      {{ query('ansible.builtin.varnames', '^sf_') | sf_host_faults
+      + (sf_ceph_inputs | sf_ceph_faults if sf_has_ceph else []) }}
     sf_of_run: >-
       {{ query('ansible.builtin.inventory_hostnames', 'hypervisors:network_nodes:database_nodes') | sf_run_faults(
       canaries=query('ansible.builtin.inventory_hostnames', sf_canary or '!all'),

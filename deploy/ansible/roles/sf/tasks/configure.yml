@@ -25,6 +25,10 @@
   ansible.builtin.include_tasks: fence.yml
   when: "'control' in group_names and (sf_fence_file != '' or '/etc/sf/fence.json' in sf_found.stdout_lines)"
 
+- name: Connect to Ceph
+  ansible.builtin.include_tasks: ceph_configure.yml
+  when: sf_has_ceph
+
 - name: Write the configuration
   ansible.builtin.template:
     src: config.j2

@@ -9,6 +9,10 @@
   # An empty machine has no package lists for --check to read.
   when: "'venv' not in sf_found.stdout_lines and not ansible_check_mode"
 
+- name: Install Ceph's client, and try the keys
+  ansible.builtin.include_tasks: ceph_install.yml
+  when: sf_has_ceph
+
 - name: Install xterm.js
   ansible.builtin.import_tasks: xterm.yml
   when:

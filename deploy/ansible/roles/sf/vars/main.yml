@@ -17,9 +17,10 @@ sf_shared_urls: "{{ {} if sf_node_tokens | bool else {'DATABASE_URL': sf_databas
 sf_lacks_database: "{{ not sf_node_tokens | bool or ('control' in group_names and not groups.get('mariadb')) }}"
 sf_lacks_redis: "{{ not sf_node_tokens | bool or (sf_daemons | length > 0 and not groups.get('redis')) }}"
 
-# The spelling check accepts these besides the keys and the roles' defaults. tasks/check.yml sets the last three.
+# The spelling check accepts these besides the keys and the roles' defaults. tasks/check.yml sets the last four.
 sf_without_default:
-  [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_check_rollback, sf_addresses, sf_control_host, sf_run_time]
+  [sf_fleet_wheel, sf_user_id, sf_nodes_serial, sf_drain, sf_check_rollback, sf_addresses, sf_control_host, sf_run_time,
+   sf_any_rbd]
 
 # A network or database node runs other services too, so it reserves more.
 sf_is_infra: "{{ inventory_hostname in groups.get('network_nodes', []) + groups.get('database_nodes', []) }}"
@@ -30,9 +31,48 @@ sf_default_reservations:
   NODE_CPU_RESERVATION_THREADS: "{{ (1 + (1 if sf_is_infra else 0)) * 2 }}"
   NODE_DISK_RESERVATION_GB: 20
 
+# Of the pools that are folders.
 sf_pool_storages: "{{ sf_node_storage_pools | sf_storages_by_pool if 'hypervisors' in group_names else {} }}"
 sf_pool_names: "{{ sf_pool_storages | list }}"
 sf_shares_storage: "{{ sf_node_storage | default('') != '' or sf_pool_storages.values() is any }}"
+
+# Each account is named after the variable that has its key.
+sf_ceph_account_names: >-
+  {{ (['sf_ceph_key'] if sf_ceph_pools else []) + (['sf_ceph_blocklist_key'] if sf_blocks_in_ceph else []) }}
+sf_ceph_users:
+  sf_ceph_key: "{{ sf_ceph_user | default('fleet', true) | string }}"
+  sf_ceph_blocklist_key: "{{ sf_ceph_blocklist_user | default('fleet-blocklist', true) | string }}"
+# `settings` are the values of /etc/sf/config with which the account is in use.
+sf_ceph_accounts:
+  sf_ceph_key:
+    user: "{{ sf_ceph_users.sf_ceph_key }}"
+    key: "{{ sf_ceph_key | sf_ceph_bare_key(sf_ceph_users.sf_ceph_key) }}"
+    key_file: "{{ sf_ceph_key_file }}"
+    group: sf
+    pools: "{{ sf_ceph_pools }}"
+    settings:
+      CEPH_USER: "{{ sf_ceph_user | default('') | string }}"
+      NODE_STORAGE_POOLS: "{{ sf_node_storage_pools | sf_plain }}"
+  sf_ceph_blocklist_key:
+    user: "{{ sf_ceph_users.sf_ceph_blocklist_key }}"
+    key: "{{ sf_ceph_blocklist_key | sf_ceph_bare_key(sf_ceph_users.sf_ceph_blocklist_key) }}"
+    key_file: "{{ sf_ceph_blocklist_key_file }}"
+    group: sf-fence
+    pools: []
+    settings:
+      CEPH_BLOCKLIST_USER: "{{ sf_ceph_blocklist_user | default('') | string }}"
+sf_ceph_inputs:
+  name: "{{ inventory_hostname }}"
+  conf: "{{ sf_ceph_conf | default('') }}"
+  control_conf: "{{ hostvars[groups.control[0]].sf_ceph_conf | default('') }}"
+  fleet_id: "{{ hostvars[inventory_hostname].sf_ceph_fleet_id | default('') }}"
+  control_fleet_id: "{{ hostvars[groups.control[0] | default(inventory_hostname)].sf_ceph_fleet_id | default('') }}"
+  accounts: "{{ sf_ceph_account_names }}"
+  users: "{{ sf_ceph_users }}"
+  keys:
+    sf_ceph_key: "{{ sf_ceph_key | default('') }}"
+    sf_ceph_blocklist_key: "{{ sf_ceph_blocklist_key | default('') }}"
+  given: "{{ hostvars[inventory_hostname] | list }}"
 
 sf_host_setup: /opt/sf/venvs/{{ sf_release }}/bin/python -I -m fleet.host_setup
 sf_wants_setup: "{{ 'hypervisors' in group_names and (sf_node_huge_pages | length > 0 or sf_node_devices_file != '') }}"
@@ -74,6 +114,10 @@ sf_keys:
   - {key: NODE_MIGRATION_URI, kind: text}
   - {key: NODE_STORAGE, kind: text}
   - {key: NODE_STORAGE_POOLS, kind: text, mapping: true, group: hypervisors}
+  - {key: CEPH_CONFIG_FILE, kind: path}
+  - {key: CEPH_FLEET_ID, kind: text}
+  - {key: CEPH_USER, kind: text, group: hypervisors}
+  - {key: CEPH_KEY_FILE, kind: path, group: hypervisors}
   - {key: NODE_NETWORKS, kind: text}
   - {key: NODE_SHARE, kind: number, minimum: 0.001, maximum: 1}
   - {key: NODE_IDLE_CPU_PERCENT, kind: number, minimum: 0.001, maximum: 100}
@@ -99,6 +143,8 @@ sf_keys:
   - {key: ADMIN_KEY_FILE, kind: text, group: control}
   - {key: SPAWN_COMMAND, kind: text, group: control}
   - {key: FENCE_FILE, kind: path, group: control}
+  - {key: CEPH_BLOCKLIST_USER, kind: text, group: control}
+  - {key: CEPH_BLOCKLIST_KEY_FILE, kind: path, group: control}
 
 # The playbook's switches follow the same rules: -e sf_manage_services=False is a string, and must mean false.
 sf_switches:

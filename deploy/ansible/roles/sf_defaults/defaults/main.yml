@@ -45,7 +45,7 @@ sf_node_networks: >-
 sf_node_token_file: "{{ '/etc/sf/node.token' if sf_node_tokens | bool and sf_node_daemons else '' }}"
 sf_instances_path: /var/lib/sf/instances
 sf_blobs_path: /var/lib/sf/blobs
-# Further folders for data disks, see docs/operator/storage.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2}.
+# Further pools, see docs/operator/storage.md: {bulk: /srv/bulk, fast: /mnt/fast@nfs-2, vms: "rbd:vms@ceph"}.
 sf_node_storage_pools: {}
 # The pools that are marked even on the root file system or, if shared, on one that looks local.
 sf_pools_on_any_file_system: []
@@ -59,6 +59,21 @@ sf_node_huge_pages: {}
 # Named sets of PCI devices, see docs/operator/hardware.md; written to /etc/sf/devices.json.
 sf_node_devices: {}
 sf_node_devices_file: "{{ '/etc/sf/devices.json' if sf_node_devices else '' }}"
+
+# For RBD pools, see docs/operator/ceph.md: the text of `ceph config generate-minimal-conf`.
+sf_ceph_conf: ""
+# The keys or keyrings of sf_ceph_user (fleet) and of sf_ceph_blocklist_user (fleet-blocklist).
+sf_ceph_key: ""
+sf_ceph_blocklist_key: ""
+# Marks this fleet's RBD images. It is generated once, and must never change.
+sf_ceph_fleet_id: >-
+  {{ lookup('ansible.builtin.file', sf_ceph_id_file) if sf_has_ceph and sf_ceph_id_file is file else '' }}
+sf_ceph_packages: [ceph-common]
+sf_ceph_node_packages: [iproute2, libvirt-clients, qemu-block-extra]
+# The sandboxes depend on these three paths, so the playbooks accept no others.
+sf_ceph_config_file: "{{ '/etc/ceph/fleet.conf' if sf_has_ceph else '' }}"
+sf_ceph_key_file: "{{ '/etc/sf/ceph/node.key' if sf_ceph_pools else '' }}"
+sf_ceph_blocklist_key_file: "{{ '/etc/sf/ceph-blocklist.key' if sf_blocks_in_ceph else '' }}"
 
 # The host's fence agent and its options, see docs/operator/evacuate.md; written to /etc/sf/fence.json on control hosts.
 sf_fence: {}

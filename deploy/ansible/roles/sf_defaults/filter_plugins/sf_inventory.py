@@ -24,7 +24,7 @@ from fleet.model.device_file import parse_device_file
 from fleet.model.fence_devices import parse_devices
 from fleet.model.machine_config import MACHINE_KEYS
 from fleet.model.page_reservation import parse_reservation
-from fleet.model.pool_setting import PoolLocation, overlap_with_default, parse_pools
+from fleet.model.pool_setting import PoolLocation, RbdLocation, overlap_with_default, parse_pools
 from fleet.model.spelling import suggestion
 
 
@@ -190,6 +190,7 @@ def preflight_faults(context: Context, found: Sequence[str], *, new_ca: bool) ->
         *_installation_faults(variables, found),
         *_lost_secret_faults(variables, found, new_ca=new_ca),
         *_limit_faults(variables, found),
+        *_fleet_id_faults(variables, found),
     ]
     return [f"{variables['inventory_hostname']}: {fault}" for fault in faults]
 
@@ -213,7 +214,23 @@ def fence_document(hostvars: Mapping[str, Mapping[str, Any]], groups: Mapping[st
 
 
 def storages_by_pool(pools: object) -> dict[str, str]:
-    return {name: location.storage for name, location in parse_pools(plain(pools)).items()}
+    """Return the storage of each pool that is a folder."""
+    locations = parse_pools(plain(pools))
+    return {name: location.storage for name, location in locations.items() if isinstance(location, PoolLocation)}
+
+
+def rbd_pools(pools: object) -> list[str]:
+    try:
+        locations = parse_pools(plain(pools))
+    except ValueError:
+        return []  # `_key_faults` reports it
+    return [location.ceph_pool for location in locations.values() if isinstance(location, RbdLocation)]
+
+
+@accept_lazy_markers
+def any_rbd_pool(hostvars: Mapping[str, Mapping[str, Any]], hypervisors: Iterable[str]) -> bool:
+    settings = (hostvars[name].get("sf_node_storage_pools") for name in hypervisors)
+    return any(rbd_pools(pools) for pools in settings if isinstance(pools, str | Mapping))
 
 
 def changed_settings(settings: Mapping[str, object], stored: Iterable[Mapping[str, Any]]) -> list[list[str]]:
@@ -334,6 +351,8 @@ def _pool_faults(variables: Variables) -> Iterator[str]:
     if overlap := overlap_with_default(pools, default):
         yield f"sf_node_storage_pools {overlap}"
     for name, location in pools.items():
+        if not isinstance(location, PoolLocation):
+            continue
         if closed := SANDBOXED.match(location.path):
             yield f"sf_node_storage_pools has {name} in {closed[0]}, where the daemons cannot write; mount it in /srv"
 
@@ -446,6 +465,15 @@ def _limit_faults(variables: Variables, found: Sequence[str]) -> Iterator[str]:
         yield "a new node needs a Redis account; add the group redis to --limit"
 
 
+def _fleet_id_faults(variables: Variables, found: Sequence[str]) -> Iterator[str]:
+    """With another id, the fleet would no longer find its disks."""
+    recorded = [line.removeprefix("ceph-id=") for line in found if line.startswith("ceph-id=")]
+    if not recorded or not variables["sf_has_ceph"] or not variables.get("sf_needs_wheel", default=True):
+        return
+    if str(variables["sf_ceph_fleet_id"]) != recorded[0]:
+        yield f'the RBD images of this fleet carry its id, which must not change; set sf_ceph_fleet_id: "{recorded[0]}"'
+
+
 def _normalized(name: str, value: object) -> list[str]:
     key = cluster_key(str(name))
     return [key.name, format_value(key.parse(str(value)))]
@@ -477,6 +505,8 @@ class FilterModule:
             changed_settings,
             label_options,
             storages_by_pool,
+            rbd_pools,
+            any_rbd_pool,
             any_fenced,
             fence_document,
         )

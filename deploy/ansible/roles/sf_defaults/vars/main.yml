@@ -28,3 +28,11 @@ sf_own_api_url: >-
   sf_api_port | default(13000) | int }}
 
 sf_has_fencing: "{{ hostvars | sf_any_fenced }}"
+
+# The names in Ceph of this host's RBD pools.
+sf_ceph_pools: "{{ sf_node_storage_pools | default('') | sf_rbd_pools if 'hypervisors' in group_names else [] }}"
+# Entries of the blocklist can outlive the last RBD pool, so the key alone is a reason too.
+sf_blocks_in_ceph: >-
+  {{ 'control' in group_names and (sf_any_rbd | default(false) or sf_ceph_blocklist_key | default(none) != '') }}
+sf_has_ceph: "{{ sf_ceph_pools != [] or sf_blocks_in_ceph }}"
+sf_ceph_id_file: "{{ sf_secrets_dir | expanduser | realpath }}/ceph.id"
