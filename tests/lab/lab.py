@@ -44,8 +44,8 @@ class Lab:
         for host in (self.control, *disks):
             host.wait_for_boot()
 
-    def roll_out(self) -> None:
-        done = self.site.play("site.yml")
+    def roll_out(self, playbook: str = "site.yml") -> None:
+        done = self.site.play(playbook)
         (self.site.folder / "ansible.log").write_text(done.output)
         assert done.returncode == 0, done.output[-6000:]
 

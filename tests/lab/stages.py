@@ -5,6 +5,7 @@
 | `disk` | `images.machine_root` | the wheel with its dependencies and their byte code; nothing has booted yet |
 | `local` | `disk` | `site.yml`, with local disks; the images `tiny` and `tiny-uefi` |
 | `nfs` | `local` | the NFS server, and `site.yml` again: `default` and `fast` are its exports, `bulk` is local |
+| `ceph` | `local` | Ceph, which runs outside the machines, and `rollout.yml`: the RBD pool `ceph` |
 
 A running lab writes only to copies and overlays. A change of `INPUTS` builds all stages anew. Any other change of
 fleet's code is copied into the lab after its boot.
@@ -23,12 +24,14 @@ from fleet.trial.embedded_hosts.packages import fetch
 from tests.deploy.images import build_wheel, cached, run
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY, cache
 from tests.deploy.site import new_site
+from tests.deploy.site_ceph import ceph_of, client_packages
 from tests.lab import images
 from tests.lab.lab import NAMES, Lab
 from tests.lab.machines import CARD_ADDRESS, NVME_ADDRESS, PAIR_ADDRESSES, Machine
 from tests.provision import DNSMASQ, UNPACKED, required
+from tests.support.ceph import Ceph
 
-STAGES = ("local", "nfs")
+STAGES = ("local", "nfs", "ceph")
 INPUTS = (
     PLAYBOOKS,
     REPOSITORY / "systemd",
@@ -101,6 +104,16 @@ systemctl daemon-reload
 mount {NFS_MOUNT}
 mount {FAST_MOUNT}
 """
+# Under emulation, apt would take many minutes.
+UNPACK_CEPH = """
+cd "$1"
+for package in "$2"/*.deb; do dpkg-deb --extract "$package" ceph-client; done
+mkdir -p ceph-client/etc/ceph
+/usr/bin/python3 -E -m compileall -q ceph-client/usr/lib/python3
+for host in c1 h1 h2; do
+    tar -C ceph-client --exclude='radosgw*' --exclude='*denc*' -c etc/ceph usr/bin usr/lib | ssh $host tar -C / -x
+done
+"""
 
 
 @contextlib.contextmanager
@@ -110,8 +123,12 @@ def boot(stage: str) -> Iterator[Lab]:
     build = build_folder()
     disk = cached(build, "disk", images.build_disk)
     local = cached(build, "local", lambda target: build_local(disk, target))
-    saved = cached(build, "nfs", lambda target: build_nfs(disk, local, target)) if stage == "nfs" else local
-    with resumed(disk, saved, with_server=stage == "nfs") as lab:
+    builders = {"nfs": build_nfs, "ceph": build_ceph}
+    saved = local if stage == "local" else cached(build, stage, lambda target: builders[stage](disk, local, target))
+    with (
+        resumed(disk, saved, with_server=stage == "nfs") as lab,
+        ceph_of(lab.site, in_memory=False) if stage == "ceph" else contextlib.nullcontext(),
+    ):
         wheel = build_wheel(lab.site.folder)
         if not filecmp.cmp(wheel, wheel_in(disk), shallow=False):
             lab.replace_code(wheel)
@@ -203,3 +220,27 @@ def build_nfs(disk: Path, local: Path, target: Path) -> None:
         (lab.site.inventory / "group_vars/hypervisors.json").write_text(json.dumps(storage))
         lab.roll_out()
         save(lab, [lab.h1, lab.h2, lab.server], target)
+
+
+def build_ceph(disk: Path, local: Path, target: Path) -> None:
+    with resumed(disk, local) as lab:
+        with ceph_of(lab.site, in_memory=False) as ceph:
+            prepare_for_ceph(lab, ceph)
+            lab.roll_out("rollout.yml")
+            save(lab, [lab.h1, lab.h2], target)
+        run("cp", "--archive", ceph.folder, target / "site")
+
+
+def prepare_for_ceph(lab: Lab, ceph: Ceph) -> None:
+    lab.site.run("bash", "-o", "pipefail", "-ec", UNPACK_CEPH, "bash", lab.site.folder, client_packages(images.RELEASE))
+    values = {
+        "sf_node_storage_pools": {"ceph": "rbd:vms@ceph-1"},
+        "sf_ceph_conf": ceph.config_file.read_text(),
+        "sf_ceph_key": ceph.key_file.read_text(),
+        "sf_ceph_blocklist_key": ceph.blocklist_key_file.read_text(),
+        "sf_ceph_packages": [],
+        "sf_ceph_node_packages": [],
+        "sf_settle_seconds": 0,
+    }
+    for group in ("control", "hypervisors"):
+        (lab.site.inventory / f"group_vars/{group}.json").write_text(json.dumps(values))
