@@ -27,6 +27,7 @@ from rich.console import Console
 
 from tests.benchmarks import (
     attach,
+    ceph_guests,
     create_comparison,
     creates,
     decisions,
@@ -75,6 +76,7 @@ NAMES = (
     "snapshots",
     "disk-move",
     "migration",
+    "ceph-guests",
     "idle-node",
     "idle-fleet",
     "whole-create",
@@ -125,6 +127,8 @@ class Bench:
             self._measure(partial(disk_moves.disk_move, self._pace[0]))
         if "migration" in self._only:
             self._migration()
+        if "ceph-guests" in self._only:
+            self._measure(partial(ceph_guests.create_and_migration, self._pace[0]))
         self._idle()
         if "whole-create" in self._only:
             self._whole_creates()
