@@ -6,6 +6,7 @@ import ctypes
 import hashlib
 import json
 import shutil
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,9 @@ from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.driver import LibvirtHypervisor
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.image import Image, ImageFile, ImageFormat
+from fleet.model.machine_config import NodeKeys
 from fleet.model.network import parse_networks
-from fleet.model.pool_setting import PoolLocation
+from fleet.model.pool_setting import Location, PoolLocation
 from fleet.storage.directory.folders import PoolMarker
 from fleet.storage.pools import Pools
 from tests.hypervisor.conftest import TinyImage
@@ -44,14 +46,16 @@ def open_driver(
     networks: str = "user=user",
     migration_uri: str = "",
     shared: Path | None = None,
-    **pools: PoolLocation,
+    ceph: Mapping[str, Any] | None = None,
+    **pools: Location,
 ) -> LibvirtHypervisor:
     """Return a driver that keeps guests and images in `folder`, which QEMU has to reach under the same path."""
     images = ImageCache(folder / "images", api_urls=(), token=str, reservation_bytes=0)
     default = PoolLocation(str((shared or folder) / "guests"), "nfs" if shared else "")
+    keys = NodeKeys(**{key.lower(): value for key, value in ceph.items()}) if ceph else None
     return LibvirtHypervisor(
         uri,
-        pools=Pools({DEFAULT_POOL: default, **pools}, notes=str(folder)),
+        pools=Pools({DEFAULT_POOL: default, **pools}, notes=str(folder), keys=keys),
         networks=parse_networks(networks),
         images=images,
         migration_uri=migration_uri,
@@ -66,10 +70,10 @@ def marked_pool(folder: Path, storage: str = "") -> PoolLocation:
     return PoolLocation(str(folder), storage)
 
 
-def move_root(driver: LibvirtHypervisor, uuid: str, pool: str) -> None:
+def move_root(driver: LibvirtHypervisor, uuid: str, pool: str, size_gb: int = 1) -> None:
     previous = driver.settle_disk_move(uuid, ROOT)
     assert previous is not None
-    driver.move_disk(DiskMoveSpec(uuid=uuid, disk=Disk(ROOT, 1, pool)))
+    driver.move_disk(DiskMoveSpec(uuid=uuid, disk=Disk(ROOT, size_gb, pool)))
     assert driver.settle_disk_move(uuid, ROOT) == pool
     driver.discard_spare(uuid, ROOT, previous)
 

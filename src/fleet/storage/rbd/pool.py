@@ -46,6 +46,7 @@ class RbdPool(Pool):
         self.folder = Path(notes, FOLDER, name)
         self._declared_gb = location.total_gb
         self._images = RbdImages(ceph, location.ceph_pool, fleet_id)
+        self.network_access = self._images.volume("").network_source or ""
         subject = f"{location} {ceph.config_file} {ceph.user} {fleet_id}"
         self._state = Note(self.folder.with_suffix(".state"), subject, NOTE_SECONDS)
         self._stats = Note(self.folder.with_suffix(".stats"), subject, NOTE_SECONDS)
