@@ -135,7 +135,6 @@ def test_clone_moves_out_thin_and_whole(drivers, ceph, access):
     assert (there.images.folder / "raw").read_bytes() == WRITTEN
 
 
-# SOAK
 def test_stopped_guest_takes_its_disks_through_every_operation(drivers, ceph, access):
     here, there = drivers
     put_firmware(ceph.packages, here.folder.parent)
@@ -179,7 +178,7 @@ def test_stopped_guest_takes_its_disks_through_every_operation(drivers, ceph, ac
     shutil.rmtree(volumes_of(here).folder)
 
     here.delete_disk(UUID, DATA)
-    move_root(here, UUID, "default")
+    move_root(here, UUID, "default", size_gb=2)
     assert b"of this guest" in read_variables(here.folder / UUID)
     assert names_in(ceph, access) == []
     here.start(UUID)
