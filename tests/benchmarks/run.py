@@ -88,6 +88,7 @@ NAMES = (
     "peer",
     "shared-storage",
     "tools-and-pools",
+    "rbd-creates",
     "races",
     "creates-1000",
     "rules",
@@ -165,6 +166,8 @@ class Bench:
                 self._measure(lambda: storage_creates.beside_local_disks(server, self._pace))
             if "tools-and-pools" in self._only:
                 self._measure(lambda: storage_creates.other_requests(server, self._pace))
+            if "rbd-creates" in self._only:
+                self._measure(lambda: storage_creates.on_rbd(server, self._pace))
             if "survive-creates" in self._only:
                 self._measure(lambda: survival.creates(server, self._pace))
             if "recovery-forecast" in self._only:

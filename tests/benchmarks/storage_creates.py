@@ -34,11 +34,15 @@ SHARED = "shared storage"
 FROM_PYTHON = "shared storage, from the Python client"
 FROM_TOOLS = "shared storage, from Terraform and Ansible"
 IN_POOL = "root disk in a shared pool, from the Python client"
+ON_RBD = "an RBD pool"
 NODES = 1000
 STORAGE_GB = NODES * METRICS["disk_total_gb"]
 ON_STORAGE = {**METRICS, "storage": "nfs", "disk_total_gb": STORAGE_GB, "disk_free_gb": STORAGE_GB}
 IMAGE = "debian"
 POOL = "bulk"
+RBD_POOL = PoolSample(
+    storage="ceph", total_gb=STORAGE_GB, free_gb=STORAGE_GB, foreign_gb=0, identity="fsid/1/benchmark", devices="ff"
+)
 SSH_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g me@host"
 
 
@@ -73,6 +77,20 @@ def other_requests(server: MariaDBServer, pace: Pace) -> list[Figure]:
     return [*figures, _cost_ratio(measured, FROM_TOOLS, LOCAL), _cost_ratio(measured, IN_POOL, LOCAL)]
 
 
+def on_rbd(server: MariaDBServer, pace: Pace) -> list[Figure]:
+    with ExitStack() as stack:
+        built = stack.enter_context(stage(server))
+        built.pools[POOL] = RBD_POOL
+        cluster_config.store(built.database, "NEW_DISKS_POOL", POOL)
+        variants = {
+            LOCAL: _plain(stack, server, METRICS),
+            ON_RBD: replace(start(stack, built, NODES, tenants=TENANTS), bodies=mixed),
+        }
+        measured = in_turns(server, variants, CLIENTS, pace)
+    figures = [figure for pair in measured.values() for figure in pair]
+    return [*figures, _cost_ratio(measured, ON_RBD, LOCAL, at_most=1.3)]
+
+
 def from_python(client: int, nth: int) -> dict[str, Any]:
     return {**mixed(client, nth), "name": f"web-{client}-{nth}", "image": IMAGE, "ssh_keys": [SSH_KEY]}
 
@@ -102,7 +120,7 @@ def _as_in_production(stack: ExitStack, server: MariaDBServer, bodies: Bodies, *
     cluster_config.store(built.database, "CLAIM_ENFORCEMENT", "hard")
     built.metrics = {**ON_STORAGE, "blobs_free_gb": 500}
     if with_pool:
-        built.pools[POOL] = PoolSample(storage="ceph", total_gb=STORAGE_GB, free_gb=STORAGE_GB, foreign_gb=0)
+        built.pools[POOL] = RBD_POOL
     built.grow(NODES, backend="libvirt")
     abilities = asdict(Abilities(version="libvirt 9.0", networks=("default",), features=tuple(Feature)))
     for name in built.names:

@@ -42,14 +42,14 @@ class PoolSample:
 
     def limit_gb(self, ratio: Decimal, used_gb: int = 0) -> int | None:
         """`used_gb` is the value of its counter."""
-        if self.offline or self.is_full:
+        if self.offline:
             return 0
         if self.total_gb is None or self.foreign_gb is None:
-            return None
+            return used_gb if self.is_full else None
         reservation_gb = Decimal(f"{self.reservation_gb:.3f}")
         limit_gb = capacity.limit_disk_gb(self.total_gb, reservation_gb, self.foreign_gb, ratio)
         if self.identity and self.free_gb is not None:  # a full cluster stalls the guests of all nodes
-            return capacity.braked_limit_gb(limit_gb, used_gb, self.free_gb, reservation_gb)
+            return capacity.braked_limit_gb(limit_gb, used_gb, 0 if self.is_full else self.free_gb, reservation_gb)
         return limit_gb
 
 

@@ -91,6 +91,11 @@ def test_invalid_pools_cost_a_daemon_only_its_pools(site: Outage) -> None:
         *({"reservation_gb": figure} for figure in (None, -1, float("nan"))),
         *({"offline": cause} for cause in (True, "\x1b", "x" * 1001)),
         *({"storage": name} for name in (None, "a b")),
+        *({"storage": "ceph", "identity": identity} for identity in (1, "a/b")),
+        *({"client_addresses": addresses} for addresses in ("192.0.2.1", ["0.0.0.0/0"], [1])),
+        {"identity": "fsid/1/id"},
+        {"devices": "x"},
+        {"is_full": 1},
     ]
     too_many = {f"p{number}": {} for number in range(17)}
     one_storage = {name: {"storage": "nfs"} for name in "ab"}

@@ -638,6 +638,17 @@ table(
 )
 
 table(
+    "pool_identities",  # `nodes/pool_identities.py`
+    column("node_id", BigInteger, primary_key=True, autoincrement=False),
+    column("name", String(128), primary_key=True),  # as in `node_resources`
+    column("storage", Name, ""),
+    column("identity", String(255), ""),
+    column("devices", Text),
+    column("has_declared_total", Boolean, "0"),
+    since=25,
+)
+
+table(
     "backtests",
     column("id", Uuid, primary_key=True),
     column("state", String(16)),

@@ -27,7 +27,7 @@ def declare(
     known = {supply.name: supply for supply in present if pool_of(supply.name)}
     pools = dict(reported)
     if known.keys() - set(map(resource_name, reported)):
-        pools = _holding_disks(conn, node_id, why_absent) | pools
+        pools = holding_disks(conn, node_id, why_absent) | pools
     offered = []
     recounted = []
     for name, pool in pools.items():
@@ -42,7 +42,7 @@ def declare(
     return pools
 
 
-def _holding_disks(conn: Connection, node_id: int, why_absent: str) -> dict[str, PoolSample]:
+def holding_disks(conn: Connection, node_id: int, why_absent: str = REMOVED) -> dict[str, PoolSample]:
     pools = {}
     for charge in charges.with_holdings(conn, node_id):
         for holding in charge.holdings:

@@ -23,6 +23,7 @@ from fleet.ledger.nodes import (
     node_rows,
     offered_hardware,
     offered_pools,
+    pool_identities,
     returning,
     supplies,
 )
@@ -260,10 +261,10 @@ def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -
 
 def _declare_pools(conn: Connection, node: Record, sample: SampleIn, config: ClusterConfig) -> SampleIn:
     """Return the sample with all pools of the node, also those that it no longer reports."""
-    reported = storage_pools.pools_in(sample.metrics)
+    earlier = storage_pools.pools_in(json.loads(node["metrics"] or "{}"))
+    reported = pool_identities.checked(conn, node, earlier, storage_pools.pools_in(sample.metrics))
     why_absent = sample.failed.get(storage_pools.METRIC, offered_pools.REMOVED)
     pools = offered_pools.declare(conn, node["id"], reported, config.disk_overcommit_ratio, why_absent)
-    earlier = storage_pools.pools_in(json.loads(node["metrics"] or "{}"))
     offered_pools.record_changes(conn, node["name"], earlier, pools)
     blocks.record_addresses(conn, node["name"], earlier, pools)
     stored = {name: asdict(pool) for name, pool in pools.items()}

@@ -70,6 +70,7 @@ sf_mariadb_table_grants:
   node_spawns: {api: *all, reconciler: *all}
   nodes: {api: *no_delete, reconciler: [SELECT, UPDATE]}
   operations: {api: *no_delete, reconciler: *all}
+  pool_identities: {api: *all, reconciler: *all}
   read_only_keys: *keys
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}

@@ -1,7 +1,7 @@
-"""The nodes' addresses towards Ceph, and their blocks. Earlier releases ignore the table."""
+"""The nodes' addresses towards Ceph, their blocks, and their pools there. Earlier releases ignore the tables."""
 
 from alembic import op
-from sqlalchemy import JSON, BigInteger, Column, String, Text
+from sqlalchemy import JSON, BigInteger, Boolean, Column, String, Text
 
 from fleet.ledger.db.schema import TABLE_OPTIONS
 
@@ -26,7 +26,18 @@ def upgrade() -> None:
         **TABLE_OPTIONS,
     )
     op.create_index("ix_node_blocks_state", "node_blocks", ["state"])
+    op.create_table(
+        "pool_identities",
+        Column("node_id", BigInteger, primary_key=True, autoincrement=False),
+        Column("name", String(128), primary_key=True),
+        Column("storage", String(63), nullable=False, server_default=""),
+        Column("identity", String(255), nullable=False, server_default=""),
+        Column("devices", Text, nullable=False),
+        Column("has_declared_total", Boolean, nullable=False, server_default="0"),
+        **TABLE_OPTIONS,
+    )
 
 
 def downgrade() -> None:
+    op.drop_table("pool_identities")
     op.drop_table("node_blocks")
