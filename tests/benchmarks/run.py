@@ -37,6 +37,7 @@ from tests.benchmarks import (
     growth,
     guests,
     hardware,
+    idle_ceph,
     idle_fleet,
     idle_node,
     keep_room,
@@ -79,6 +80,7 @@ NAMES = (
     "ceph-guests",
     "idle-node",
     "idle-fleet",
+    "rbd-idle",
     "whole-create",
     "views",
     "metrics",
@@ -104,6 +106,20 @@ NAMES = (
 ON_GROWING_FLEET = {"creates-1000", "reconcile", "creates-5000", "creates-10000"}
 PROFILE_SECONDS = 6.0
 PROFILE_LINES = 35
+CREATE_COMPARISONS = {
+    "creates": create_comparison.beside_floors,
+    "larger-fleet": create_comparison.beside_larger_fleet,
+    "rules": create_comparison.with_rules,
+    "gpus": create_comparison.with_gpus,
+    "resources": create_comparison.with_custom_resource,
+    "data-disk": create_comparison.with_data_disk,
+    "hardware": hardware.plain_creates,
+    "peer": create_comparison.beside_peer,
+    "shared-storage": storage_creates.beside_local_disks,
+    "tools-and-pools": storage_creates.other_requests,
+    "rbd-creates": storage_creates.on_rbd,
+    "survive-creates": survival.creates,
+}
 
 
 class Bench:
@@ -146,30 +162,9 @@ class Bench:
         with MariaDBServer(options=MARIADB_OPTIONS) as server:
             if "starts" in self._only:
                 self._measure(lambda: starts.measure(server, self._pace[0]))
-            if "creates" in self._only:
-                self._measure(lambda: create_comparison.beside_floors(server, self._pace))
-            if "larger-fleet" in self._only:
-                self._measure(lambda: create_comparison.beside_larger_fleet(server, self._pace))
-            if "rules" in self._only:
-                self._measure(lambda: create_comparison.with_rules(server, self._pace))
-            if "gpus" in self._only:
-                self._measure(lambda: create_comparison.with_gpus(server, self._pace))
-            if "resources" in self._only:
-                self._measure(lambda: create_comparison.with_custom_resource(server, self._pace))
-            if "data-disk" in self._only:
-                self._measure(lambda: create_comparison.with_data_disk(server, self._pace))
-            if "hardware" in self._only:
-                self._measure(lambda: hardware.plain_creates(server, self._pace))
-            if "peer" in self._only:
-                self._measure(lambda: create_comparison.beside_peer(server, self._pace))
-            if "shared-storage" in self._only:
-                self._measure(lambda: storage_creates.beside_local_disks(server, self._pace))
-            if "tools-and-pools" in self._only:
-                self._measure(lambda: storage_creates.other_requests(server, self._pace))
-            if "rbd-creates" in self._only:
-                self._measure(lambda: storage_creates.on_rbd(server, self._pace))
-            if "survive-creates" in self._only:
-                self._measure(lambda: survival.creates(server, self._pace))
+            for name, compare in CREATE_COMPARISONS.items():
+                if name in self._only:
+                    self._measure(partial(compare, server, self._pace))
             if "recovery-forecast" in self._only:
                 self._measure(lambda: forecasts.measure(server))
             if "races" in self._only:
@@ -220,6 +215,8 @@ class Bench:
                 )
             if counted:
                 self._measure(counted)
+        if "rbd-idle" in self._only:
+            self._measure(lambda: idle_ceph.measure(idle_ceph.QUICK if is_quick else idle_ceph.WHOLE))
 
     def _whole_creates(self) -> None:
         if self._profile is None:
