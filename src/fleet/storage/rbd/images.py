@@ -12,8 +12,10 @@ A change by `rbd` is several writes. This is what a kill between them leaves:
 `rbd rm` of an alias would delete the image's data. So callers remove and rename only names that were listed `anew`.
 """
 
+import calendar
 import errno
 import re
+import time
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -76,12 +78,6 @@ class RbdImages:
         """`anew`: also inside `shared_listings`."""
         return self.listing.names(anew=anew)
 
-    def sizes_bytes(self) -> dict[str, int]:
-        """Return the sizes of all images by location, with one call."""
-        rows = self.ceph.json("rbd", "ls", "--long", self.ceph_pool)
-        own = [row for row in rows if row["image"].startswith(self.prefix) and "snapshot" not in row]
-        return {f"{self.ceph_pool}/{row['image']}": row["size"] for row in own}
-
     def info(self, name: str) -> ImageInfo:
         fields = self.ceph.json("rbd", "info", self.location(name))
         parent = fields["parent"]["image"].removeprefix(self.prefix) if "parent" in fields else None
@@ -107,10 +103,12 @@ class RbdImages:
         return [watcher["address"] for watcher in status["watchers"]]
 
     def changed_at_us(self, name: str) -> int:
-        """Return a time that changes when a client begins or ends to write: it then locks or unlocks the object map.
+        """Return when it was created or written. A rename keeps this time, and a writer renews it once a minute."""
+        text = self.ceph.json("rbd", "info", self.location(name))["modify_timestamp"]
+        return calendar.timegm(time.strptime(text)) * 1_000_000
 
-        The `modify_timestamp` of `rbd info` misses all writes in the minute after it was set.
-        """
+    def locked_at_us(self, name: str) -> int:
+        """Return a time that no writer leaves unchanged, because it locks the object map. So does a rename."""
         image_id = self.info(name).id
         try:
             return self._mtime_us(f"rbd_object_map.{image_id}")
@@ -209,7 +207,7 @@ class RbdImages:
             self.remove(name)
 
     def _list(self) -> list[str]:
-        names = self.ceph.json("rbd", "ls", self.ceph_pool)
+        names = set(self.ceph.json("rbd", "ls", self.ceph_pool))  # a killed removal can list a name twice
         return [name.removeprefix(self.prefix) for name in names if name.startswith(self.prefix)]
 
     def _add(self, name: str, *arguments: str, stdin: bytes = b"") -> None:

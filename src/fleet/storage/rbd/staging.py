@@ -9,7 +9,8 @@
 | `obsolete` | a disk that the guest no longer needs                                           |
 
 A rename replaces no image, so an install is two renames. Only `remove` deletes a disk, because a killed deletion
-would change the disk's version.
+would change the disk's version. So can a kill inside a rename: the disk then counts as written and stays, and the
+next attempt restores it anew.
 """
 
 import errno
@@ -93,7 +94,7 @@ class StagedImages(Staging):
         """The variables have no version: their copy can be saved long after the guest has written them."""
         if self._current(part) not in self.guest.listed():
             return None
-        return self.guest.images.changed_at_us(self.guest.name(self._current(part)))
+        return self.guest.images.locked_at_us(self.guest.name(self._current(part)))
 
     def delete_current(self, part: str) -> None:
         if part == VARIABLES:
