@@ -296,7 +296,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} guests of {{ $labels.namespace }} have panicked, crashed or been paused, or wait for a pool."
+          summary: "{{ $value }} guests of {{ $labels.namespace }} have halted, or wait for a pool."
           runbook: docs/reference/alerts.md#fleetguestshalted
       - alert: FleetMaintenanceStalled
         expr: max(scheduler_maintenance_trouble{cause="stalled"}) == 1
