@@ -145,7 +145,16 @@ def _not_sent(attempt: OperationAttempt, job: MigrationJob, failure: HypervisorE
         return attempt.call(migrate.source_restarted, failure.detail)
     if job.landing is None:
         return attempt.call(migrate.abort, "the destination takes no guests any more")
-    return attempt.call(migrate.abort, failure.detail, cancelled=failure.fault is Fault.CANCELLED)
+    is_cancelled = failure.fault is Fault.CANCELLED
+    problem = failure.detail
+    if job.running and not is_cancelled:  # libvirt reports only what it missed when QEMU had gone
+        if StopCause.GUEST in causes:
+            problem = "the guest powered off during the migration, so it stays on its node; migrate it again"
+        elif StopCause.FORCED in causes:
+            problem = "the guest was stopped during the migration, so it stays on its node; migrate it again"
+        elif StopCause.CRASHED in causes:
+            problem = f"the guest crashed during the migration, so it stays on its node: {failure.detail}"
+    return attempt.call(migrate.abort, problem, cancelled=is_cancelled)
 
 
 def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:

@@ -52,6 +52,17 @@ def test_bandwidth_limits_the_copy_of_a_disk(nodes):
     assert speeds == {2 * 2**20}
 
 
+def test_finish_lifts_the_limit_of_a_disk(nodes):
+    a, b = nodes
+    a.driver.create(replace(GUEST, starts=False))
+    b.driver.receive(GUEST)
+
+    # At this limit, the disk alone would take 1,024 s.
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint, running=False, bandwidth_mb=1, allowed_pause=lambda: 5))
+
+    assert (list(a.states()), list(b.states())) == ([], [UUID])
+
+
 @pytest.mark.soak
 def test_large_disk_gets_the_share_of_a_disk_that_is_copied(nodes):
     a, b = nodes

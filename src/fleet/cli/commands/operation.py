@@ -11,6 +11,7 @@ from fleet.cli.name_notes import note_unknown_node
 from fleet.cli.names import resolve_instance
 from fleet.cli.session import CliContext, uuid_segment
 from fleet.model.lifecycle import OperationState
+from fleet.model.timestamps import format_duration
 
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")
@@ -68,6 +69,12 @@ def finish(
     uuid: Uuid,
     max_pause: Annotated[int | None, duration_option("Pause only once the rest should take no longer")] = None,
 ) -> None:
-    """Tell a migration to finish now. Once the disks are copied, the guest pauses until its memory has arrived."""
+    """Finish a migration at full speed. Once the disks are copied, the guest pauses until its memory has arrived."""
     operation = cli.api.operations.finish(uuid_segment(uuid, "operation"), max_pause_seconds=max_pause)
     cli.output.record(operation.raw)
+    condition = f", once that should take at most {format_duration(max_pause)}" if max_pause else ""
+    cli.output.text(
+        "The migration now has no bandwidth limit. Local disks are copied first, without a pause. "
+        f"Then the guest pauses until the rest of its memory has arrived{condition}."
+    )
+    cli.output.text(f"Follow it: fleet operation show {uuid}")

@@ -25,7 +25,7 @@ from fleet.hypervisor.libvirt.boot.travelling_variables import require_sent
 from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConnection
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
-from fleet.hypervisor.libvirt.disks.mirror_bandwidth import share_bandwidth
+from fleet.hypervisor.libvirt.disks.mirror_bandwidth import NO_LIMIT, share_bandwidth
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
@@ -174,8 +174,12 @@ class OutgoingMigration:
         limit_mb = self.spec.bandwidth_mb
         if limit_mb and job.get("memory_total"):  # the memory starts with the share of one disk
             domain.migrateSetMaxSpeed(UNLIMITED_MB if pause_seconds else limit_mb)
-        elif limit_mb and len(self._copied_disks(self.link.definition(domain))) > 1:
-            share_bandwidth(self.link.libvirt_qemu, domain, limit_mb)
+        elif limit_mb:
+            copied = self._copied_disks(self.link.definition(domain))
+            if copied and pause_seconds:
+                share_bandwidth(self.link.libvirt_qemu, domain, NO_LIMIT)
+            elif len(copied) > 1:
+                share_bandwidth(self.link.libvirt_qemu, domain, limit_mb)
         usual_ms = min(DOWNTIME_MS_MAX, DOWNTIME_MS + int(elapsed // DOWNTIME_STEP_SECONDS) * DOWNTIME_STEP_MS)
         domain.migrateSetMaxDowntime(max(usual_ms, pause_seconds * 1000))
 

@@ -35,7 +35,7 @@ function finishButton(uuid) {
       title: "Finish the migration now",
       confirm: "Finish now",
       fields: [{ name: "max_pause_seconds", label: "Longest pause", type: TIME, placeholder: "as long as it takes" }],
-      preview: () => el("p", "Once the disks are copied, the guest pauses until the rest of its memory has arrived."),
+      preview: () => el("p", "The disks are copied at full speed. Then the guest pauses until its memory has arrived."),
       run: (body) => post(`/operations/${uuid}/finish`, body),
     });
   return may("POST /operations/{uuid}/finish") && button("Finish now", open);

@@ -4,7 +4,9 @@ libvirt gives each job the same speed, and allows no `blockJobSetSpeed` during a
 """
 
 import json
-from typing import Any
+from typing import Any, Final
+
+NO_LIMIT: Final = 0  # as the speed of a block job
 
 
 def share_bandwidth(qemu: Any, domain: Any, bandwidth_mb: int) -> None:
