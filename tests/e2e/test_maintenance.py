@@ -26,6 +26,7 @@ def test_maintenance_is_previewed_started_once_and_cancelled(fleet: Fleet, serve
     assert ("is pinned" in preview.out, "left_out" in preview.out) == (True, True)
     assert [(member["node"], member["state"]) for member in started.json["nodes"]] == [(node, "waiting")]
     assert "1 waiting" in proceeded.out
+    assert "waits for no guest" in proceeded.err
     assert [resumed.json[name] for name in ("settle_seconds", "pause_after_wave", "paused")] == [0, True, False]
     assert "already running" in second.err
     assert "not ready" in early.err

@@ -111,8 +111,9 @@ class PatchedFleet(World):
         return maintenance.start(self.ctx, stop_unmovable=True, **options)
 
     def proceed(self, node):
-        maintenance.proceed(self.ctx, node)
+        effect = maintenance.proceed(self.ctx, node)
         self.waived |= {(node, uuid) for uuid in self.unavailable()}
+        return effect
 
     def shown(self):
         return maintenance.latest(self.ctx)

@@ -60,7 +60,8 @@ def test_proceed_waives_only_what_is_down_at_that_moment(fleet):
     fleet.run(5, seconds=60)
     assert states(fleet) == "finished waiting waiting"
     assert "the sibling one/db1 on n1 does not run" in why(fleet, "n2")
-    fleet.proceed("n2")
+    assert "start or repair" in why(fleet, "n2")
+    assert fleet.proceed("n2").startswith("node n2 no longer waits for db1:")
     fleet.proceed("n3")
     fleet.run(7, seconds=1)
     assert why(fleet, "n3").startswith("the sibling one/db2 on n2 runs again, and gets 60 s to settle")
@@ -79,6 +80,7 @@ def test_nodes_are_left_out_for_a_sibling_that_is_down(fleet, how):
     fleet.run(5, seconds=61)
     assert states(fleet) == "left_out left_out"
     assert "one/db3 on n3" in why(fleet, "n1")
+    assert "start or repair" in why(fleet, "n1")
     with pytest.raises(Conflict, match="--ignore-down-siblings"):
         fleet.proceed("n1")
 

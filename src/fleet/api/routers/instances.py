@@ -427,7 +427,12 @@ async def migrate(
         if isinstance(to, Refusal):
             return refused(to)
         seconds = expected_seconds(
-            ctx, 1, memory_mb=instance.memory_mb, source=instance.node or "", bandwidth_mb=body.bandwidth_mb
+            ctx,
+            1,
+            destinations={instance.uuid: to},
+            memory_mb=instance.memory_mb,
+            source=instance.node or "",
+            bandwidth_mb=body.bandwidth_mb,
         )
         shown = to if sees_nodes(ctx, caller) else None
         content = MigrationPreview.of(instance, to=shown, expected_seconds=seconds).model_dump(exclude={"warnings"})

@@ -84,7 +84,9 @@ class MaintenanceAnswer(ResponseModel):
     paused: bool = Field(description="a wave has finished and settled, and `resume` is awaited")
     expected_moves: int | None = Field(description="only in a preview")
     nodes: list[MaintenanceNodeAnswer]
-    warnings: list[str] = Field(description="names each guest whose stop had to cut the power")
+    warnings: list[str] = Field(
+        description="names each guest whose stop had to cut the power; `proceed` adds its effect"
+    )
     idle_seconds: int = Field(description="since its last progress, less the settle time")
 
 
@@ -151,8 +153,10 @@ def skip_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswe
 @router.post("/nodes/{name}/proceed", operation_id="maintenance_proceed", responses=errors(404, 409))
 def proceed_with_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
     """Let a node go on without the siblings or the stopped guests that it waits for now."""
-    maintenance.proceed(ctx, name, by=caller.by)
-    return _answer(maintenance.latest(ctx))
+    effect = maintenance.proceed(ctx, name, by=caller.by)
+    answer = _answer(maintenance.latest(ctx))
+    answer.warnings.append(effect)
+    return answer
 
 
 @router.post("/resume", operation_id="maintenance_resume", responses=errors(404))

@@ -43,6 +43,7 @@ class BrokenConstraintAnswer(ResponseModel):
         description="The entry of `placement_rules`, if it is one"
     )
     neighbours: list[NeighbourAnswer] = Field(description="Up to three instances in reach with tags that it names")
+    awaits_wave: bool = Field(description="A maintenance has broken it, and puts the guest back after the present wave")
 
 
 class RuleCheckAnswer(Page[BrokenConstraintAnswer]):

@@ -6,14 +6,16 @@ from typer import Exit, Option
 
 from fleet.cli.flags import CommandGroup
 from fleet.cli.outcome import REFUSED
-from fleet.cli.output import note
+from fleet.cli.output import abridge, note
 from fleet.cli.session import CliContext
 from fleet.model.siblings import APART
 
 app = CommandGroup()
 COLUMNS: Final = ("name", "namespace", "node", "constraint", "neighbours")
 HINT: Final = "`fleet instance show NAME` prints the rules; migrate or update an instance, or run `fleet rebalance`"
-APART_HINT: Final = "a maintenance has joined siblings; open another node or make room there, or migrate an instance"
+APART_HINT: Final = "a maintenance has joined siblings; if they stay so, open another node, make room, or migrate one"
+WAVE_HINT: Final = "nothing to do; the maintenance moves its guests back after the present wave"
+NAMES_MAX: Final = 5
 
 
 @app.command()
@@ -24,8 +26,12 @@ def check(cli: CliContext, namespace: Annotated[str | None, Option(help="Only in
     cli.output.listing(broken if cli.output.is_json else named, COLUMNS, title="broken constraints")
     if broken:
         if cli.output.is_human:
-            kinds = {item["constraint"] for item in broken}
-            if kinds != {APART}:
+            # compat(0.3.0): its API has no `awaits_wave`
+            returning = sorted({item["name"] for item in broken if item.get("awaits_wave")})
+            if returning:
+                note(f"{abridge(returning, NAMES_MAX)}: {WAVE_HINT}")
+            kinds = {item["constraint"] for item in broken if not item.get("awaits_wave")}
+            if kinds - {APART}:
                 note(HINT)
             if APART in kinds:
                 note(APART_HINT)

@@ -35,6 +35,7 @@ class BrokenConstraint:
     constraint: str
     rule: Mapping[str, Any] | None = None
     neighbours: Sequence[Mapping[str, str]] = ()  # uuid and name of some instances that the constraint finds
+    awaits_wave: bool = False  # a maintenance has broken it, and puts the guest back after the present wave
 
 
 def broken_constraints(db: Database, config: ClusterConfig, namespace: str | None = None) -> list[BrokenConstraint]:
@@ -49,17 +50,12 @@ def broken_constraints(db: Database, config: ClusterConfig, namespace: str | Non
     nodes = constraints.nodes(db)
     found = [broken for name, own in by_namespace.items() for broken in _in_namespace(db, nodes, name, own)]
     found += _joined_siblings(db, namespace)
-    return sorted(found, key=lambda broken: (broken.namespace, broken.name, broken.instance))
+    return sorted(_with_waves(db, found), key=lambda broken: (broken.namespace, broken.name, broken.instance))
 
 
 def store_count(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> None:
     """The count feeds an alert, so it leaves out the guests that are away only until their wave ends."""
-    in_wave = {member.node for member in maintenance_nodes.listing(db, IN_WAVE)}
-    notes = {uuid: note for uuid, note in displaced_guests.notes(db).items() if note.node in in_wave}
-    expected = {(uuid, constraint) for uuid, note in notes.items() for constraint in (APART, pin_constraint(note.node))}
-    left_behind = {uuid for note in notes.values() for uuid in note.required_by}
-    found = [broken for broken in broken_constraints(db, config) if broken.instance not in left_behind]
-    by_namespace = Counter(broken.namespace for broken in found if (broken.instance, broken.constraint) not in expected)
+    by_namespace = Counter(broken.namespace for broken in broken_constraints(db, config) if not broken.awaits_wave)
     body = {"count": by_namespace.total(), "by_namespace": by_namespace}
     leases.fenced(db, lease, summaries.store, Subject.BROKEN_CONSTRAINTS, body)
 
@@ -74,6 +70,16 @@ def last_count(db: Database, namespace: str | None = None) -> int | None:
     if "by_namespace" not in stored.body:  # compat(0.2.0): its reconciler stores only the sum
         return None
     return int(stored.body["by_namespace"].get(namespace, 0))
+
+
+def _with_waves(db: Database, found: Sequence[BrokenConstraint]) -> Iterator[BrokenConstraint]:
+    in_wave = {member.node for member in maintenance_nodes.listing(db, IN_WAVE)}
+    notes = {uuid: note for uuid, note in displaced_guests.notes(db).items() if note.node in in_wave}
+    expected = {(uuid, constraint) for uuid, note in notes.items() for constraint in (APART, pin_constraint(note.node))}
+    left_behind = {uuid for note in notes.values() for uuid in note.required_by}
+    for broken in found:
+        awaits_wave = broken.instance in left_behind or (broken.instance, broken.constraint) in expected
+        yield replace(broken, awaits_wave=awaits_wave)
 
 
 def _joined_siblings(db: Database, namespace: str | None) -> Iterator[BrokenConstraint]:

@@ -15,7 +15,7 @@ from fleet.ledger.records.displaced_guests import Note
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.lifecycle import InstanceState
 from fleet.model.siblings import Group, SiblingIndex
-from fleet.services.tasks.planned_moves import INSTANCES_PER_READ
+from fleet.services.tasks.steps import INSTANCES_PER_READ
 
 GroupByNode = Mapping[str, Sequence[str]]  # the sorted uuids of a `Group` on each node
 

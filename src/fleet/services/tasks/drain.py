@@ -77,7 +77,8 @@ def preview(
     moves = sorted(foreseen, key=lambda move: move.position)
     sizes = [residents[move.instance_uuid].memory_mb for move in moves if move.state is MoveState.PLANNED]
     mean_mb = sum(sizes) // max(1, len(sizes))
-    seconds = steps.expected_seconds(ctx, len(sizes), parallel, memory_mb=mean_mb, source=name)
+    planned = {move.instance_uuid: move.destination for move in moves if move.state is MoveState.PLANNED}
+    seconds = steps.expected_seconds(ctx, len(sizes), parallel, destinations=planned, memory_mb=mean_mb, source=name)
     details = options | {"go": len(sizes) == len(moves)}
     return replace(task, moves=tuple(moves), expected_seconds=seconds, details=details)
 

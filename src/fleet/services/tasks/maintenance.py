@@ -40,7 +40,7 @@ from fleet.services.base.similar_names import similar_nodes
 from fleet.services.tasks import displaced, maintenance_siblings, maintenance_wave, put_back, steps
 from fleet.services.tasks.maintenance_plan import Planner, Unmovable
 from fleet.services.tasks.maintenance_siblings import Cause, Obstacle, StopCheck
-from fleet.services.tasks.planned_moves import INSTANCES_PER_READ
+from fleet.services.tasks.steps import INSTANCES_PER_READ
 
 PLAN_AGAIN_SECONDS: Final = 15  # while no node can go; a plan reads the whole fleet
 NODES_PER_READ: Final = 500
@@ -154,15 +154,18 @@ def skip(ctx: Context, node: str, *, by: str = "") -> None:
         maintenance_wave.skip(ctx, member, "an operator skipped it", by)
 
 
-def proceed(ctx: Context, node: str, *, by: str = "") -> None:
-    """Let a node go on without the guests that it waits for now. A guest that fails later holds it up again."""
+def proceed(ctx: Context, node: str, *, by: str = "") -> str:
+    """Let a node go on without the guests that it waits for now, and say what that did.
+
+    A guest that fails later holds it up again.
+    """
     member = _member(ctx, node)
     task = steps.get(ctx, member.task_id)
     stuck = _stuck_returns(ctx, task)
     if stuck:  # no sibling is waived, because the operator has not yet seen which siblings are down
         with suppress(Conflict):  # it has just ended
             steps.cancel(ctx, stuck.id, by=by)
-        return
+        return "the maintenance no longer waits for guests to return; `fleet rules check` lists them"
     is_left_out = member.state is MaintenanceState.LEFT_OUT
     if member.state is MaintenanceState.SKIPPED or (is_left_out and task.state is not TaskState.RUNNING):
         remedy = "start another one for it, with --ignore-down-siblings if a sibling is down"
@@ -170,7 +173,7 @@ def proceed(ctx: Context, node: str, *, by: str = "") -> None:
     if member.state is MaintenanceState.RETURNING:
         awaited = list(maintenance_guests.nodes_by_uuid(ctx.database, node))
     elif member.state in {MaintenanceState.READY, MaintenanceState.FINISHED}:  # a repeat
-        return
+        awaited = []
     else:
         if is_left_out and not (Options.of(task).stop_unmovable and _has_driver(ctx, node)):
             raise Conflict(f"no sibling keeps node {node} out: {member.why}")
@@ -178,6 +181,11 @@ def proceed(ctx: Context, node: str, *, by: str = "") -> None:
         awaited = [obstacle.sibling for obstacle in check.obstacles().get(node, ())]
     if awaited or is_left_out:
         ctx.database.unit(lambda conn: maintenance_nodes.waive(conn, member, awaited, by))
+    if awaited:
+        names = steps.listed(sorted(instances.names_by_uuid(ctx.database, awaited).values()))
+        effect = "it opens" if member.state is MaintenanceState.RETURNING else "its guests are stopped in their turn"
+        return f"node {node} no longer waits for {names}: {effect} anyway"
+    return f"node {node} gets another turn" if is_left_out else f"node {node} waits for no guest, so nothing changed"
 
 
 def _stuck_returns(ctx: Context, task: Task) -> Task | None:

@@ -16,7 +16,7 @@ from fleet.services.base.guest_cache import GuestReader
 from fleet.services.operations.migration_destinations import allowed_destinations
 from fleet.services.scheduling.reschedule import PLACEABLE
 from fleet.services.tasks import drain, restart_plan, steps
-from fleet.services.tasks.planned_moves import INSTANCES_PER_READ, Survey, readings
+from fleet.services.tasks.planned_moves import Survey, readings
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,12 +106,15 @@ class Planner:
         return [node for node in nodes if node in self._nodes.index]
 
     def _read(self, uuids: Collection[str]) -> Iterator[InstanceView]:
-        for chunk in chunks(sorted(uuids), INSTANCES_PER_READ):
+        for chunk in chunks(sorted(uuids), steps.INSTANCES_PER_READ):
             yield from instances.listing(self._ctx.database, None, len(chunk), uuids=chunk)
 
     def _why_unmovable(self, instance: InstanceView) -> str | None:
         if instance.is_on_pin and not self._ignore_pins:
-            return f"the instance is pinned to node {instance.pin}; --ignore-pins moves it away and back"
+            outlook = (
+                "it stays there while it is stopped" if instance.is_off else "--ignore-pins moves it away and back"
+            )
+            return f"the instance is pinned to node {instance.pin}; {outlook}"
         try:
             allowed_destinations(self._ctx, instance.without_pin() if self._ignore_pins else instance, None, None)
         except Conflict as error:

@@ -48,6 +48,7 @@ class Obstacle:
     why: str
     sibling: str  # its uuid
     ends_at_us: int = 0  # only while it settles
+    needs_help: bool = False  # it will not run again by itself
 
 
 class Siblings:
@@ -121,10 +122,12 @@ class StopCheck:
         keeps_rebooting = len(reboots) > REBOOTS_MAX
         if down or uuid in self._stopped_on:
             why = f"{subject} {down.why if down else 'is stopped for maintenance'}"
+            needs_help = down is not None and not down.may_pass
             if (restarted_at_us and not keeps_rebooting) or self._stopped_on.get(uuid) in self._drained:
-                return Obstacle(cause=Cause.STOPPED, why=why, sibling=uuid)
+                return Obstacle(cause=Cause.STOPPED, why=why, sibling=uuid, needs_help=needs_help)
             cause = Cause.DOUBTFUL if down and down.may_pass else Cause.DOWN
-            return None if self._options.ignore_down_siblings else Obstacle(cause=cause, why=why, sibling=uuid)
+            obstacle = Obstacle(cause=cause, why=why, sibling=uuid, needs_help=needs_help)
+            return None if self._options.ignore_down_siblings else obstacle
         if restarted_at_us is None or instance.state is not InstanceState.RUNNING:
             return None
         ends_at_us = self._options.settled_at_us(max(reboots, default=restarted_at_us))
@@ -147,11 +150,15 @@ def hopeless(obstacles: Mapping[str, Sequence[Obstacle]], idle_seconds: float) -
 
 
 def why_waiting(node: str, obstacles: Sequence[Obstacle]) -> str:
-    return f"{_in_words(obstacles)}; `fleet maintenance proceed {node}` stops the node's guests anyway"
+    remedy = "; start or repair what is down" if any(obstacle.needs_help for obstacle in obstacles) else ""
+    return f"{_in_words(obstacles)}{remedy}; `fleet maintenance proceed {node}` stops the node's guests anyway"
 
 
 def why_left_out(obstacles: Sequence[Obstacle]) -> str:
-    return f"{_in_words(obstacles)}; a maintenance with --ignore-down-siblings stops the node's guests anyway"
+    return (
+        f"{_in_words(obstacles)}; start or repair what is down before the next maintenance; "
+        "a maintenance with --ignore-down-siblings stops the node's guests anyway"
+    )
 
 
 def _in_words(obstacles: Sequence[Obstacle]) -> str:

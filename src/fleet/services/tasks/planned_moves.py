@@ -35,7 +35,6 @@ from fleet.services.tasks import restart_plan, steps
 PARALLEL: Final = 8  # and one for each node
 TIMER: Final = "timer"  # who starts an automatic run
 RETRY_SECONDS: Final = 5
-INSTANCES_PER_READ: Final = 100
 AFTER_A_CHANGE: Final = "finished moves remain, and a new run continues from there"
 
 
@@ -61,7 +60,7 @@ class Survey:
             held[charge.instance_uuid].append(charge)
         residents = [
             self._resident(instance, held[instance.uuid])
-            for uuids in chunks(sorted(held), INSTANCES_PER_READ)
+            for uuids in chunks(sorted(held), steps.INSTANCES_PER_READ)
             for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids)
             if instance.state is not InstanceState.DELETING and instance.node in frame.nodes.index
         ]
@@ -98,7 +97,8 @@ class Survey:
             nodes |= {move.source, move.destination}
         sizes = {resident.record.uuid: resident.request.memory_mb for resident in self.layout.residents}
         mean_mb = sum(sizes[move.instance_uuid] for move in moves) // len(moves)
-        return steps.expected_seconds(self._ctx, waves, memory_mb=mean_mb, source=moves[0].source)
+        planned = {move.instance_uuid: move.destination for move in moves}
+        return steps.expected_seconds(self._ctx, waves, destinations=planned, memory_mb=mean_mb, source=moves[0].source)
 
     def _resident(self, instance: InstanceView, held: Sequence[Charge]) -> Resident:
         frame = self._frame

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from fleet.ledger.apply import apply
+from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.nodes import abilities, drains, node_registry
 from fleet.ledger.plan import Plan, Written
 from fleet.ledger.records import instances, migration, operations, tasks
@@ -19,6 +20,7 @@ from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
 from fleet.model.errors import Conflict, NoSuch, RateLimited
 from fleet.model.lifecycle import OperationKind, OperationState
+from fleet.model.node import NodeAbilities
 from fleet.model.operation import RECEIVING_STEP, MigrationStep, OperationView, disk_wait
 from fleet.model.supply import totals_of
 from fleet.model.task import (
@@ -33,6 +35,7 @@ from fleet.model.task import (
     TaskState,
 )
 from fleet.placement.explain.explanation import amounts_text
+from fleet.placement.moves.receivers import reachable_pools
 from fleet.placement.stage import all_stages
 from fleet.placement.stages.scheduling_state import MIGRATION_SOURCE, NOT_A_DESTINATION
 from fleet.services.base.context import Context
@@ -48,6 +51,7 @@ ATTEMPTS_MAX: Final = 3  # moves of one instance; waiting for room is not counte
 RETRY_SECONDS: Final = 3
 TRIES_PER_STEP: Final = 20  # other tasks run between two steps
 NAMES_LISTED_MAX: Final = 10
+INSTANCES_PER_READ: Final = 100
 # Assumed until the fleet has made a migration.
 SET_UP_SECONDS: Final = 5
 COPIED_MB_PER_SECOND: Final = 100
@@ -219,11 +223,15 @@ def expected_seconds(
     moves: int,
     parallel: int = 1,
     *,
+    destinations: Mapping[str, str | None],
     memory_mb: int = 2048,
     source: str = "",
     bandwidth_mb: int | None = None,
 ) -> int:
-    """Estimate a duration from the recent migrations that are closest in size, among nodes like `source`."""
+    """Estimate a duration from the recent migrations that are closest in size, among nodes like `source`.
+
+    `destinations` has the node of each instance that moves, by uuid.
+    """
     nodes = abilities.listing(ctx.database) if source else []
     kinds = {node.is_simulated for node in nodes if node.name == source}
     past = migration.durations(ctx.database, [node.node_id for node in nodes if node.is_simulated in kinds] or None)
@@ -234,8 +242,21 @@ def expected_seconds(
     rounds = math.ceil(moves / parallel)
     if bandwidth_mb is None:
         bandwidth_mb = ctx.configuration().migration_bandwidth_mb
-    least_seconds = memory_mb / bandwidth_mb if bandwidth_mb else 0
-    return math.ceil(rounds * max(statistics.median(estimates), least_seconds))
+    limited_seconds = (memory_mb + _mean_copied_mb(ctx, nodes, destinations)) / bandwidth_mb if bandwidth_mb else 0
+    return math.ceil(rounds * max(statistics.median(estimates), limited_seconds))
+
+
+def _mean_copied_mb(ctx: Context, nodes: Iterable[NodeAbilities], destinations: Mapping[str, str | None]) -> float:
+    """A disk counts with its full size, because QEMU's limit covers the holes of a raw disk too."""
+    by_name = {node.name: node for node in nodes}
+    copied_gb = 0
+    for uuids in chunks(sorted(destinations), INSTANCES_PER_READ):
+        for instance in instances.listing(ctx.database, None, len(uuids), uuids=uuids):
+            source = by_name.get(instance.node or "")
+            destination = by_name.get(destinations[instance.uuid] or "")
+            shared = reachable_pools(source, destination) if source and destination else frozenset()
+            copied_gb += sum(disk.size_gb for disk in instance.disks if disk.pool not in shared)
+    return copied_gb * 1024 / max(1, len(destinations))
 
 
 def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: str | None = None) -> bool:

@@ -21,7 +21,11 @@ export const rulesView = () => [
       table(items, (item) => `${item.instance} ${item.constraint}`, {
         Instance: (item) => [instanceLink(item.instance, item.name), el("small", item.namespace)],
         Node: (item) => nodeLink(item.node),
-        Constraint: ({ constraint, rule }) => [constraint, rule && el("small", inWords(rule))],
+        Constraint: ({ constraint, rule, awaits_wave: awaitsWave }) => [
+          constraint,
+          rule && el("small", inWords(rule)),
+          awaitsWave && el("small", "until the maintenance has finished its wave"),
+        ],
         Neighbours: (item) => item.neighbours.map(({ uuid, name }) => el("span.chip", instanceLink(uuid, name))),
       }),
     none: "All constraints hold.",
