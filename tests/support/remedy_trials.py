@@ -190,6 +190,9 @@ def carry_out(site, request, remedy):
                 edit_body(request, change)
             case "name-destination":
                 request = request._replace(namespace="system", body={"node": node})
+            case "unpin":
+                path = request.path.removesuffix("/resize")
+                accepted(site.send(request._replace(method="PATCH", path=path, body={"placement": {"node": None}})))
             case "uncordon" | "undrain" as action:
                 site.admin("POST", f"/nodes/{node}/{action}")
             case "update":

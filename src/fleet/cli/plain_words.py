@@ -39,4 +39,6 @@ def _none_fits(match: re.Match[str]) -> str:
 def _over_limit(match: re.Match[str]) -> str:
     resource, limit, used, requested = match.groups()
     needed = amount_text(int(requested), resource)
-    return f"the request needs {needed}, with {max(0, int(limit) - int(used))} of {limit} free"
+    if int(used) > int(limit) or int(limit) == 0:
+        return f"the request needs {needed}, with {used} in use and {limit} allowed"
+    return f"the request needs {needed}, with {int(limit) - int(used)} of {limit} free"

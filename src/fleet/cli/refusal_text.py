@@ -109,7 +109,11 @@ def remedy_lines(document: Mapping[str, Any]) -> list[str]:
     remedies = [one for one in document.get("remedies") or [] if isinstance(one, Mapping) and "text" in one]
     lines = [str(Remedy.of(remedy)) for remedy in remedies]
     if room := document.get("make_room"):
-        doubt = "" if room.get("minimal", True) else " (the search reached its limit, so fewer may be enough)"
-        lines.append(f"Add --make-room to move these instances first{doubt}:")
-        lines += ["  {namespace}/{name} from {from} to {to}: {why}".format_map(move) for move in room["moves"]]
+        lines += room_lines("Add --make-room to move these instances first", room)
     return lines
+
+
+def room_lines(heading: str, room: Mapping[str, Any]) -> list[str]:
+    doubt = "" if room.get("minimal", True) else " (the search reached its limit, so fewer may be enough)"
+    moves = ["  {namespace}/{name} from {from} to {to}: {why}".format_map(move) for move in room["moves"]]
+    return [f"{heading}{doubt}:", *moves]

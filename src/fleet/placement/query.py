@@ -84,9 +84,11 @@ class PlacementQuery:
     @property
     def must_stay(self) -> bool:
         """Whether only the instance's own node is considered, as for a change of its disks."""
-        if self.resize_home < 0 or self.destinations is None:
+        if self.resize_home < 0:
             return False
-        return np.flatnonzero(self.destinations).tolist() == [self.resize_home]
+        if self.pin == self.resize_home:
+            return True
+        return self.destinations is not None and np.flatnonzero(self.destinations).tolist() == [self.resize_home]
 
     @property
     def gpus(self) -> GpuRequest:

@@ -126,6 +126,10 @@ def test_hard_claim_needs_a_limit_on_the_pool(site):
     assert "--resource pool/bulk=" in site.call("POST", "/instances", 403, **SIZE)["detail"]
     assert site.call("POST", "/placements/explain", **SIZE)["charged_to"]["refuses"]["code"] == "claim_exceeded"
     site.create(disk_gb=1, pool="default", data_disks=[{"name": "data", "size_gb": 2}])
+    refusal = site.call("POST", "/placements/explain", **SIZE)
+    assert "a root disk there needs a limit" in refusal["charged_to"]["refuses"]["detail"]
+    advice = [remedy["advice"] for remedy in refusal["remedies"]]
+    assert "Give the namespace's claim a limit of 32 GiB of disk in pool bulk (2 in use)." in advice
 
     site.call("PUT", f"{CLAIMS}/{claim['uuid']}", limit_resources={"pool/bulk": 32})
     assert site.call("PUT", SETTING, value="bulk")["warnings"] == []

@@ -259,3 +259,32 @@ def test_a_stop_is_advised_only_if_the_migration_then_succeeds(site):
     assert answer_while_running().endswith("; stop it first")
     stopped(site, cpus=1, memory_mb=1000, custom_resources={DEVICE: 1})
     assert "a stop alone would not help: " in answer_while_running()
+
+
+@pytest.mark.parametrize(("cpus", "receives", "helps"), [(30, True, True), (99, True, False), (30, False, False)])
+def test_pinned_resize_is_advised_to_unpin_only_if_that_helps(site, cpus, receives, helps):
+    set_up(site, [])
+    site.add_node("large", {}, cpus=64, cpu_max_per_instance=64, memory_mb=10_000, disk_gb=50, pools={})
+    if not receives:
+        fleet_setup.execute(site.db, "UPDATE nodes SET backend = 'libvirt' WHERE name = 'large'")
+    uuid = stopped(site, cpus=8, memory_mb=1000, placement={"node": "n0"})
+    resize = Request("resize", NAMESPACE, "POST", f"/instances/{uuid}/resize", {"cpus": cpus})
+
+    found = [remedy for remedy in site.send(resize).json()["remedies"] if remedy["change"] == [{"action": "unpin"}]]
+
+    assert [remedy["by"] for remedy in found] == (["caller"] if helps else [])
+    for remedy in found:
+        assert f"`fleet instance update {uuid} --unpin`" in remedy["advice"]
+        accepted(site.send(carry_out(site, resize, remedy)))
+
+
+def test_duration_under_a_limit_counts_the_disks_that_are_copied(site):
+    set_up(site)
+    for name in ("n0", "n1"):
+        site.add_node(name, {}, cpus=8, cpu_max_per_instance=8, memory_mb=9000, disk_gb=50, pools={"bulk": (50, "nfs")})
+    shared_disk = {"name": "data", "size_gb": 9, "pool": "bulk"}
+    uuid = stopped(site, cpus=1, memory_mb=128, disk_gb=1, data_disks=[shared_disk])
+
+    preview = site.admin("POST", f"/instances/{uuid}/migrate", {"bandwidth_mb": 1, "dry_run": True})
+
+    assert preview["expected_seconds"] == 128 + 1024

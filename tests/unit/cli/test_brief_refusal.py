@@ -65,6 +65,7 @@ def test_a_pipe_and_verbose_get_everything(shown, options):
             "no room: memory_mb (limit 1024, used 1000, requested 64)",
             "no room: the request needs 64 MiB of memory, with 24 of 1024 free",
         ),
+        ("cpus (limit 0, used 10, requested 5)", "the request needs 5 vCPUs, with 10 in use and 0 allowed"),
     ],
 )
 def test_stored_messages_lose_the_names_of_stages_and_counters(stored, plain):

@@ -23,7 +23,7 @@ from fleet.cli.outcome import DONE, REFUSED, CliRefusal, Misused
 from fleet.cli.output import note, warn
 from fleet.cli.pending import follow_pending, follow_room, print_waits
 from fleet.cli.question import agrees, has_terminal
-from fleet.cli.refusal_text import REFUSALS, reworded
+from fleet.cli.refusal_text import REFUSALS, reworded, room_lines
 from fleet.cli.resize_text import describe_resize, target_size
 from fleet.cli.resource_option import resized_resources, resource_option
 from fleet.cli.session import CliContext
@@ -114,12 +114,7 @@ def create(
         hint = f"pass --host {node} to pin it"
         note(f'create is orchestrator-scheduled; the active host "{node}" does not pin placement ({hint})')
     if dry_run:
-        explanation = cli.api.request("POST", "/placements/explain", body)
-        _add_namesakes(cli, explanation, body)
-        print_explanation(cli.output, explanation)
-        gets_room = body.get("make_room") and explanation.get("make_room")
-        if exit_code and is_refused(explanation) and not gets_room:
-            raise Exit(REFUSED)
+        _preview_create(cli, body, exit_code=exit_code)
         return
     try:
         created = cli.api.request("POST", "/instances", body)
@@ -467,6 +462,19 @@ def _add_namesakes(cli: CliContext, answer: dict[str, Any], instance: Mapping[st
     namespace = instance.get("namespace") or cli.namespace
     if warnings := namesake_warnings(cli, namespace, instance.get("name"), answer.get("uuid")):
         answer["warnings"] = [*answer.get("warnings", ()), *warnings]
+
+
+def _preview_create(cli: CliContext, body: dict[str, Any], *, exit_code: bool) -> None:
+    explanation = cli.api.request("POST", "/placements/explain", body)
+    _add_namesakes(cli, explanation, body)
+    room = explanation.get("make_room") if body.get("make_room") else None
+    if room and cli.output.is_human:
+        _warn(cli, explanation)
+        cli.output.text("\n".join(room_lines("It fits, after fleet has moved these instances", room)))
+    else:
+        print_explanation(cli.output, explanation)
+    if exit_code and is_refused(explanation) and not room:
+        raise Exit(REFUSED)
 
 
 def _warn(cli: CliContext, answer: dict[str, Any]) -> None:

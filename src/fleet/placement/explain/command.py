@@ -14,6 +14,7 @@ class Command:
     least: Mapping[str, int]  # the amounts that it can lower, and how far
     names_destinations: bool = True  # false: they are the nodes that can receive the guest
     can_move: bool = True  # whether the instance may go to a new node
+    can_unpin: bool = False
     memory_offset_mb: int = 0  # the caller's memory less the request's, if the overhead has changed since the create
     present: Mapping[str, Any] | None = None  # the fields that a resize can change, as the instance has them
 
@@ -43,4 +44,6 @@ class Command:
         if edit.lowers is not None:
             name, amount = edit.lowers
             return name in self.least and amount >= self.least[name]
+        if "unpin" in edit.actions:
+            return self.can_unpin
         return self.names_destinations or "destinations" not in edit.fields

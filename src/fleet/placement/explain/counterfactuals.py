@@ -72,7 +72,7 @@ class Remedy:
         """Combine edits that led to `ranking`; None if they led to a new node."""
         changes = tuple(change for edit in edits for change in edit.changes)
         actions = {change["action"] for change in changes if "action" in change}
-        by = "time" if actions & {"wait", "retry"} else "operator" if actions else "caller"
+        by = "time" if actions & {"wait", "retry"} else "operator" if actions - {"unpin"} else "caller"
         text = edits[0].text
         for earlier, edit in pairwise(edits):
             text += ", and " if earlier.actions & {"register", "shrink-claims"} else " and "

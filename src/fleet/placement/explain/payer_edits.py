@@ -54,13 +54,20 @@ def affordable(scenario: Scenario, command: Command, at: int | None, denial: Den
 def larger_claim(scenario: Scenario, at: int | None) -> tuple[Edit, dict[str, int]]:
     """Raise each limit and quota that refuses. Also return what the cluster lacks to grant that."""
     assert scenario.payer is not None
+    assert scenario.payer.claim is not None
     bill = scenario.bill(at)
     exceeded = [figure for figure in scenario.payer.claim_figures(bill) if figure.exceeded]
     before = {figure.dimension: int(figure.limit or 0) for figure in exceeded}
     after = {figure.dimension: int(figure.used + figure.requested) for figure in exceeded}
-    text = " and ".join(f"from {before[name]} to {amount_text(after[name], name)}" for name in after)
+    limited = {*CLUSTER_DIMENSIONS, *scenario.payer.claim.quotas}
+    grown = [f"from {before[name]} to {amount_text(after[name], name)}" for name in after if name in limited]
+    clauses = [f"grow the namespace's claim {' and '.join(grown)}"] if grown else []
+    for figure in exceeded:
+        if figure.dimension not in limited:  # see `hard_quotas`
+            limit = amount_text(after[figure.dimension], figure.dimension)
+            clauses.append(f"give the namespace's claim a limit of {limit} ({figure.used} in use)")
     changes = [{"action": "grow-claim", **change_of(_limit_field(name), before[name], after[name])} for name in after]
-    edit = Edit(f"grow the namespace's claim {text}", changes, payer=lambda payer: payer.with_limits(after))
+    edit = Edit(" and ".join(clauses), changes, payer=lambda payer: payer.with_limits(after))
     reserve = failure_reserve.beside_claims(scenario.frame)
     return edit, scenario.payer.lacking_to_grant(after, reserve)
 

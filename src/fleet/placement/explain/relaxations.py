@@ -93,6 +93,9 @@ class Relaxations:
         for stage, edit in any_node(request, self.frame).items():
             if is_new or stage != "node_pin":
                 yield self._of_request(stage, {stage}, edit)
+        if request.reason is Reason.RESIZE and self.query.is_pinned:
+            text = f"let it move to another node (`fleet instance update {request.instance} --unpin`)"
+            yield self._of_request("unpin", {"node_pin"}, Edit(text, [{"action": "unpin"}], {"placement.node": None}))
         if can_shrink(request):
             yield self._smaller("cpus", {"cpu_max_per_instance", "sufficient_idle_cpu"})
             yield self._smaller("memory_mb", {"sufficient_idle_memory"})
@@ -377,7 +380,8 @@ class Relaxations:
         effect = f" instead of {before}" if before else ", which overrides labels, rules and affinity"
         fields = {"placement": Placement(node=name), "placement_rules": (), "affinity": None, "metadata": None}
         change = {"action": "name-destination", "node": name, "from": before}
-        return Edit(f"have the admin name {node} as the destination{effect}", [change], fields)
+        verb = "name" if before else "have the admin name"  # only the admin can have named a node
+        return Edit(f"{verb} {node} as the destination{effect}", [change], fields)
 
     def _change_node(self, action: str, at: int, node: str) -> Edit:
         frame = self.frame

@@ -31,7 +31,11 @@ from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts, require_declared
 from fleet.services.explaining import admitted_count
 from fleet.services.operations import addresses, hardware_moves
-from fleet.services.operations.migration_destinations import ONLY_ADMIN_NAMES_NODE, allowed_destinations
+from fleet.services.operations.migration_destinations import (
+    ONLY_ADMIN_NAMES_NODE,
+    allowed_destinations,
+    resize_destinations,
+)
 from fleet.services.operations.new_instance import placement_request, with_image
 from fleet.services.operations.refit import refit_of
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, reschedule
@@ -100,6 +104,9 @@ def explain_again(
         reserved = Amounts(*(refit.reserved if refit else size))
         options = refit.options if refit else None
         subject, _, request = resize_request(ctx, instance_uuid, reserved, amounts, options, as_stopped=as_stopped)
+        if view.is_on_pin:  # the advice to unpin it must hold for the real resize
+            reachable = resize_destinations(ctx, view, amounts, abilities.listing(ctx.database))
+            request = request.model_copy(update={"destinations": reachable})
         try:
             hardware_moves.require_replaceable(ctx.database, view)
         except Conflict:

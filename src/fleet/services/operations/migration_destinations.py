@@ -1,6 +1,6 @@
 """Whether a guest can migrate at all, and which nodes can receive it. Placement chooses among those."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from fleet.model.node import NodeAbilities
 from fleet.placement.moves.receivers import Way, can_receive
 from fleet.services.base.context import Context
 from fleet.services.operations import hardware_moves
-from fleet.services.operations.submit import require_machine
+from fleet.services.operations.submit import require_confirmed, require_machine
 
 ONLY_ADMIN_NAMES_NODE: Final = "only the admin chooses the node that an instance moves to"
 
@@ -65,6 +65,26 @@ def allowed_destinations(
     if able is None:
         return among
     return sorted(set(among) & set(able))
+
+
+def resize_destinations(
+    ctx: Context, instance: InstanceView, resources: Collection[str], nodes: Collection[NodeAbilities]
+) -> Sequence[str] | None:
+    """Return the instance's own node and the nodes that it can move to; None: all.
+
+    The stage `node_pin` keeps an instance on its pin, so that a remedy can find out whether unpinning helps.
+    """
+    try:
+        require_confirmed(instance, ())
+        reachable = allowed_destinations(ctx, instance.without_pin() if instance.is_on_pin else instance, None, None)
+    except Conflict:
+        reachable = []
+    able = {node.name for node in nodes if node.resizes}  # compat(0.1.0)
+    adding_devices = hardware_moves.nodes_adding_devices(ctx.database, instance, resources)
+    able -= {node.name for node in nodes if node.node_id in adding_devices}
+    if reachable is not None:
+        able &= set(reachable)
+    return None if len(able) == len(nodes) else sorted(able | {instance.node or ""})
 
 
 def _destinations(

@@ -34,7 +34,7 @@ from fleet.services.base.calls import NodeScope, node_call
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.features import require_feature
-from fleet.services.operations import guests, hardware_moves, migrate, power, stalls
+from fleet.services.operations import guests, migrate, power, stalls
 from fleet.services.operations.hardware import Equipment, equipment_of
 from fleet.services.operations.held_operation import (
     BEING_DELETED,
@@ -46,9 +46,9 @@ from fleet.services.operations.held_operation import (
     operation_call,
 )
 from fleet.services.operations.kinds import require_place_in_queue
-from fleet.services.operations.migration_destinations import allowed_destinations
+from fleet.services.operations.migration_destinations import resize_destinations
 from fleet.services.operations.refit import Refit, refit_of, require_no_process
-from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_confirmed, require_no_disk_move
+from fleet.services.operations.submit import CONTENDED, TRIES_MAX, own_instance, require_no_disk_move
 from fleet.services.scheduling import reschedule
 from fleet.services.scheduling.decided import Candidate
 from fleet.services.scheduling.place import Refusal
@@ -249,7 +249,7 @@ class _Request:
         is_held = hardware.options_of(current.charge.holdings) == options and current.root_gb == size.disk_gb
         if amounts + request.exclusive == current.charge.size and is_held:  # another request has just done it
             return None
-        destinations = self._destinations()
+        destinations = resize_destinations(self.ctx, self.instance, self.resources, self.nodes.values())
         if destinations is not None:
             allowed = [name for name in destinations if request.destinations is None or name in request.destinations]
             request = request.model_copy(update={"destinations": allowed})
@@ -306,20 +306,6 @@ class _Request:
             migrates=migrates,
             wait_seconds=wait_seconds,
         )
-
-    def _destinations(self) -> Sequence[str] | None:
-        """Return the instance's own node and those that it can move to; None: all."""
-        try:
-            require_confirmed(self.instance, ())
-            reachable = allowed_destinations(self.ctx, self.instance, None, None)
-        except Conflict:
-            reachable = []
-        able = {node.name for node in self.nodes.values() if node.resizes}  # compat(0.1.0)
-        adding_devices = hardware_moves.nodes_adding_devices(self.ctx.database, self.instance, self.resources)
-        able -= {node.name for node in self.nodes.values() if node.node_id in adding_devices}
-        if reachable is not None:
-            able &= set(reachable)
-        return None if len(able) == len(self.nodes) else sorted(able | {self.instance.node or ""})
 
     def _plan(self, charging: Plan, operation_id: str | None, node_id: int) -> Plan:
         """Add the request's event and operation to the plan that changes the charge."""

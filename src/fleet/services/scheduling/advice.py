@@ -111,7 +111,7 @@ def command_of(ctx: Context, scenario: Scenario) -> Command:
         "memory_mb": instance.memory_mb - offset_mb,
         "disk_gb": instance.disk_gb,
     }
-    return replace(command, least=least, memory_offset_mb=offset_mb, present=present)
+    return replace(command, least=least, memory_offset_mb=offset_mb, present=present, can_unpin=instance.is_on_pin)
 
 
 def _has_exact_memory(request: PlacementRequest, frame: FleetColumns) -> bool:

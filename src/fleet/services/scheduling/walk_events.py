@@ -152,7 +152,7 @@ def no_capacity(stage: Stage, figures: Sequence[DimensionFigure], node: str = ""
     for figure in over:
         if stage is Stage.CLAIM and figure.limit == 0 and pool_of(figure.dimension):
             command = f"`fleet claim update` with --resource {figure.dimension}=GIB"
-            detail += f"; it needs a limit on that pool, which the admin sets: {command}"
+            detail += f"; a root disk there needs a limit that covers all disks in the pool; the admin runs {command}"
     extra = {"failing_stage": str(stage), "dimensions": [figure.as_dict() for figure in figures]}
     return GuardDenial("claim_exceeded" if stage is Stage.CLAIM else "out_of_capacity", detail, extra)
 

@@ -1,4 +1,4 @@
-"""`fleet instance create --wait-for-address`."""
+"""`fleet instance create`."""
 
 import json
 from itertools import count
@@ -53,3 +53,17 @@ def test_it_fails_if_none_comes(create, change, problem):
 
     assert code == 1
     assert problem in printed
+
+
+@pytest.mark.usefixtures("create")
+def test_dry_run_that_would_make_room_shows_no_refusal(monkeypatch, capsys):
+    move = {"namespace": "ci", "name": "db", "from": "a", "to": "b", "why": "frees 1 vCPU"}
+    monkeypatch.setattr(Client, "request", lambda *_: {"outcome": "refused", "make_room": {"moves": [move]}})
+
+    code = app.run([*CREATE[1:-1], "--make-room", "--dry-run", "--exit-code"])
+
+    lines = capsys.readouterr().out.splitlines()
+    assert (code, lines) == (
+        0,
+        ["It fits, after fleet has moved these instances:", "  ci/db from a to b: frees 1 vCPU"],
+    )

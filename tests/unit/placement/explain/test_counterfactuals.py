@@ -345,7 +345,7 @@ def test_move_keeps_constraints_but_suggests_explicit_destination(reason: str) -
 def test_suggests_other_node_when_named_one_does_not_fit() -> None:
     nodes = [a_node(name="n1"), a_node(name="n2", used_cpus=42), a_node(name="n3"), a_node(name="n4")]
     asked: dict[str, Any] = {"reason": "migrate", "instance": "i1", "cpus": 2}
-    instead = "Have the admin name n3 (or one other) as the destination instead of {}: then n3 fits."
+    instead = "Name n3 (or one other) as the destination instead of {}: then n3 fits."
 
     found = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n2"})
     unknown = remedy_texts(*nodes, instances=[HELD], **asked, placement={"node": "n9"})
