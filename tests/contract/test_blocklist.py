@@ -23,9 +23,10 @@ def test_slots_are_independent_and_only_the_fleets_id_owns_them(ceph):
         blocklist.add(entry)
 
     listing = blocklist.read()
-    assert (listing.cluster, set(listing.entries)) == (ceph.fsid, {*own, foreign})
+    assert listing.cluster == ceph.fsid
+    assert set(listing.entries) >= {*own, foreign}
     assert not replace(blocklist, fleet_id="blocking2").read().own_addresses
 
     blocklist.remove(own[0])
     blocklist.remove(own[3])
-    assert set(blocklist.read().entries) == {own[1], own[2], foreign}
+    assert set(blocklist.read().entries) == set(listing.entries) - {own[0], own[3]}

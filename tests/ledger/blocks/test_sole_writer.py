@@ -6,7 +6,7 @@ import pytest
 
 from fleet.agent.dispatch import carry_out
 from fleet.ledger.records import operations
-from fleet.model.leftovers import PoolPage
+from fleet.model.leftovers import Footprint, PoolEntry, PoolPage
 from fleet.model.lifecycle import OperationKind
 from fleet.services.leftovers.pools import PoolPlace
 from fleet.services.operations.cancel import cancel
@@ -97,9 +97,8 @@ def test_marker_of_a_failed_migration_counts_only_until_its_clean_up(site):
 
 
 def test_leftover_is_in_use_until_a_removed_node_is_blocked(site):
-    entry = Mock(instance_uuid=site.ctx.new_uuid(), suffix="", kept_path=None, is_nested=False)
-    entry.name = entry.instance_uuid
-    inquiry = Mock(whole_pool=Mock(return_value=PoolPage("vms", (entry,))))
+    entry = PoolEntry(site.ctx.new_uuid(), ("root",), Footprint(1, 1, "stamp"))
+    inquiry = Mock(whole_pool=Mock(return_value=PoolPage("vms", (entry,))), measured=Mock(return_value=[entry]))
     place = PoolPlace(
         db=site.db, inquiry=inquiry, key="vms@ceph", pool="vms", storage="ceph", nodes=[Mock()], cluster=[]
     )

@@ -73,6 +73,7 @@ def record_addresses(conn: Connection, node: str, old: Mapping[str, PoolSample],
         if of_pool:
             addresses |= of_pool
             pools.append(name)
+        if of_pool and not pool.offline:  # a refused pool may name the wrong cluster
             identity = identity or pool.identity
     if known is None:
         is_changed = bool(addresses)
