@@ -20,20 +20,22 @@ def test_disk_survives_its_host_and_a_restart(hosts_folder):
         assert web.uuid in subprocess.check_output(listing, text=True, timeout=SECONDS_MAX)
 
         trial.fleet("ctl set-config NODE_METRICS_MAX_AGE_SECONDS 75")  # a node sends a sample each minute
-        assert power_switch.switch(trial.state, "host-b", on=False)
-        trial.fleet("node cordon host-b")
+        trial.fleet("ctl set-config AUTO_EVACUATE true")
+        trial.fleet("ctl set-config FENCE_AFTER_SECONDS 10")
+        assert power_switch.freeze(trial.state, "host-b", frozen=True)
         wait_until(
-            lambda: trial.fleet("node show host-b")["state"] == "missing",
+            lambda: trial.fleet("instance show web")["node"] == "host-a",
             seconds=SECONDS_MAX,
-            what="host-b is missing",
+            what="the evacuation",
             poll_seconds=5,
         )
-        trial.fleet("node evacuate host-b --fenced --wait")
-        assert trial.fleet("instance show web")["node"] == "host-a"
+        assert not power_switch.is_on(trial.state, "host-b")
         assert trial.guest("web").run("cat /data/note") == "kept"
+        trial.fleet("ctl set-config AUTO_EVACUATE false")
 
     with running_trial(hosts_folder) as trial:
         assert trial.guest("web").run("cat /data/note") == "kept"
+        assert trial.fleet("instance show web")["node"] == "host-a"
         trial.fleet("ctl verify-ledger")
 
     with running_trial(hosts_folder, "--reset") as trial:
