@@ -39,7 +39,7 @@ _MAY_BE_BLANK: Final = "may come back empty: the node had not confirmed a change
 _NAMESAKE: Final = "the snapshot holds another disk of the same name, which takes its place."
 _LOST_BY_ACTION: Final = {
     DiskAction.KEPT: "Nothing: it stays as it is.",
-    DiskAction.SET_ASIDE: "What was written since the snapshot. The present file is set aside, not deleted.",
+    DiskAction.SET_ASIDE: "What was written since the snapshot. The present disk is set aside, not deleted.",
     DiskAction.RESTORED: "What was written since the snapshot.",
     DiskAction.ADDED: "Nothing: it was removed after the snapshot, and comes back from it.",
     DiskAction.REBUILT: "All its data: it is made anew from the image.",
