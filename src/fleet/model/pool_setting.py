@@ -15,6 +15,7 @@ from fleet.model.resources import AMOUNT_MAX
 from fleet.model.storage_pools import NAME_SYNTAX, POOLS_MAX, is_pool_name
 
 PATH_CHARACTERS_MAX: Final = 255
+CEPH_SECRET_UUID: Final = "5f1ee7ce-9b0d-4c6a-8a57-3d2f0c1e7b42"  # noqa: S105 - it only names libvirt's secret
 _RBD_PREFIX: Final = "rbd:"
 
 

@@ -5,9 +5,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from fleet.model.findings import Finding, Verdict
+from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.pool import OpenInQemu
 from fleet.storage.rbd.commands import summary_of
-from fleet.storage.rbd.images import SECRET_UUID, RbdImages
+from fleet.storage.rbd.images import RbdImages
 
 _MANUAL: Final = "see docs/operator/ceph.md"
 
@@ -40,9 +41,9 @@ def check_qemu(pool: str, images: RbdImages, open_in_qemu: OpenInQemu) -> Findin
     failure = open_in_qemu(images.volume("absent"))
     if failure is None or ("error reading header" in failure and "No such file" in failure):
         return Finding("qemu", Verdict.OK, f"pool {pool}: QEMU reaches Ceph with libvirt's secret")
-    set_key = f"run `virsh secret-set-value {SECRET_UUID} --file {images.ceph.key_file}`"
+    set_key = f"run `virsh secret-set-value {CEPH_SECRET_UUID} --file {images.ceph.key_file}`"
     causes = {
-        "no secret with": (f"libvirt lacks the secret {SECRET_UUID}", f"define it; {_MANUAL}"),
+        "no secret with": (f"libvirt lacks the secret {CEPH_SECRET_UUID}", f"define it; {_MANUAL}"),
         "does not have a value": ("libvirt's secret has no key", set_key),
         "Unknown driver": ("QEMU lacks its RBD driver", "install qemu-block-extra"),
         "error reading conf file": (

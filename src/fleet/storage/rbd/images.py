@@ -24,12 +24,12 @@ from typing import Final, NamedTuple
 from xml.etree import ElementTree as ET
 
 from fleet.model.driver_errors import HypervisorError, refused, unfit_request
+from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.formats import qemu_img
 from fleet.storage.listings import Listing
 from fleet.storage.rbd.commands import Ceph, side_by_side, summary_of
 from fleet.storage.volume import Volume
 
-SECRET_UUID: Final = "5f1ee7ce-9b0d-4c6a-8a57-3d2f0c1e7b42"  # noqa: S105 - it only names libvirt's secret
 REMOVE_SECONDS: Final = 3600.0  # a large disk has a million objects; each request has its own timeout
 # The object map makes `du` and `rm` quick, and needs the lock. That lock excludes no second writer.
 _DISK_FEATURES: Final = ("--image-feature", "layering,exclusive-lock,object-map,fast-diff,deep-flatten")
@@ -66,7 +66,7 @@ class RbdImages:
         source = ET.Element("source", protocol="rbd", name=self.location(name))
         ET.SubElement(source, "config", file=self.ceph.config_file)
         auth = ET.SubElement(source, "auth", username=self.ceph.user)
-        ET.SubElement(auth, "secret", type="ceph", uuid=SECRET_UUID)
+        ET.SubElement(auth, "secret", type="ceph", uuid=CEPH_SECRET_UUID)
         return Volume(location=self.location(name), format="raw", network_source=ET.tostring(source, "unicode"))
 
     def qemu_name(self, name: str) -> str:

@@ -21,12 +21,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
+from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.trial.embedded_ceph.programs import write_launchers
 from fleet.trial.embedded_hosts import machine
 from fleet.trial.embedded_hosts.packages import LIBRARIES
 from fleet.trial.processes import Processes
 
-SECRET_UUID: Final = "5f1ee7ce-9b0d-4c6a-8a57-3d2f0c1e7b42"  # noqa: S105
 DATA: Final = "data"
 HAS_POOL: Final = "has-pool"  # this file in `DATA` marks the end of the first start
 POOL: Final = "vms"
@@ -169,11 +169,11 @@ class EmbeddedCeph:
         host.mkdir(mode=0o700, exist_ok=True)
         secrets = host / "etc/libvirt/secrets"
         secrets.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (secrets / f"{SECRET_UUID}.xml").write_text(
-            f"<secret ephemeral='no' private='yes'><uuid>{SECRET_UUID}</uuid>"
+        (secrets / f"{CEPH_SECRET_UUID}.xml").write_text(
+            f"<secret ephemeral='no' private='yes'><uuid>{CEPH_SECRET_UUID}</uuid>"
             "<usage type='ceph'><name>fleet</name></usage></secret>\n"
         )
-        shutil.copy(self.key_file, secrets / f"{SECRET_UUID}.base64")
+        shutil.copy(self.key_file, secrets / f"{CEPH_SECRET_UUID}.base64")
 
     def _write_configuration(self) -> None:
         write_launchers(self.packages, self.bin)

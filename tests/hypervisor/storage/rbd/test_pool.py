@@ -12,11 +12,11 @@ from fleet.hypervisor.libvirt.connection import LibvirtConnection
 from fleet.hypervisor.libvirt.disks.open_check import failure_to_open
 from fleet.model.driver_errors import StorageOffline
 from fleet.model.findings import Verdict
+from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.model.units import GIB
 from fleet.storage.pool import NotMarked
 from fleet.storage.pools import Pools
 from fleet.storage.rbd import pool as rbd_pool
-from fleet.trial.embedded_ceph.cluster import SECRET_UUID
 from tests.hypervisor.libvirt_driver import load_binding
 from tests.libvirt_node import NODE, joined_node, libvirt_node
 from tests.servers import wait_until
@@ -142,7 +142,7 @@ def test_check_names_what_a_plain_host_lacks(ceph, libvirt_host, open_pool):
 
     assert "lacks the secret" in problem()
     usage = "<usage type='ceph'><name>fleet</name></usage>"
-    xml = f"<secret ephemeral='yes' private='yes'><uuid>{SECRET_UUID}</uuid>{usage}</secret>"
+    xml = f"<secret ephemeral='yes' private='yes'><uuid>{CEPH_SECRET_UUID}</uuid>{usage}</secret>"
     secret = link.call(lambda connection: connection.secretDefineXML(xml))
     try:
         assert "has no key" in problem()

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from fleet.trial.embedded_ceph.cluster import SECRET_UUID, EmbeddedCeph
+from fleet.model.pool_setting import CEPH_SECRET_UUID
+from fleet.trial.embedded_ceph.cluster import EmbeddedCeph
 from tests.hypervisor.conftest import LibvirtHost
 from tests.support.ceph import Ceph
 
@@ -36,7 +37,7 @@ def test_qemu_of_a_host_writes_with_the_secret(
         <domain type='qemu'><name>writer</name><memory unit='MiB'>32</memory><os><type>hvm</type></os><devices>
           <disk type='network'><driver type='raw' cache='none'/><target dev='vda'/>
             <source protocol='rbd' name='{ceph_pool}/disk'><config file='{ceph.config_file}'/>
-              <auth username='fleet'><secret type='ceph' uuid='{SECRET_UUID}'/></auth>
+              <auth username='fleet'><secret type='ceph' uuid='{CEPH_SECRET_UUID}'/></auth>
             </source>
           </disk>
         </devices></domain>""")
