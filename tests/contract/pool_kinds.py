@@ -2,18 +2,22 @@
 
 import fcntl
 import os
+import secrets
+import shutil
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.pool_setting import PoolLocation
+from fleet.model.machine_config import NodeKeys
+from fleet.model.pool_setting import PoolLocation, RbdLocation
 from fleet.storage.pool import Pool
 from fleet.storage.pools import Pools, make_pool_of_fixed_size
 from fleet.storage.volume import Volume
+from tests.support.ceph import Ceph
+from tests.support.rbd_images import opened
 
 
 class PoolKind(Protocol):
@@ -57,7 +61,31 @@ class DirectoryKind:
         hidden.rename(self._folder)
 
 
-KINDS: dict[str, Callable[[Path], PoolKind]] = {
-    "default directory": partial(DirectoryKind, name=DEFAULT_POOL),
-    "further directory": partial(DirectoryKind, name="bulk"),
-}
+class RbdKind:
+    """Each has its own fleet id, so all tests can share a Ceph pool, and have each other's images as strangers."""
+
+    def __init__(self, folder: Path, ceph: Ceph, ceph_pool: str) -> None:
+        self.fleet_id = secrets.token_hex(6)
+        self._folder = folder
+        self._ceph = ceph
+        self._key_file = Path(shutil.copy(ceph.key_file, folder))
+        self._locations = {DEFAULT_POOL: PoolLocation(str(folder), ""), "vms": RbdLocation(ceph_pool, "ceph", None)}
+
+    def open(self) -> Pool:
+        keys = NodeKeys(
+            ceph_config_file=str(self._ceph.config_file), ceph_key_file=str(self._key_file), ceph_fleet_id=self.fleet_id
+        )
+        node_folder = self._folder / secrets.token_hex(4)
+        return Pools(self._locations, notes=str(node_folder), keys=keys)["vms"]
+
+    def qemu_name(self, volume: Volume) -> str:
+        return self._ceph.qemu_name(volume.location)
+
+    def in_use(self, volume: Volume) -> AbstractContextManager[None]:
+        return opened(self.qemu_name(volume))
+
+    @contextmanager
+    def unreachable(self) -> Iterator[None]:
+        shutil.copy(self._ceph.blocklist_key_file, self._key_file)
+        yield
+        shutil.copy(self._ceph.key_file, self._key_file)

@@ -1,25 +1,31 @@
 """What every kind of pool must do. No test knows where a volume is; qemu-img writes and reads its content."""
 
+import json
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from fleet.model.disks import ROOT, Disk
+from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.driver_errors import Fault, HypervisorError, StorageOffline
 from fleet.model.findings import Verdict
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB, MIB
+from fleet.storage.home import VARIABLES
 from fleet.storage.markers import Markers, marker_key
 from fleet.storage.pool import STAGING_PREFIX
 from fleet.storage.stale_copy import StaleCopy
 from fleet.storage.swap import DiskSwap, Intent, Outcome, swaps_in
 from fleet.storage.volume import Volume
-from tests.contract.pool_kinds import KINDS, PoolKind
+from tests.contract.pool_kinds import DirectoryKind, PoolKind, RbdKind
+from tests.servers import wait_until
+from tests.support.ceph import Ceph
 
 GUEST = "00000000-0000-4000-8000-000000000001"
 OTHER = "00000000-0000-4000-8000-000000000002"
 SUFFIX = "evacuated-1"
+KINDS = [DEFAULT_POOL, "directory", pytest.param("rbd", marks=pytest.mark.system)]
 
 
 class PoolRig:
@@ -75,9 +81,33 @@ def run_qemu_img(*arguments: str | Path) -> None:
     subprocess.run(["qemu-img", *arguments], check=True)
 
 
+@pytest.fixture(scope="module")
+def crowded_ceph_pool(ceph: Ceph) -> Iterator[str]:
+    """It has images of another fleet and of no fleet, named like those of the tests. None may be opened for writing."""
+    pool = ceph.new_pool()
+    headers = []
+    for name in (f"{GUEST}.disk", f"fleet-stranger.{GUEST}.data.data", f"fleet-stranger.base.image.{MIB}"):
+        ceph.run("rbd", "create", "--size", "1M", f"{pool}/{name}")
+        headers.append("rbd_header." + json.loads(ceph.run("rbd", "info", "--format", "json", f"{pool}/{name}"))["id"])
+    names = set(ceph.run("rbd", "ls", pool).split())
+    times = [ceph.run("rados", "--pool", pool, "stat2", header) for header in headers]
+    yield pool
+    assert names <= set(ceph.run("rbd", "ls", pool).split())
+    assert [ceph.run("rados", "--pool", pool, "stat2", header) for header in headers] == times
+
+
+def open_rig(request: pytest.FixtureRequest, kind: str, ceph_pool_fixture: str) -> PoolRig:
+    folder = request.getfixturevalue("tmp_path")
+    if kind != "rbd":
+        request.getfixturevalue("qemu_img")
+        return PoolRig(DirectoryKind(folder, kind), folder)
+    request.getfixturevalue("ceph_commands")
+    return PoolRig(RbdKind(folder, request.getfixturevalue("ceph"), request.getfixturevalue(ceph_pool_fixture)), folder)
+
+
 @pytest.fixture(params=KINDS)
-def rig(request: pytest.FixtureRequest, qemu_img: None, tmp_path: Path) -> PoolRig:
-    return PoolRig(KINDS[request.param](tmp_path), tmp_path)
+def rig(request: pytest.FixtureRequest) -> PoolRig:
+    return open_rig(request, request.param, "crowded_ceph_pool")
 
 
 def test_pool_is_offline_while_it_cannot_be_reached(rig: PoolRig) -> None:
@@ -110,7 +140,15 @@ def test_new_volume_is_thin_and_a_repeated_create_keeps_its_data(rig: PoolRig, n
     assert rig.seen_elsewhere.create(name, 2) == volume
     assert (rig.volumes.is_blank(volume), rig.read(name)) == (False, "written")
     assert 0 < rig.volumes.occupied_bytes(volume) < 16 * MIB
-    assert 0 < rig.pool.guests_mb() < 16
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_pool_counts_what_guests_have_written(request: pytest.FixtureRequest, kind: str) -> None:
+    rig = open_rig(request, kind, "ceph_pool")
+    rig.disk_with("data", "written")
+
+    wait_until(rig.pool.guests_mb, seconds=60, what="the pool's statistics")
+    assert rig.pool.guests_mb() < 16
 
 
 def test_root_disk_reads_as_its_image_and_keeps_it_when_set_aside(rig: PoolRig) -> None:
@@ -122,6 +160,35 @@ def test_root_disk_reads_as_its_image_and_keeps_it_when_set_aside(rig: PoolRig) 
     rig.volumes.aside(SUFFIX).take(ROOT)
 
     assert rig.pool.images_of_aside_disks() == {volume.base} - {None}
+
+
+def test_image_file_is_needed_only_if_the_pool_says_so(rig: PoolRig) -> None:
+    image = rig.raw_file("image")
+    assert rig.volumes.needs_image_file(image)
+    rig.pool.volumes(OTHER).create(ROOT, 1, image=image)
+    assert rig.seen_elsewhere.needs_image_file(image) == rig.volumes.uses_image_file
+    if not rig.volumes.uses_image_file:
+        image.unlink()
+
+    with pytest.raises(HypervisorError, match="too small for its image"):
+        rig.seen_elsewhere.create(ROOT, 0, image=image)
+    volume = rig.seen_elsewhere.create(ROOT, 2, image=image)
+
+    assert (rig.read(ROOT), rig.volumes.size_bytes(volume), rig.volumes.is_blank(volume)) == ("image", 2 * GIB, True)
+
+
+def test_other_nodes_see_the_latest_uefi_variables(rig: PoolRig) -> None:
+    rig.volumes.create(ROOT, 0)
+    rig.volumes.folder.mkdir(parents=True, exist_ok=True)
+    for content in (b"earlier", b"later"):
+        (rig.volumes.folder / VARIABLES).write_bytes(content)
+        rig.volumes.save_variables(content)
+
+    there = rig.seen_elsewhere
+    assert ((there.folder / VARIABLES).read_bytes() if there.folder_is_in_pool else there.saved_variables()) == b"later"
+
+    rig.volumes.delete_variables()
+    assert ((rig.volumes.folder / VARIABLES).exists(), there.saved_variables()) == (False, None)
 
 
 def test_blank_volume_grows(rig: PoolRig) -> None:
