@@ -109,6 +109,7 @@ def test_frozen_ceph_hangs_no_daemon(ceph, site, db_guest, blocks, daemon):
     assert site.images_of(*crowd) == []
 
 
+@pytest.mark.soak
 def test_full_pool_allows_deletes(ceph, site, blocks):
     disks = [{"name": "old", "size_gb": 1, "pool": POOL}]
     creates = [site.create("running"), site.create("stopped", data_disks=disks), site.create("starting")]
