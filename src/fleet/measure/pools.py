@@ -19,7 +19,6 @@ from fleet.time_limit import TimeLimit
 PROBE_SECONDS: Final = 15.0
 SCAN_INTERVAL_SECONDS: Final = 60.0
 SCAN_SECONDS_MAX: Final = 30.0
-FIRST_ANSWER_SECONDS: Final = 3.0  # only a daemon's first sample waits
 
 _log = get_logger(__name__)
 
@@ -32,6 +31,7 @@ class PoolMeter:
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self._pools = [_MeasuredPool(pools[name], pools.reserved_bytes, share) for name in pools.further]
+        self._first_probe_seconds = max((pools[name].first_probe_seconds for name in pools.further), default=0)
         self._monotonic = monotonic
         self._threads: dict[str, Thread] = {}
         self._probed_at = float("-inf")
@@ -47,7 +47,7 @@ class PoolMeter:
                     self._threads[pool.name] = Thread(target=pool.measure, args=(now,), name="pool", daemon=True)
                     self._threads[pool.name].start()
         if is_first:
-            deadline = time.monotonic() + FIRST_ANSWER_SECONDS
+            deadline = time.monotonic() + self._first_probe_seconds
             for thread in self._threads.values():
                 thread.join(deadline - time.monotonic())
         return {pool.name: pool.latest for pool in self._pools}

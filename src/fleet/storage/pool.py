@@ -321,6 +321,7 @@ class Pool(ABC):
     storage: str  # its name, if nodes share the pool
     folder: Path  # on this node; FOLDER/UUID is a guest's `GuestVolumes.folder`
     network_access = ""  # a `Volume.network_source` that shows this node's credentials; empty: the volumes are files
+    first_probe_seconds = 3.0  # how long a daemon's first sample waits, before it calls the pool offline
 
     @abstractmethod
     def require_online(self) -> None:

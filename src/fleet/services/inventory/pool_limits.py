@@ -52,7 +52,7 @@ def _sharing_problem(pool: PoolSample) -> str | None:
             return f"{field} must be empty, or match {pattern}"
     if pool.identity and not pool.storage:
         return "an identity needs a storage"
-    if type(pool.is_full) is not bool or type(pool.has_declared_total) is not bool:
+    if any(type(getattr(pool, flag)) is not bool for flag in ("is_full", "has_declared_total")):
         return "is_full and has_declared_total must be true or false"
     addresses = pool.client_addresses
     if type(addresses) not in {list, tuple} or len(addresses) > ADDRESSES_MAX or not all(map(_is_address, addresses)):

@@ -40,6 +40,8 @@ FULL: Final = "is full"
 
 
 class RbdPool(Pool):
+    first_probe_seconds = 20.0
+
     def __init__(self, name: str, location: RbdLocation, *, ceph: Ceph, fleet_id: str, notes: str) -> None:
         self.name = name
         self.storage = location.storage

@@ -170,7 +170,7 @@ def test_second_cluster_is_refused_and_only_own_images_are_leftovers(ceph, ceph_
         with joined_node(node.plane, ceph.packages, node.host.state.with_name("host-0"), wrong, ceph=other):
             wait_until(lambda: other.fsid in (pool_of("host-0")["offline"] or ""), seconds=180, what="the refusal")
             assert (pool_of(NODE)["limit_gb"], pool_of("host-0")["limit_gb"]) == (39, 0)
-            [leftover] = node.caller.get("/storage/leftovers")["leftovers"]
+            [leftover] = node.caller.get("/storage/leftovers")["items"]
             assert leftover["path"] == f"{ceph_pool}/{unknown}"
             node.caller.request("DELETE", f"/storage/leftovers/{leftover['id']}")
             wait_until(lambda: ceph.run("rbd", "ls", ceph_pool).split() == foreign, seconds=60, what="the purge")
