@@ -260,6 +260,8 @@ def needs_locking(holdings: Sequence[Holding], memory_mb: int) -> tuple[Need, ..
 
 def exclusive_of(items: Sequence[Need | Holding]) -> Amounts:
     """Return the vCPUs and memory that count for a claim, but for neither the node's nor the cluster's counters."""
+    if not any(item.name.startswith((CORES, HUGE_PAGES)) for item in items):
+        return Amounts()
     totals = totals_of(items)
     return Amounts(cpus=totals[CORES], memory_mb=totals[HUGE_PAGES])
 

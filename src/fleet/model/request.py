@@ -409,8 +409,8 @@ class InstanceRequest(StrictModel):
     @property
     def resource_needs(self) -> tuple[Need, ...]:
         """Its needs apart from GPUs."""
-        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus or self.uses_pools):
-            return ()
+        if not (self.custom_resources or self.dedicated or self.huge_pages_mb or self.gpus or self.data_disks):
+            return () if self.pool == DEFAULT_POOL else storage_pools.needs_of_root(self.disk_gb, self.pool)
         of_hardware = hardware.needs_of(
             cpus=self.cpus,
             memory_mb=self.memory_mb,
@@ -431,7 +431,8 @@ class InstanceRequest(StrictModel):
 
     def amounts(self, overhead_mb: int = 0) -> Amounts:
         """Return what it adds to the counters of its node and of the cluster."""
-        disk_gb = gb_by_pool(self.disks)[DEFAULT_POOL] if self.uses_pools else self.disk_gb
+        root_gb = self.disk_gb if self.pool == DEFAULT_POOL else 0
+        disk_gb = gb_by_pool(self.disks)[DEFAULT_POOL] if self.data_disks else root_gb
         size = Amounts(self.cpus, self.memory_mb + overhead_mb, disk_gb, 1)
         return size - self.exclusive if self.dedicated or self.huge_pages_mb else size
 

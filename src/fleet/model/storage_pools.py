@@ -4,10 +4,11 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, Final
 
 from fleet.model import capacity
-from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool
+from fleet.model.disks import DEFAULT_POOL, Disk, gb_by_pool, with_root
 from fleet.model.resources import POOL_PREFIX
 from fleet.model.spelling import did_you_mean, nearest
 from fleet.model.supply import Holding, Need, Supply
@@ -83,6 +84,12 @@ def storage_of(item: Supply | Holding) -> str:
 def needs_of(disks: Iterable[Disk]) -> tuple[Need, ...]:
     sums = sorted(gb_by_pool(disks).items())
     return tuple(Need(resource_name(pool), size_gb) for pool, size_gb in sums if pool != DEFAULT_POOL)
+
+
+@lru_cache(maxsize=1024)
+def needs_of_root(size_gb: int, pool: str) -> tuple[Need, ...]:
+    """One create asks for this many times."""
+    return needs_of(with_root(size_gb, pool=pool))
 
 
 def shared_pools(holdings: Iterable[Holding], elsewhere: Iterable[Supply | Holding]) -> frozenset[str]:

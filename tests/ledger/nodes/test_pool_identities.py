@@ -1,13 +1,18 @@
 """Which RBD pools the ledger counts, and how far."""
 
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from dataclasses import asdict, replace
 
 import pytest
 
+from fleet.ledger.capacity import holdings
 from fleet.ledger.nodes import node_registry, pool_identities, samples, supplies
+from fleet.ledger.plan import GuardRefused
 from fleet.model.sample import SampleIn
 from fleet.model.storage_pools import PoolSample, pools_in
+from fleet.model.supply import NO_NODE, Need
 from fleet.services.inventory.sample_calls import pool_fields
 from fleet.services.operations.create import Created
 from tests.support import fleet_setup, placement_setup
@@ -140,3 +145,20 @@ def test_older_api_sees_the_pool_as_offline():
     seen = pools_in({"storage_pools": pool_fields({"vms": POOL, "bulk": folder})["pools"]})
 
     assert (seen["bulk"], seen["vms"].offline) == (folder, "pool vms needs a newer release of sf-api")
+
+
+@pytest.mark.parametrize(("rival_gb", "fits"), [(70, True), (71, False)])
+def test_guard_of_a_batch_holds_each_node_to_its_own_total(site, rival_gb, fits):
+    """The rival's charge comes after the batch has read the counter."""
+    site.report("b", vms={"total_gb": 200, "free_gb": 200})
+    need = Need("pool/vms", 30)
+
+    def take(conn):
+        stocks = holdings.LockedStocks(conn, [(node_id, need) for node_id in site.ids.values()], defers=True)
+        for node_id in site.ids.values():
+            assert stocks.take(node_id, "", stocks.of_node(node_id).fit([need]), Counter(), guarded=True)
+        holdings.TAKE_ANYWAY.run(conn, node_id=NO_NODE, name=POOL.counter, part="", amount=rival_gb)
+        with nullcontext() if fits else pytest.raises(GuardRefused):
+            stocks.flush()
+
+    site.db.unit(take)

@@ -6,7 +6,6 @@ that node's capacity row. Shared counters are locked by name, after the storages
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import Connection
@@ -50,7 +49,7 @@ class LockedStocks:
         """
         self._conn = conn
         self._defers = defers
-        self._unsent = Batch(conn)
+        self._unsent: dict[CounterKey, tuple[int, int]] = {}  # the amount and the total of a guard
         self._opens_reserves = any(need.may_use_reserve for _, need in needs)  # a move is never part of a batch
         wanted = {(node_id, name) for node_id, need in needs for name in (need.name, *need.only_with)}
         choosing_cell = {node_id for node_id, need in needs if need.local}  # that choice looks at the cards too
@@ -61,11 +60,15 @@ class LockedStocks:
             for node_id, _ in wanted
         }
         drawn_on = (one for node_id, own in others.items() for one in own if (node_id, one.name) in wanted)
-        self._shared = Counter(lock_shared(conn, {one.shared for one in drawn_on} | {one.shared for one in held}))
+        used = {supply.shared: supply.used for supply in drawn_on if supply.shared}
+        # A single counter has no lock order to keep, and a batch explains no refusal. So its guard is lock enough.
+        if not defers or len(used) > 1:
+            used = lock_shared(conn, {*used, *(holding.shared for holding in held)})
+        self._shared = Counter(used)
 
     def of_node(self, node_id: int) -> Stock:
         stock = self._stocks.get(node_id, Stock())
-        return replace(stock, supplies=with_shared_use(stock.supplies, self._shared)) if self._shared else stock
+        return Stock(with_shared_use(stock.supplies, self._shared), stock.gpus) if self._shared else stock
 
     def take(self, node_id: int, holder: str, holdings: Sequence[Holding], before: Use, *, guarded: bool) -> bool:
         """Add to the counters what the holdings exceed `before` by. False: a guard refused, and nothing has changed."""
@@ -75,14 +78,20 @@ class LockedStocks:
         added = use_of([(node_id, holdings)]) - before
         # GPUs have guards of their own, and the next admission reads the locked memory from its row.
         can_wait = self._defers and not any(is_gpu(key.name) or key.name == LOCKED_MEMORY for key in added)
-        if not can_wait:
+        if can_wait and guarded:
+            for key, amount in added.items():
+                total = totals.get(key, 0)
+                earlier_amount, earlier_total = self._unsent.get(key, (0, total))
+                # One guard for the sum, which matches exactly if each instance fits the total of its own node.
+                self._unsent[key] = (earlier_amount + amount, min(earlier_total + amount, total))
+        else:
             self.flush()
-        for key, amount in added.items():
-            own_statement = TAKE if guarded else TAKE_ANYWAY
-            statement = gpus.take_statement(key) if is_gpu(key.name) else own_statement
-            statement.into(self._unsent, _values(key, amount, holder), total=totals.get(key, 0))
-        if not can_wait:
-            taken = [key for key, result in zip(added, self._unsent.send(), strict=True) if result.matched]
+            batch = Batch(self._conn)
+            for key, amount in added.items():
+                own_statement = TAKE if guarded else TAKE_ANYWAY
+                statement = gpus.take_statement(key) if is_gpu(key.name) else own_statement
+                statement.into(batch, _values(key, amount, holder), total=totals.get(key, 0))
+            taken = [key for key, result in zip(added, batch.send(), strict=True) if result.matched]
             if len(taken) < len(added):
                 give_back(self._conn, holder, Counter({key: added[key] for key in taken}))
                 return False
@@ -91,8 +100,12 @@ class LockedStocks:
         return True
 
     def flush(self) -> None:
-        """The holdings were fitted under the locks, so their guards should match. If not, the caller must roll back."""
-        if not all(result.matched for result in self._unsent.send()):
+        """If another transaction has just filled a shared counter, this raises, and the caller must roll back."""
+        batch = Batch(self._conn)
+        for key, (amount, total) in self._unsent.items():
+            TAKE.into(batch, key._asdict(), amount=amount, total=total)
+        self._unsent = {}
+        if not all(result.matched for result in batch.send()):
             raise GuardRefused(Stage.NODE)
 
 

@@ -21,30 +21,32 @@ def check(conn: Connection, paid: Mapping[Admission, Payment]) -> Exceeded:
     """Raise `Rollback` if a growth exceeds a hard quota. Record and return the exceeded advisory quotas."""
     by_claim = defaultdict(list)
     for admission, payment in paid.items():
-        if admission.supplied.holdings and admission.added_resources:
+        is_new = isinstance(admission.growth, AddCharge)
+        if admission.supplied.holdings and (is_new or admission.added_resources):
             # An older charge may name a payer that has ended, but a quota limits the whole namespace.
-            is_new = isinstance(admission.growth, AddCharge)
             claim = payment.claim if is_new else claim_views.active(conn, admission.growth.namespace)
             if claim is not None:
                 by_claim[claim].append(admission)
+    claims = quotas.LOCK.all(conn, uuids=list(by_claim)) if by_claim else []
+    limited = [claim for claim in claims if any(_is_limited(claim, admission) for admission in by_claim[claim["uuid"]])]
+    held = quotas.held_by_each(conn, [claim["namespace"] for claim in limited]) if limited else {}
     exceeded: Exceeded = {}
-    for claim in sorted(by_claim):
-        exceeded |= _check_claim(conn, claim, by_claim[claim])
+    for claim in limited:
+        exceeded |= _check_claim(conn, claim, held[claim["namespace"]], by_claim[claim["uuid"]])
     return exceeded
 
 
-def _check_claim(conn: Connection, uuid: str, admissions: Sequence[Admission]) -> Exceeded:
-    claim = quotas.LOCK.first(conn, uuid=uuid)
-    if claim is None:
-        return {}
-    added = sum((admission.added_resources for admission in admissions), Counter[str]())
-    limits_of_each = [_limits(claim, admission.plan.guards) for admission in admissions]
-    limited = {name: limit for limits in limits_of_each for name, limit in limits.items() if name in added}
-    used = Counter(quotas.use(conn, claim["namespace"], limited)) - added
+def _is_limited(claim: Record, admission: Admission) -> bool:
+    return not _limits(claim, admission.plan.guards).keys().isdisjoint(admission.added_resources)
+
+
+def _check_claim(conn: Connection, claim: Record, held: Counter[str], admissions: Sequence[Admission]) -> Exceeded:
+    additions = [admission.added_resources for admission in admissions]
+    used = held - sum(additions, Counter[str]())
     exceeded = {}
-    for admission, limits in zip(admissions, limits_of_each, strict=True):
-        figures = quota_figures(limits, used, admission.added_resources)
-        used += admission.added_resources
+    for admission, added in zip(admissions, additions, strict=True):
+        figures = quota_figures(_limits(claim, admission.plan.guards), used, added)
+        used += added
         over = tuple(figure for figure in figures if figure.exceeded)
         if not over:
             continue

@@ -6,18 +6,24 @@ second to get the lock sees both.
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+from sqlalchemy import Connection
 
 from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.claims.claim_charges import COVERS
-from fleet.ledger.db.statements import Record, Source, Sql, to_json
+from fleet.ledger.db.statements import Batch, Record, Source, Sql, to_json
 from fleet.model.gpu_inventory import GPUS
 from fleet.model.hardware import locked_mb_of
 from fleet.model.resources import LOCKED_MEMORY
 from fleet.model.supply import totals_of
 
-LOCK = Sql(f"SELECT namespace, limit_resources FROM namespace_claims WHERE uuid = :uuid AND {COVERS} {{for_update}}")
+LOCK = Sql(f"""
+    SELECT uuid, namespace, limit_resources FROM namespace_claims {{by_primary_key}}
+    WHERE uuid IN :uuids AND {COVERS} ORDER BY uuid {{for_update}}
+""")
 GROUPED_CHARACTERS_MAX: Final = 120  # MariaDB groups a short text in memory, but a whole JSON column on disk
 # Equal charges travel as one row: a namespace can have thousands of disks in a pool, but few sizes. An incoming
 # charge has a row of its own, with what the primary charge of its instance holds.
@@ -56,13 +62,15 @@ def use(source: Source, namespace: str, limits: Mapping[str, int]) -> dict[str, 
 
 
 def held(source: Source, namespace: str) -> Counter[str]:
-    """A moving instance counts with its larger charge."""
-    totals: Counter[str] = Counter()
-    for row in CHARGES.all(source, namespace=namespace):
-        added = _totals(row["gpus"], row["holdings"]) - _totals(row["primary_gpus"], row["primary_holdings"])
-        for name, amount in added.items():
-            totals[name] += row["alike"] * amount
-    return totals
+    return _sum(row.values() for row in CHARGES.all(source, namespace=namespace))
+
+
+def held_by_each(conn: Connection, namespaces: Sequence[str]) -> dict[str, Counter[str]]:
+    """Like `held`, in one round trip."""
+    batch = Batch(conn)
+    for namespace in namespaces:
+        CHARGES.into(batch, namespace=namespace)
+    return {name: _sum(result.rows) for name, result in zip(namespaces, batch.send(), strict=True)}
 
 
 def most_locked_by_other_mb(source: Source, namespace: str) -> int:
@@ -78,5 +86,15 @@ def most_locked_by_other_mb(source: Source, namespace: str) -> int:
     return max((by_instance.total() for by_instance in by_namespace.values()), default=0)
 
 
+def _sum(rows: Iterable[Iterable[Any]]) -> Counter[str]:
+    """A moving instance counts with its larger charge."""
+    totals: Counter[str] = Counter()
+    for alike, gpus, holdings, primary_gpus, primary_holdings in rows:
+        for name, amount in (_totals(gpus, holdings) - _totals(primary_gpus, primary_holdings)).items():
+            totals[name] += alike * amount
+    return totals
+
+
+@lru_cache(maxsize=1024)
 def _totals(gpus: int, holdings: str | None) -> Counter[str]:
     return totals_of(holdings_of(holdings)) + Counter({GPUS: gpus})

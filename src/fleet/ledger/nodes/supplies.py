@@ -45,7 +45,13 @@ RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generati
 
 def of_nodes(source: Source, node_ids: Collection[int]) -> dict[int, tuple[Supply, ...]]:
     """Return the supplies by node id, without the nodes that have none."""
-    return by_node(map(json.loads, OF_NODES.scalars(source, nodes=node_ids))) if node_ids else {}
+    if not node_ids:
+        return {}
+    if not isinstance(source, Connection):
+        return by_node(map(json.loads, OF_NODES.scalars(source, nodes=node_ids)))
+    batch = Batch(source)  # it bypasses SQLAlchemy, and each admission with a disk in a pool comes here
+    OF_NODES.into(batch, nodes=node_ids)
+    return by_node(json.loads(row[0]) for row in batch.send()[0].rows)
 
 
 class SupplyReader:

@@ -38,8 +38,8 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops | None:
 
 def _of_pools(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Drops:
     missing = frame.mask([])
-    offline = frame.mask([])
-    full = frame.mask([])
+    offline = missing.copy()
+    full = missing.copy()
     for need in needs:
         short = stocks.short_of(query, frame, [need])
         if short.any():

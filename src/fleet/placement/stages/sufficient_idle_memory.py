@@ -5,6 +5,7 @@ which the sample cannot include yet, is divided by the overcommit ratio and subt
 A guest that locks its memory must also fit the lower limit that results.
 """
 
+from fleet.model.resources import LOCKED_MEMORY
 from fleet.placement import stocks
 from fleet.placement.columns import UNKNOWN, UNLIMITED, Mask, shown
 from fleet.placement.fleet_columns import FleetColumns
@@ -43,7 +44,7 @@ def drops(query: PlacementQuery, frame: FleetColumns) -> Drops:
 
 def _over_limit(query: PlacementQuery, frame: FleetColumns) -> Mask:
     frame = stocks.unlocked(query, frame)
-    if not query.request.resource_needs:
+    if not any(need.name == LOCKED_MEMORY for need in query.request.resource_needs):
         return query.short_of("memory_mb", frame.headroom_memory)
     lost = stocks.lost_by(query, frame)
     short = query.short_of("memory_mb", frame.headroom_memory - lost)
