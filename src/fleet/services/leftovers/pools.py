@@ -95,8 +95,10 @@ class PoolPlace:
             self._require_other_copy(leftover, instance, home)
         if instance and instance.state in _HAS_DISKS and leftover.name.partition("/")[0] == instance.uuid:
             self._require_moved_disks(leftover, instance, home)
+        offline = node_figures.offline_pools(self.db, [node.name for node in self.nodes])
+        online = next((node for node in self.nodes if self.pool not in offline[node.name]), self.nodes[0])
         # Only the guest's own node can keep a change of its disks out.
-        return self.inquiry.purge(home if home and home in self.nodes else self.nodes[0], leftover)
+        return self.inquiry.purge(home if home and home in self.nodes else online, leftover)
 
     def _read(self) -> tuple[PoolNode, PoolPage]:
         *others, last = self.nodes

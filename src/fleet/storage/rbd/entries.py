@@ -13,6 +13,8 @@ leftovers. A full pool allows no rename, so there the images are deleted in plac
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -33,7 +35,7 @@ class _Measured(NamedTuple):
 
 
 def read_page(images: RbdImages, start: str) -> PoolPage:
-    """This is one call. A footprint takes three calls for each disk, so only `measure` reads it."""
+    """This is one call. A footprint takes several calls for each disk, so only `measure` reads it."""
     by_entry = _by_entry(images)
     names = sorted(name for name in by_entry if name >= start)
     return PoolPage(
@@ -53,8 +55,9 @@ def measure(images: RbdImages, entry: str) -> PoolEntry | None:
     if not members:
         return None
     footprint = _footprint(images, members)
-    if not footprint.changed_at_us:
-        footprint = Footprint(footprint.size_bytes, _changed_at_us(images, members[0]), footprint.stamp)
+    with suppress(FileNotFoundError):  # the age also counts from a rename, which the stamp must not see
+        moved_at_us = images.locked_at_us(str(members[0]))
+        footprint = replace(footprint, changed_at_us=max(footprint.changed_at_us, moved_at_us))
     pattern = members[0] if len(members) == 1 else members[0]._replace(part="*")
     return PoolEntry(entry, _disks(members), footprint, location=images.location(str(pattern)))
 
@@ -119,17 +122,10 @@ def _measure_image(images: RbdImages, image: GuestImage) -> _Measured:
     if image.part.startswith((MARK, NVRAM, RECEIPT)):  # their names change with their content
         return _Measured(image.part)
     try:
-        size_bytes = images.own_bytes(str(image))
+        changed_at_us = images.changed_at_us(str(image)) if image.disk else 0
+        return _Measured(image.part, images.own_bytes(str(image)), changed_at_us)
     except FileNotFoundError:  # a killed create or remove has left only the name
         return _Measured(image.part)
-    return _Measured(image.part, size_bytes, _changed_at_us(images, image) if image.disk else 0)
-
-
-def _changed_at_us(images: RbdImages, image: GuestImage) -> int:
-    try:
-        return images.changed_at_us(str(image))
-    except FileNotFoundError:
-        return 0
 
 
 def _rename(images: RbdImages, members: Sequence[GuestImage], suffix: str) -> list[GuestImage]:

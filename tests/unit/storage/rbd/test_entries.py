@@ -31,6 +31,8 @@ class Images:
     def changed_at_us(self, name):
         return self.written[name]
 
+    locked_at_us = changed_at_us
+
     def watchers(self, name):
         return self.clients
 
