@@ -226,7 +226,7 @@ def change_disks_from_old_qemu(site, *, with_blocklist):
         before = site.digests()
 
     # The guest may give up after its first error, so QEMU's monitor also writes to each disk. It waits for the result.
-    for number in range(len(DISKS)):
+    for number in (0, 2):  # the seed is between them
         write = f'qemu-io -d /machine/peripheral/virtio-disk{number}/virtio-backend "write -P 7 1000M 4k"'
         assert dead.run(f"virsh qemu-monitor-command {site.uuid} --hmp '{write}'") == ""
     after = site.digests()
