@@ -117,8 +117,8 @@ class BlockSite:
             if any(domain.state is DomainState.RUNNING for domain in driver.domains())
         }
 
-    def _ask(self, _node_id, question):
-        name = question["node"]
+    def _ask(self, node_id, question):
+        [name] = [name for name in self.ids if self.ids[name] == node_id]
         if name in self.dead:
             raise WorkerSilent("it is frozen")
         worker = self.workers[name]

@@ -132,7 +132,27 @@ def _copy(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
             return attempt.retry(error.detail)
         return _not_sent(attempt, job, error)
     attempt.fault("worker_after_hypervisor_migrate")
+    if _arrives_held(attempt, job):
+        with logged_errors(_log, "guest.not_resumed", instance_id=attempt.instance_uuid):  # `_settle` repeats it
+            attempt.control.call(migrate.release_hold, attempt.leased)
     return attempt.call(migrate.sent)
+
+
+def _arrives_held(attempt: OperationAttempt, job: MigrationJob) -> bool:
+    return job.running and not attempt.worker.lockless_pools.isdisjoint(attempt.leased.pools)
+
+
+def _boot_anew(attempt: OperationAttempt, job: MigrationJob) -> None:
+    """The source may have run the guest again after the copy, so the memory of a held guest may not fit its disks."""
+    uuid = attempt.instance_uuid
+    if attempt.driver.is_held(uuid):
+        attempt.driver.stop(uuid, force=True)
+    domain = attempt.domain()
+    if job.is_urgent or domain is None or domain.state is not DomainState.SHUT_OFF:
+        return
+    attempt.require_storage()
+    attempt.require_sole_writer(attempt.leased.pools)
+    attempt.driver.start(uuid, attempt.progress)
 
 
 def _not_sent(attempt: OperationAttempt, job: MigrationJob, failure: HypervisorError) -> WorkResult:
@@ -158,9 +178,18 @@ def _not_sent(attempt: OperationAttempt, job: MigrationJob, failure: HypervisorE
 
 
 def _settle(attempt: OperationAttempt, job: MigrationJob) -> WorkResult:
-    is_offline = _goes_on_offline(attempt, job)
     driver = attempt.driver
     uuid = attempt.instance_uuid
+    try:
+        if _arrives_held(attempt, job) and migrate.UNCONFIRMED in attempt.leased.params:
+            _boot_anew(attempt, job)
+        elif job.running and attempt.leased.pools:
+            driver.release_hold(uuid)
+    except HypervisorError as error:
+        if attempt.may_retry and not job.is_urgent:
+            return attempt.retry(error.detail)
+        _log.warning("guest.not_resumed", instance_id=uuid, reason=error.detail)  # the watcher reports its state
+    is_offline = _goes_on_offline(attempt, job)
     try:
         state = next((domain.state for domain in driver.domains() if domain.uuid == uuid), None)
         if state is DomainState.PAUSED and not job.running:

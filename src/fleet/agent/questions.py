@@ -45,13 +45,20 @@ def answer_question(
             return leftovers.answer(drivers(question["node"]), question)
         if "console" in question:
             return _console(drivers(own_node), question)
-        if "variables" in question:
-            return {"packed": b64encode(drivers(own_node).hand_out_variables(question["variables"])).decode()}
+        if "variables" in question or "release_hold" in question:
+            return _migration(drivers(own_node), question)
         return _domains(drivers(question["node"]), question)
     except HypervisorError as error:
         return {"error": error.detail, "transient": error.transient}
     except StorageOffline as offline:
         return {"error": str(offline), "transient": True}
+
+
+def _migration(driver: Hypervisor, question: Message) -> Message:
+    if "variables" in question:
+        return {"packed": b64encode(driver.hand_out_variables(question["variables"])).decode()}
+    driver.release_hold(question["release_hold"])
+    return {}
 
 
 def _load(blobs_path: str, question: Message) -> Message:

@@ -443,6 +443,14 @@ class Hypervisor(Protocol):
         A stopped guest arrives without hardware and GPUs. Any other is REFUSED if it has a device.
         """
 
+    def is_held(self, uuid: str) -> bool:
+        """Whether a migration has brought the guest paused, because its disks have no lock. `start` boots it anew."""
+        return False
+
+    def release_hold(self, uuid: str) -> None:
+        """Resume a held guest. Its source must have reported that the domain has left."""
+        return
+
     def needs_image(self, spec: DomainSpec) -> bool:
         """False: `create` and `receive` read no file of the image, because the root disk's pool has all they need."""
         return spec.needed_image is not None

@@ -6,7 +6,7 @@ from dataclasses import asdict, replace
 
 import pytest
 
-from fleet.hypervisor.contract import DiskMoveSpec, DomainSpec, MigrationSpec
+from fleet.hypervisor.contract import DiskMoveSpec, DiskSource, DomainSpec, MigrationSpec
 from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
@@ -20,11 +20,12 @@ from fleet.model.sizes import Size
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB, MIB
 from fleet.services.operations.delete import delete_instance
+from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.home import VARIABLES
 from tests.faults.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware
-from tests.hypervisor.snapshot_files import IMAGE_CONTENT, put_disk_image, take_snapshot, write_as_guest
+from tests.hypervisor.snapshot_files import IMAGE_CONTENT, incoming, put_disk_image, take_snapshot, write_as_guest
 from tests.servers import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800), pytest.mark.usefixtures("ceph_commands")]
@@ -80,7 +81,7 @@ def mark_variables(folder, mark):
         file.write(mark)
 
 
-def test_nothing_opens_or_deletes_a_disk_that_another_host_has_open(drivers, ceph):
+def test_nothing_opens_or_deletes_a_disk_that_another_host_has_open(drivers, ceph, tmp_path):
     here, there = drivers
     spec = replace(GUEST, boot=put_disk_image(here))
     taken_over = replace(spec, reuses_disk=True)
@@ -93,7 +94,8 @@ def test_nothing_opens_or_deletes_a_disk_that_another_host_has_open(drivers, cep
 
     assert_waits(lambda: there.create(taken_over))
     assert there.domains() == []
-    snapshot = take_snapshot(here, UUID)
+    write_empty_qcow2(tmp_path / "blank", GIB, None)
+    snapshot = DiskSource({ROOT: incoming((tmp_path / "blank").read_bytes())})
     here.save(UUID, no_progress, never)
     there.create(taken_over)  # it has no file of the image
     write_as_guest(there, UUID, WRITE)
@@ -135,6 +137,31 @@ def test_clone_moves_out_thin_and_whole(drivers, ceph, access):
     assert (there.images.folder / "raw").read_bytes() == WRITTEN
 
 
+def test_migrated_guest_runs_only_on_the_word_of_its_source(drivers):
+    def send(source, destination):
+        destination.receive(GUEST, shared_pools=SHARED)
+        source.migrate(MigrationSpec(UUID, destination.abilities().landing, shared_pools=SHARED))
+        destination.resume(UUID)
+        assert destination.is_held(UUID)
+        return domain_of(destination).ID()
+
+    here, there = drivers
+    here.create(GUEST)
+
+    process = send(here, there)
+    there.release_hold(UUID)
+    assert (there.domains()[0].state, domain_of(there).ID()) == ("running", process)
+    domain_of(there).suspend()
+    assert not there.is_held(UUID)
+    there.resume(UUID)
+
+    process = send(there, here)
+    here.start(UUID)
+    assert here.domains()[0].state == "running"
+    assert domain_of(here).ID() != process
+
+
+@pytest.mark.soak
 def test_stopped_guest_takes_its_disks_through_every_operation(drivers, ceph, access):
     here, there = drivers
     put_firmware(ceph.packages, here.folder.parent)
@@ -195,6 +222,7 @@ def test_growth_never_cuts_a_disk_that_another_program_has_grown(drivers, ceph):
     assert volumes_of(here).size_bytes(root) == domain_of(here).blockInfo("vda")[0] == 3 * GIB
 
 
+@pytest.mark.soak
 def test_start_wake_and_migration_use_the_access_of_their_node(drivers, ceph, access, tmp_path):
     def with_config(driver, name):
         changed = {**access, "CEPH_CONFIG_FILE": str(shutil.copy(ceph.config_file, tmp_path / name))}
@@ -229,7 +257,7 @@ def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ce
     for name in ceph_uris:
         put_firmware(ceph.packages, rig.folder / name)
     libvirt_rig.use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=POOL)
-    pool = PoolSample(storage="ceph", total_gb=100, foreign_gb=0, identity=ceph.fsid, client_addresses=["127.0.0.1"])
+    pool = PoolSample(storage="ceph", total_gb=100, foreign_gb=0, identity="fsid/1/id", client_addresses=["127.0.0.1"])
     metrics = {"storage_pools": {"vms": asdict(pool)}}
     rig.publish(**metrics)
     images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64", firmware=Firmware.UEFI))
@@ -240,6 +268,7 @@ def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ce
     rig.publish(**metrics)
     finish(begin(rig, uuid, "n2"))
     clean(rig, uuid)
+    assert rig.states("n2") == {"i": "running"}
     assert not folder_on("n1").exists()
     finish(power(rig, uuid, "stop", force=True))
     mark_variables(folder_on("n2"), b"before the migration")

@@ -42,6 +42,7 @@ from fleet.hypervisor.libvirt.disks.leftovers import GuestLeftovers
 from fleet.hypervisor.libvirt.disks.move import DiskMoves
 from fleet.hypervisor.libvirt.disks.snapshot import sockets_folder
 from fleet.hypervisor.libvirt.domain_list import read_domains
+from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.addresses import read_guest
 from fleet.hypervisor.libvirt.guest.console_log import cut_log, put_before, read_log
 from fleet.hypervisor.libvirt.guest.counters import read_counters
@@ -436,6 +437,12 @@ class LibvirtHypervisor(Hypervisor):
         moved_variables.remove_old(self._storage, former)
         self._link.changed(spec.uuid)
         self._confinement.follow()
+
+    def is_held(self, uuid: str) -> bool:
+        return bool(self._link.on_domain(uuid, partial(arrival.is_held, self._libvirt)))
+
+    def release_hold(self, uuid: str) -> None:
+        self._link.on_domain(uuid, partial(arrival.release, self._libvirt), lane=Lane.STEER)
 
     def guest(self, uuid: str) -> GuestInfo:
         def read(domain: Any) -> GuestInfo:

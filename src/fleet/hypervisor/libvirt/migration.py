@@ -26,6 +26,7 @@ from fleet.hypervisor.libvirt.connection import COPY_SECONDS, Lane, LibvirtConne
 from fleet.hypervisor.libvirt.convergence import Convergence
 from fleet.hypervisor.libvirt.disks import changes as disk_changes
 from fleet.hypervisor.libvirt.disks.mirror_bandwidth import NO_LIMIT, share_bandwidth
+from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.hardware.confinement import Confinement
 from fleet.hypervisor.libvirt.hardware.cpu import with_plain_cpu
 from fleet.hypervisor.libvirt.host import newer_flag
@@ -84,7 +85,11 @@ class OutgoingMigration:
         call: Future[None] | None = None
         abort: HypervisorError | None = None
         pause_seconds = 0
-        migrate = partial(copy_context().run, self._migrate)  # it shares the caller's listings of pools
+        context = copy_context()  # has the caller's listings of pools
+
+        def migrate(domain: Any) -> None:
+            context.run(self._migrate, domain)
+
         send = partial(link.on_domain, uuid, migrate, COPY_SECONDS, lane=Lane.JOB, cancelled=given_up.is_set)
         while (job := self._await_job(pause_seconds)) is not None:
             now = time.monotonic()
@@ -238,6 +243,9 @@ class OutgoingMigration:
         )
         if domain.state()[0] == lib.VIR_DOMAIN_PAUSED:
             flags |= lib.VIR_MIGRATE_PAUSED
+        elif not all(self.storage.volumes(self.spec.uuid, disk.pool).refuses_second_writer for disk in disks):
+            flags |= lib.VIR_MIGRATE_PAUSED
+            live_xml = arrival.with_hold(live_xml)
         stored_xml = domain.XMLDesc(lib.VIR_DOMAIN_XML_INACTIVE | lib.VIR_DOMAIN_XML_MIGRATABLE)
         if not self.spec.running:  # the stored definition here keeps its type, in case the migration fails
             stored_xml = with_machine(stored_xml, read_definition(live_xml).machine)

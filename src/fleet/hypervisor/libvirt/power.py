@@ -8,6 +8,7 @@ from fleet.hypervisor.contract import Grace
 from fleet.hypervisor.libvirt import launch, managed_save, resizing
 from fleet.hypervisor.libvirt.connection import CANCEL_POLL_SECONDS, Lane, LibvirtConnection, destroy
 from fleet.hypervisor.libvirt.domain_states import domain_state, pause_reason
+from fleet.hypervisor.libvirt.guest import arrival
 from fleet.hypervisor.libvirt.guest.clock import set_clock
 from fleet.hypervisor.libvirt.host import TEST
 from fleet.model import power_limits
@@ -28,7 +29,9 @@ def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], pr
     """`prepare` gets the domain just before it gets a process."""
 
     def continue_if_paused(domain: Any) -> None:
-        if domain_state(*domain.state()) is DomainState.PAUSED:
+        if arrival.is_held(link.libvirt, domain):
+            destroy(link.libvirt, domain)
+        elif domain_state(*domain.state()) is DomainState.PAUSED:
             _continue(link, domain)
 
     def power_on(connection: Any) -> None:
@@ -51,7 +54,7 @@ def start(link: LibvirtConnection, uuid: str, prepare: Callable[[Any], None], pr
 
 def resume(link: LibvirtConnection, uuid: str) -> None:
     def resume_paused(domain: Any) -> bool:
-        is_paused = pause_reason(*domain.state()) is not None
+        is_paused = pause_reason(*domain.state()) is not None and not arrival.is_held(link.libvirt, domain)
         if is_paused:
             _continue(link, domain)
         return is_paused

@@ -40,9 +40,10 @@ class SizeReader:
         if lane is Lane.GUEST and self._link.is_stalled(uuid):  # QEMU would read from all its disks
             raise HypervisorError(Fault.REFUSED, "a pool of the guest is offline or full", transient=True)
         root_bytes = None
-        for disk in definition.disks if definition is not None and not definition.domain.adopted else ():
-            if disk.name == ROOT and disk.volume.network_source is not None:
-                root_bytes = self._network_bytes(uuid, disk, self._link.events[uuid])
+        if definition is not None and not definition.domain.adopted:
+            for disk in definition.disks:
+                if disk.name == ROOT and disk.volume.network_source is not None:
+                    root_bytes = self._network_bytes(uuid, disk, self._link.events[uuid])
         read = partial(resizing.read_sizes, self._link, root_bytes=root_bytes)
         sizes = self._link.on_domain(uuid, read, lane=lane)
         if sizes is None:

@@ -101,6 +101,7 @@ from fleet.services.scheduling.place import Refusal
 from fleet.services.scheduling.reschedule import ChargedInstance, Chosen
 
 ATTEMPTS_MAX: Final = 10  # each of the three steps uses one, even without failures
+UNCONFIRMED: Final = "unconfirmed"  # in the params: the id of a source that has not reported that the guest has left
 ASK_AGAIN_SECONDS: Final = 15.0
 TURN_SECONDS: Final = 2.0  # between two tries of a copy that waits for other migrations from its node
 
@@ -423,6 +424,18 @@ def prepared(operation: HeldOperation, buffered_disks: list[Text] | None = None)
     return operation.scope.call(abort, operation.leased, CANCELLED, cancelled=True)
 
 
+@operation_call("migrate.release_hold", OperationKind.MIGRATE, lane=Lane.SLOW)
+def release_hold(operation: HeldOperation) -> None:
+    """The guest has left, and is paused. Unlike the next step, a question waits for no slot of the destination."""
+    reservation = _require_step(operation, MigrationStep.COPY)
+    operation.ctx.ask(reservation.destination, {"release_hold": operation.instance_uuid})
+
+
+def unconfirmed(move: StoredOperation) -> NewParams:
+    """Return the change that goes with each hand-over to `settle` but that of `sent`."""
+    return NewParams(move.uuid, {UNCONFIRMED: move.node_id}, keeps_others=True)
+
+
 @operation_call("migrate.sent", OperationKind.MIGRATE)
 def sent(operation: HeldOperation) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.COPY)
@@ -435,7 +448,8 @@ def source_restarted(operation: HeldOperation, why: Text) -> WorkResult:
     reservation = _require_step(operation, MigrationStep.COPY)
     copy = copy_on(operation.ctx, reservation.destination, reservation.instance_uuid)
     if copy is Copy.COMPLETE:
-        return operation.hand_over(reservation.destination, step=MigrationStep.SETTLE)
+        plan = Plan(changes=(unconfirmed(operation.leased),))
+        return operation.hand_over(reservation.destination, plan, step=MigrationStep.SETTLE)
     if copy is Copy.UNKNOWN:
         return operation.wait("waits for its destination, which may have the guest", ASK_AGAIN_SECONDS)
     return operation.scope.call(abort, operation.leased, why, cancelled=operation.interruption() is not None)

@@ -175,7 +175,8 @@ def _end_move(
     if move.node_id == reservation.source:
         copy = copy_on(ctx, reservation.destination, reservation.instance_uuid)
         if copy is Copy.COMPLETE:
-            return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
+            handover = Handover.of(move, reservation.destination, MigrationStep.SETTLE)
+            return Plan(changes=(handover, migrate.unconfirmed(move)))
         if copy is Copy.UNKNOWN:  # either node may have the guest; only a rebuild with both fenced does not wait
             if not (rebuild and _is_fenced(ctx, reservation.destination)):
                 return None

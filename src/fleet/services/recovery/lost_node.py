@@ -18,7 +18,7 @@ from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.node import Scheduling
-from fleet.model.operation import FORCED, MigrationStep, OperationView
+from fleet.model.operation import AFTER_RESTART, FORCED, MigrationStep, OperationView
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.inventory import nodes
@@ -118,13 +118,13 @@ def _end_move(
         if not lost_source:  # the source's older disk may be the only one that survives
             clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
             return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
-        stop = None
+        power_change = None
         overtaken: tuple[Ending, ...] = ()
         if instance.state is InstanceState.STOPPED:  # it arrives paused
             # The stop joins the end of the queue, so it would undo a start that has reported success.
             queue = operations.unfinished(ctx.database, instance.uuid)
             overtaken = _ended([waiting for waiting in queue if waiting.kind in power.RESULTS], why)
-            stop = NewOperation(
+            power_change = NewOperation(
                 uuid=ctx.new_uuid(),
                 kind=OperationKind.STOP,
                 instance_uuid=instance.uuid,
@@ -132,9 +132,18 @@ def _end_move(
                 node_id=reservation.destination,
                 step=FORCED,
             )
+        elif _may_stay_held(ctx, node, instance):
+            power_change = NewOperation(
+                uuid=ctx.new_uuid(),
+                kind=OperationKind.START,
+                instance_uuid=instance.uuid,
+                namespace=instance.namespace,
+                node_id=reservation.destination,
+                step=AFTER_RESTART,
+            )
         # A resize continues on its new node.
         rest = Handover.of(move, reservation.destination) if move.resizes else ending
-        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=stop)
+        return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=power_change)
 
     if not lost_source:
         if move.node_id == reservation.source and not reservation.shares_all:
@@ -146,8 +155,19 @@ def _end_move(
     if copy is Copy.UNKNOWN and instance.state is not InstanceState.DELETING:
         return _leave_to_destination(ctx, instance, reservation, move, ending)
     if copy is Copy.COMPLETE:
-        return Plan(changes=(Handover.of(move, reservation.destination, MigrationStep.SETTLE),))
+        handover = Handover.of(move, reservation.destination, MigrationStep.SETTLE)
+        return Plan(changes=(handover, migrate.unconfirmed(move)))
     return abort_move(reservation, why, Leftovers.UNTOUCHED, ending)  # the copy may be all that is left of the guest
+
+
+def _may_stay_held(ctx: Context, source: NodeView, instance: InstanceView) -> bool:
+    """A guest whose disks have no lock arrives paused. Without the step `settle`, only a change of power ends that."""
+    block = blocks.get(ctx.database, source.name)
+    if block is None or not any(disk.pool in block.pools for disk in instance.disks):
+        return False
+    if any(waiting.kind in power.RESULTS for waiting in operations.unfinished(ctx.database, instance.uuid)):
+        return False
+    return instance.state is InstanceState.RUNNING and not instance.pause_reason
 
 
 def _leave_to_destination(

@@ -7,6 +7,7 @@ Each other node that may run the guest must be blocked, or must answer that it d
 | the instance is lost or deleted there     | an evacuation, or a delete without the node                       |
 | the removal of its domain is open         | a finished evacuation, or a migration in doubt                    |
 | its block is pending, and it had work     | the death of either end of a move; `remove --lost` ends that work |
+| it has not reported a migration's end     | the death of the source just after the copy                       |
 | it has marked the disks                   | a restore of the ledger, or a failed migration                    |
 
 A removed node counts only while its block is pending.
@@ -26,6 +27,7 @@ from fleet.services.base.calls import Lane
 from fleet.services.operations.displaced_disks import PUT_BACK
 from fleet.services.operations.domain_search import search
 from fleet.services.operations.held_operation import HeldOperation, operation_call
+from fleet.services.operations.migrate import UNCONFIRMED
 from fleet.storage.markers import marker_key
 
 HISTORY_MAX: Final = 100  # operations of one instance
@@ -48,7 +50,7 @@ def check(operation: HeldOperation, marker_keys: list[str]) -> str | None:
     recorded_ids = _recorded_hosts(operation, history, pending)
     suspect_ids = recorded_ids | _marking_nodes(db, marker_keys, history, pending)
     suspect_ids -= {own.node_id, *(block.node_id for block in current if block.is_confirmed)}
-    if operation.leased.kind is OperationKind.MIGRATE:  # its peer
+    if operation.leased.kind is OperationKind.MIGRATE and UNCONFIRMED not in operation.leased.params:  # its peer
         suspect_ids -= {operation.leased.charged_node_id}
     if not suspect_ids:
         return None
@@ -89,6 +91,10 @@ def _recorded_hosts(operation: HeldOperation, history: Sequence[OperationView], 
         for earlier in history
         if earlier.node_id in pending_ids and earlier.state is not OperationState.DONE
     }
+    for move in history:
+        source_id = move.params.get(UNCONFIRMED)
+        if source_id is not None and (source_id in pending_ids or move.uuid == operation.leased.uuid):
+            node_ids.add(source_id)
     for other in operations.all_open(operation.db, operation.instance_uuid):
         # The source of a migration has reported that the guest has left.
         if other.kind in _REMOVALS and other.step != MigrationStep.LEFTOVER and PUT_BACK not in other.params:

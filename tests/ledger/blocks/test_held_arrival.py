@@ -1,0 +1,64 @@
+"""A guest whose disks have no lock arrives paused (`hypervisor/libvirt/guest/arrival.py`)."""
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.model.domain import DomainState
+from fleet.services.operations.migrate import migrate_instance
+from fleet.services.recovery.lost_node import give_up
+from tests.support.block_setup import ADMIN, BlockSite
+
+
+@pytest.fixture
+def site(db, tmp_path):
+    """The node b has prepared the migration."""
+    site = BlockSite(db, tmp_path)
+    migrate_instance(site.ctx, site.instance(), "b")
+    site.work()
+    return site
+
+
+@pytest.fixture
+def release_hold(monkeypatch):
+    def is_held(driver, _uuid):
+        return any(domain.state is DomainState.PAUSED for domain in driver.domains())
+
+    def defined_domains(driver):
+        return [replace(domain, is_defined=True) for domain in domains(driver)]
+
+    release = Mock()
+    domains = SimulatedHypervisor.domains
+    monkeypatch.setattr(SimulatedHypervisor, "domains", defined_domains)
+    monkeypatch.setattr(SimulatedHypervisor, "is_held", is_held)
+    monkeypatch.setattr(SimulatedHypervisor, "release_hold", release)
+    return release
+
+
+def test_source_releases_the_guest_before_the_next_step_which_repeats_that(site, release_hold):
+    site.work()
+    assert (release_hold.call_count, site.instance().node) == (1, "a")
+    site.work()
+    assert (release_hold.call_count, site.instance().node) == (2, "b")
+
+
+@pytest.mark.parametrize("remedy", ["evacuate", "remove"])
+def test_guest_of_a_silent_source_starts_only_after_the_block(site, release_hold, remedy):
+    [domain] = site.drivers["a"].domains()
+    site.drivers["b"].put(replace(domain, state=DomainState.PAUSED))
+    if remedy == "evacuate":
+        site.evacuate("a")
+    else:
+        site.freeze("a")
+        give_up(site.ctx, "a", ADMIN)
+
+    assert "not on Ceph's blocklist yet" in site.work()
+    assert "b" not in site.runs_on()
+
+    site.reconcile()
+    site.work()
+    assert "b" in site.runs_on()
+    assert site.instance().node == "b"
+    release_hold.assert_not_called()
