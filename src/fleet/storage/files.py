@@ -4,6 +4,7 @@ A storage that fails raises OSError, so that no unreadable disk counts as absent
 `Path.glob` and `Path.exists` do not promise that: newer versions of Python take EIO or ESTALE for "not there".
 """
 
+import math
 import os
 import shutil
 import stat
@@ -85,4 +86,4 @@ def require_room(folder: Path, size_bytes: int, reserved_bytes: int, content: st
 
 
 def no_room(place: str, size_bytes: int, content: str) -> HypervisorError:
-    return refused(f"{place} has no room for {content} ({-(-size_bytes // MIB)} MiB)")
+    return refused(f"{place} has no room for {content} ({math.ceil(size_bytes / MIB)} MiB)")

@@ -183,6 +183,7 @@ class GuestVolumes(ABC):
         *,
         image: Path | None = None,
         restored: bool = False,
+        has_data: bool = False,
         progress: Progress = no_progress,
         cancelled: Cancelled = never,
     ) -> Volume:
@@ -190,6 +191,7 @@ class GuestVolumes(ABC):
 
         `restored`: the root disk comes from a snapshot; see `is_restored`. The pool may first copy the image, which
         takes long. Raises ImageMissing. A repeat needs the same `image`, to complete a create that was killed.
+        `has_data`: the caller has found the volume of a finished create, so a damaged volume must not be made anew.
         """
 
     @abstractmethod

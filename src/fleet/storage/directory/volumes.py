@@ -62,6 +62,7 @@ class DirectoryVolumes(GuestVolumes):
         *,
         image: Path | None = None,
         restored: bool = False,
+        has_data: bool = False,
         progress: Progress = no_progress,
         cancelled: Cancelled = never,
     ) -> Volume:

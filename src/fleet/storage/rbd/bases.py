@@ -11,6 +11,7 @@ fails, and its create imports the image again.
 """
 
 import errno
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -141,7 +142,7 @@ class BaseImages:
         room_bytes += self.evict(UNUSED_IMAGE_SECONDS if room_bytes >= needed_bytes else NEW_BASE_SECONDS)
         if room_bytes < needed_bytes:
             raise no_room(f"Ceph's pool {self.images.ceph_pool}", needed_bytes, "the image")
-        size_bytes = -(-virtual_bytes(file) // _SECTOR_BYTES) * _SECTOR_BYTES
+        size_bytes = math.ceil(virtual_bytes(file) / _SECTOR_BYTES) * _SECTOR_BYTES
         base = f"{_BASE}{file.stem}.{size_bytes}"
         draft = f"{_BASE}draft.{uuid4().hex}"
         try:

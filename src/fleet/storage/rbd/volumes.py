@@ -68,11 +68,16 @@ class RbdVolumes(GuestVolumes):
         *,
         image: Path | None = None,
         restored: bool = False,
+        has_data: bool = False,
         progress: Progress = no_progress,
         cancelled: Cancelled = never,
     ) -> Volume:
         part = part_for(name, own_disk=restored)
         if part in map(displaced_part, self._parts.listed()):
+            return self._volume(part)
+        if has_data:
+            if not self._images.opens(self._parts.name(part)):
+                raise OSError(errno.EIO, f"the image of disk {name} does not open", self._volume(part).location)
             return self._volume(part)
         if image is None or part != IMAGE_DISK:
             is_new = self._images.ensure(self._parts.name(part), size_gb * GIB)

@@ -125,6 +125,17 @@ def test_create_leaves_a_written_root_disk_that_is_no_clone(rig: Rig) -> None:
     assert (rig.read(ROOT), rig.there.size_bytes(volume), volume.is_new) == (b"moved here", GIB, False)
 
 
+@pytest.mark.parametrize("name", [ROOT, "data"])
+def test_disk_with_data_is_not_replaced_even_if_it_is_blank_or_damaged(rig: Rig, name: str) -> None:
+    volume = rig.here.create(name, 1)
+    rig.ceph.writes_left = 0
+    assert rig.there.create(name, 1, image=rig.image, has_data=True) == volume
+
+    del rig.ceph.ids[volume.location]
+    with pytest.raises(OSError, match="does not open"):
+        rig.there.create(name, 1, image=rig.image, has_data=True)
+
+
 @pytest.mark.parametrize("node", ["here", "there"])
 def test_killed_restore_leaves_all_old_or_all_new_parts(tmp_path: Path, node: str) -> None:
     for rig in each_kill(tmp_path):

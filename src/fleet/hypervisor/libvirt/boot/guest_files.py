@@ -67,8 +67,9 @@ def write_disks(
             if disk.pool not in volumes:
                 continue
             base = image.disk if disk.name == ROOT else None
+            has_data = disk in spec.disks_with_data and disk.name not in spec.unconfirmed_disks
             volume = volumes[disk.pool].create(
-                disk.name, disk.size_gb, image=base, restored=spec.own_disk, progress=progress
+                disk.name, disk.size_gb, image=base, restored=spec.own_disk, has_data=has_data, progress=progress
             )
             disks.append(DefinedDisk(name=disk.name, pool=disk.pool, volume=volume, target=target))
     return tuple(disks)
