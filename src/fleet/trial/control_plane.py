@@ -359,9 +359,9 @@ class LocalControlPlane:
             late = {}
             for name in nodes.NAMES:
                 pool = caller.request("GET", f"/nodes/{name}")["storage_pools"].get(CEPH)
-                if pool is None:
+                if pool is None or (pool["offline"] is None and pool["total_gb"] is None):
                     late[name] = name
-                elif pool["offline"] and not pool["used_gb"]:  # with disks it may be full, and the user must get in
+                elif pool["offline"] and not pool["used_gb"]:  # with disks it may be full, and needs a delete
                     late[f"{name} ({pool['offline']})"] = name
             return late
 
