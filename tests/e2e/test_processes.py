@@ -120,18 +120,21 @@ def test_stalled_start_names_what_is_late_and_shows_only_its_log(processes: Proc
     assert "other.log" not in str(failure.value)
 
 
-def test_start_waits_for_the_worker_of_an_active_real_host(tmp_path: Path, processes: Processes) -> None:
+def test_start_waits_for_a_new_sample_and_the_worker_of_an_active_real_host(
+    tmp_path: Path, processes: Processes
+) -> None:
     processes.start("host-a", SLEEP)
     plane = LocalControlPlane(state=tmp_path)
     plane.processes = processes
     plane._host_commands["host-a"] = SLEEP
-    simulated = {"name": "sim-01", "state": "active", "worker": None}
-    sampled = {"name": "host-a", "state": "active", "worker": None}
+    simulated = {"name": "sim-01", "state": "active", "sample_at": "today", "worker": None}
+    sampled = {"name": "host-a", "state": "active", "sample_at": "today", "worker": None}
     reported = sampled | {"worker": {"version": "libvirt 9.0"}}
-    listings = [[simulated, host] for host in (sampled, sampled, reported)]
+    earlier = reported | {"sample_at": "yesterday"}
+    listings = [[simulated, host] for host in (earlier, earlier, sampled, sampled, reported)]
     caller = Mock(get_all=lambda _path: listings.pop(0))
 
-    plane._await_nodes(caller, {"host-a", "sim-01"})
+    plane._await_nodes(caller, {"host-a", "sim-01"}, {"host-a": "yesterday"})
 
     assert listings == []
 

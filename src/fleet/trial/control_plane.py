@@ -334,15 +334,22 @@ class LocalControlPlane:
                 self.processes.start(name, self._host_commands[name])
             _register_image(caller, self.packages)
             self.progress(f"{' and '.join(nodes.NAMES)}: real hosts with a quarter of this machine each; image {IMAGE}")
-        self._await_nodes(caller, names)
+        earlier_samples = {name: known[name]["sample_at"] for name in self._host_commands if name in known}
+        self._await_nodes(caller, names, earlier_samples)
         if self.ceph_cluster:
             self._await_ceph_pool(caller)
         if self.ceph:  # without the flag, the user's choice stays
             caller.request("PUT", "/admin/config/NEW_DISKS_POOL", {"value": CEPH})
 
-    def _await_nodes(self, caller: Client, names: set[str]) -> None:
+    def _await_nodes(self, caller: Client, names: set[str], earlier_samples: Mapping[str, str | None]) -> None:
+        """A host of an earlier start is still `active`, so it must replace the sample whose time is given."""
+
         def without_sample() -> dict[str, str]:
-            active = {node["name"] for node in caller.get_all("/nodes") if node["state"] == "active"}
+            active = {
+                node["name"]
+                for node in caller.get_all("/nodes")
+                if node["state"] == "active" and node["sample_at"] != earlier_samples.get(node["name"], "")
+            }
             return {name: name if name in self._host_commands else "sf-resources-simulated" for name in names - active}
 
         def without_worker() -> dict[str, str]:
