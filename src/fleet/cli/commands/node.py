@@ -188,6 +188,7 @@ def show(cli: CliContext, name: Name) -> None:
             worker[key] = abridge(worker.get(key, []), NAMES_SHOWN_MAX, separator=" ")
         worker["landing"] = (worker.get("landing") or {}).get("uri")
         worker.pop("landing_cpus", None)
+        worker.pop("landing_access", None)
     elif _lacks_worker(node):
         node["worker"] = "no worker"
     output.record({key: value for key, value in node.items() if key not in {*GPU_TABLES, *RESOURCE_FIELDS}})

@@ -18,6 +18,7 @@ _NODES = """
         COALESCE(c.storage, '') AS storage, JSON_EXTRACT(n.worker, '$.landing') AS landing,
         JSON_EXTRACT(n.worker, '$.landing_cpus') AS landing_cpus,
         JSON_EXTRACT(n.worker, '$.landing_pools') AS landing_pools,
+        JSON_EXTRACT(n.worker, '$.landing_access') AS landing_access,
         n.worker IS NULL OR JSON_EXTRACT(n.worker, '$.resizes') IS NOT NULL AS resizes,
         JSON_EXTRACT(n.worker, '$.evacuates') IS NOT NULL AS evacuates
     FROM nodes n LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id WHERE n.state <> 'deleted'
@@ -32,15 +33,18 @@ SHARED_POOLS = Sql(f"""
 
 
 def stored_form(abilities: Mapping[str, Any]) -> dict[str, Any]:
-    """compat(0.2.0): it fails on an unknown field in `landing`, so the CPUs and pools are stored beside it."""
+    """compat(0.3.0): it fails on an unknown field in `landing`, as 0.2.0 does, so newer fields are stored beside it."""
     stored = dict(abilities)
     if abilities.get("landing"):
         endpoint = dict(abilities["landing"])
         cpus = {name: endpoint.pop(name) for name in ("shared_cpus", "unshared_cells") if name in endpoint}
         pools = endpoint.pop("pools", None)
+        access = endpoint.pop("network_access", None)
         stored["landing"] = endpoint
         if pools:
             stored["landing_pools"] = pools
+        if access:
+            stored["landing_access"] = access
         if any(cpus.values()):
             stored["landing_cpus"] = cpus
     return stored
@@ -62,13 +66,14 @@ def listing(db: Database, names: Collection[str] | None = None) -> list[NodeAbil
         cpus = json.loads(row["landing_cpus"] or "{}")
         cpus["unshared_cells"] = tuple(cpus.get("unshared_cells", ()))
         pools = json.loads(row["landing_pools"] or "{}")
+        access = json.loads(row["landing_access"] or "{}")
         node = NodeAbilities(
             node_id=row["id"],
             name=row["name"],
             is_simulated=bool(row["simulated"]),
             has_worker=bool(row["has_worker"]),
             storage=row["storage"],
-            endpoint=MigrationEndpoint(**endpoint, **cpus, pools=pools) if endpoint else None,
+            endpoint=MigrationEndpoint(**endpoint, **cpus, pools=pools, network_access=access) if endpoint else None,
             resizes=bool(row["resizes"]),
             evacuates=bool(row["evacuates"]),
             shared_pools=frozenset(shared_pools[row["id"]]),
