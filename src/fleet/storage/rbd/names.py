@@ -16,7 +16,6 @@ import re
 from typing import Final, NamedTuple, Self
 
 from fleet.model.disks import ROOT
-from fleet.storage.pool import STAGING_PREFIX
 
 IMAGE_DISK: Final = "disk"
 OWN_DISK: Final = "disk.own"
@@ -44,10 +43,6 @@ class GuestImage(NamedTuple):
     @property
     def disk(self) -> str | None:
         return disk_of(self.part)
-
-    @property
-    def staging(self) -> str | None:
-        return self.part.partition(".")[0] if self.part.startswith(STAGING_PREFIX) else None
 
     def __str__(self) -> str:
         return f"{self.uuid}.aside.{self.suffix}.{self.part}" if self.suffix else f"{self.uuid}.{self.part}"
