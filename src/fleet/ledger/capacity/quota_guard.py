@@ -24,9 +24,9 @@ def check(conn: Connection, paid: Mapping[Admission, Payment]) -> Exceeded:
         is_new = isinstance(admission.growth, AddCharge)
         if admission.supplied.holdings and (is_new or admission.added_resources):
             # An older charge may name a payer that has ended, but a quota limits the whole namespace.
-            claim = payment.claim if is_new else claim_views.active(conn, admission.growth.namespace)
-            if claim is not None:
-                by_claim[claim].append(admission)
+            claim_uuid = payment.claim if is_new else claim_views.active(conn, admission.growth.namespace)
+            if claim_uuid is not None:
+                by_claim[claim_uuid].append(admission)
     claims = quotas.LOCK.all(conn, uuids=list(by_claim)) if by_claim else []
     limited = [claim for claim in claims if any(_is_limited(claim, admission) for admission in by_claim[claim["uuid"]])]
     held = quotas.held_by_each(conn, [claim["namespace"] for claim in limited]) if limited else {}
