@@ -5,6 +5,7 @@ import json
 import re
 import socket
 import subprocess
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 COMMAND_SECONDS: Final = 20
 MONITOR_PORTS: Final = (3300, 6789)
+_FIX_SOURCE: Final = "give the route to Ceph a fixed `src`"
 _OPTION: Final = re.compile(r"^[ \t]*(\w[\w -]*?)[ \t]*=([^#\n]*)", re.MULTILINE)
 _IPV6: Final = re.compile(r"(?:[0-9a-f]*:){2,}[0-9a-f.]*", re.IGNORECASE)
 
@@ -32,11 +34,18 @@ def source_addresses(config_file: str, osds: Iterable[str] = ()) -> tuple[str, .
         raise OSError(errno.ENETUNREACH, f"this host has no route to the monitors of {config_file}")
     if all(ip_address(source).is_loopback for source in sources):
         return tuple(sorted(sources))
-    floating = floating_addresses(json.loads(_output("ip", "-json", "address", "show")))
+    interfaces = json.loads(_output("ip", "-json", "address", "show"))
+    floating = floating_addresses(interfaces)
     if unfit := sorted(sources & floating):
         problem = f"this host reaches Ceph from {unfit[0]}, a floating or temporary address that fleet must not block"
-        raise OSError(errno.EADDRNOTAVAIL, f"{problem}; give the route to Ceph a fixed `src`")
-    sources |= _connected_sources(monitors) - floating
+        raise OSError(errno.EADDRNOTAVAIL, f"{problem}; {_FIX_SOURCE}")
+    ambiguous = _ambiguous_addresses(interfaces, floating)
+    if sources & ambiguous:
+        ambiguous -= _fixed_ipv6_sources(peers)
+    if unfit := sorted(sources & ambiguous):
+        problem = f"this host reaches Ceph from {unfit[0]}, one of several addresses in its subnet, which may float"
+        raise OSError(errno.EADDRNOTAVAIL, f"{problem}; {_FIX_SOURCE}")
+    sources |= _connected_sources(monitors) - floating - ambiguous
     return tuple(sorted(sources))
 
 
@@ -52,6 +61,32 @@ def floating_addresses(interfaces: Iterable[Mapping[str, Any]]) -> set[str]:
             if is_added or entry.keys() & {"secondary", "temporary", "deprecated"}:
                 floating.add(entry["local"])
     return floating
+
+
+def _ambiguous_addresses(interfaces: Iterable[Mapping[str, Any]], floating: Collection[str]) -> set[str]:
+    """IPv6 marks no address as secondary, so any static address that shares its subnet may be a virtual address."""
+    by_subnet = defaultdict(list)
+    for interface in interfaces:
+        for entry in interface.get("addr_info", ()):
+            if entry.get("scope") == "global" and entry["family"] == "inet6" and entry["local"] not in floating:
+                by_subnet[ip_network(f"{entry['local']}/{entry['prefixlen']}", strict=False)].append(entry)
+    shared = [entries for entries in by_subnet.values() if len(entries) > 1]
+    return {entry["local"] for entries in shared for entry in entries if not entry.get("dynamic")}
+
+
+def _fixed_ipv6_sources(peers: Collection[str]) -> set[str]:
+    """Return the `src` of the most specific routes to the peers."""
+    routes = [
+        (ip_network("::/0" if route["dst"] == "default" else route["dst"]), route.get("prefsrc"))
+        for route in json.loads(_output("ip", "-json", "-6", "route", "show", "table", "all"))
+        if route.get("type") != "local"
+    ]
+    sources: set[str] = set()
+    for peer in map(ip_address, peers):
+        matches = [(network.prefixlen, source) for network, source in routes if peer in network]
+        longest = max((length for length, _ in matches), default=0)
+        sources.update(source for length, source in matches if source and length == longest)
+    return sources
 
 
 def _is_host_prefix(entry: Mapping[str, Any]) -> bool:

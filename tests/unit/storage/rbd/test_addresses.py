@@ -16,10 +16,12 @@ def entry(address, prefixlen, *flags):
 
 @pytest.fixture
 def sources(tmp_path, monkeypatch):
-    def read(options, *, entries=(), sockets=""):
-        outputs = {"ip": json.dumps([{"addr_info": entries}]), "ss": sockets}
+    def read(options, *, entries=(), sockets="", routes=()):
+        outputs = {"address": json.dumps([{"addr_info": entries}]), "route": json.dumps(routes), "ss": sockets}
         monkeypatch.setattr(addresses, "_routed_source", ROUTES.get)
-        monkeypatch.setattr(addresses, "_output", lambda program, *_: outputs[program])
+        monkeypatch.setattr(
+            addresses, "_output", lambda *words: next(outputs[word] for word in words if word in outputs)
+        )
         (tmp_path / "conf").write_text(f"[global]\n{options}\n")
         return list(addresses.source_addresses(str(tmp_path / "conf")))
 
@@ -54,3 +56,18 @@ def test_host_that_cannot_be_blocked_says_why(sources, hosts, cause):
 def test_routed_and_leased_host_addresses_do_not_float():
     ipv6 = [entry("2001:db8::1", 64), entry("2001:db8::2", 128, "dynamic"), entry("2001:db8::3", 128)]
     assert addresses.floating_addresses([{"addr_info": [entry("192.0.2.1", 32), *ipv6]}]) == {"2001:db8::3"}
+
+
+@pytest.mark.parametrize("routes", [[], [{"dst": "default", "prefsrc": "2001:db8::11"}, {"dst": "2001:db8::/64"}]])
+def test_one_of_two_ipv6_addresses_in_a_subnet_needs_a_fixed_source(sources, routes):
+    with pytest.raises(OSError, match=r"2001:db8::11.*fixed `src`"):
+        sources("mon_host = 2001:db8::1", entries=[entry("2001:db8::11", 64), entry("2001:db8::50", 64)], routes=routes)
+
+
+@pytest.mark.parametrize(
+    ("flags", "routes"), [([], [{"dst": "2001:db8::/64", "prefsrc": "2001:db8::11"}]), (["dynamic"], [])]
+)
+def test_fixed_or_autoconfigured_source_is_blocked_without_its_neighbour(sources, flags, routes):
+    entries = [entry("2001:db8::11", 64, *flags), entry("2001:db8::50", 64)]
+    sockets = "0 0 [2001:db8::50]:4000 [2001:db8::1]:3300\n"
+    assert sources("mon_host = 2001:db8::1", entries=entries, routes=routes, sockets=sockets) == ["2001:db8::11"]
