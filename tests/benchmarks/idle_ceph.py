@@ -16,7 +16,7 @@ from tests.support.ceph import Ceph, fetch_ceph_packages, running_ceph
 
 WHOLE = Schedule(settle_seconds=75, window_seconds=300)
 QUICK = Schedule(settle_seconds=0, window_seconds=16)
-# A call for each guest would give at least 1. Up to nine periodic calls can fall into only one of the two windows.
+# A call for each guest would give at least 1. Up to 11 periodic calls can fall into only one of the two windows.
 CALLS_PER_GUEST_MAX = 0.75
 SETTINGS = {"NODE_STORAGE_POOLS": "vms=rbd:vms@ceph", "NODE_DISK_RESERVATION_GB": "1"}
 GUEST = {"image": guests.IMAGE, "cpus": 1, "memory_mb": direct_guests.MEMORY_MB, "disk_gb": 1, "pool": "vms"}
@@ -28,7 +28,7 @@ def measure(schedule: Schedule) -> list[Figure]:
     except CannotRunHosts as reason:
         print(f"no embedded Ceph: {reason}")
         return []
-    further_guests = 12 if schedule == WHOLE else 1
+    further_guests = 15 if schedule == WHOLE else 1
     calls = []
     with running_ceph(packages) as ceph:
         log = _write_counting_scripts(ceph)

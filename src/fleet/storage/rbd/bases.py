@@ -26,10 +26,11 @@ from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.files import is_present, no_room
 from fleet.storage.formats import qemu_img
 from fleet.storage.formats.qcow2 import stored_bytes, virtual_bytes
-from fleet.storage.pool import UNUSED_IMAGE_SECONDS, ImageMissing, require_fits_image
+from fleet.storage.pool import UNUSED_IMAGE_SECONDS, ImageMissing, PoolSpace, require_fits_image
 from fleet.storage.rbd.images import RbdImages
 
 NEW_BASE_SECONDS: Final = 600  # even without room, a base stays this long for the create that imported it
+LOW_FREE_SHARE: Final = 0.2
 _BASE: Final = "base."
 _SECTOR_BYTES: Final = 512
 
@@ -105,6 +106,10 @@ class BaseImages:
                 if error.errno not in {errno.EBUSY, errno.ENOTEMPTY}:  # an import or a clone is using it
                     raise
         return freed_bytes
+
+    def evict_for(self, space: PoolSpace) -> None:
+        is_short_of_room = space.free_bytes <= space.total_bytes * LOW_FREE_SHARE
+        self.evict(NEW_BASE_SECONDS if is_short_of_room else UNUSED_IMAGE_SECONDS)
 
     def _finish_clone(self, name: str, size_bytes: int) -> bool:
         """Complete what a killed create has left, or remove it and return False. A written disk stays as it is."""

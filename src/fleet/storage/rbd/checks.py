@@ -11,6 +11,7 @@ from fleet.storage.rbd.commands import summary_of
 from fleet.storage.rbd.images import RbdImages
 
 _MANUAL: Final = "see docs/operator/ceph.md"
+_ABSENT_CLIENT: Final = "127.0.0.1:1/1"  # with a port and a nonce, an entry names one client and not its host
 
 
 def remedy_for(error: OSError, images: RbdImages) -> str:
@@ -32,8 +33,11 @@ def check_profile(pool: str, images: RbdImages) -> Iterator[Finding]:
     except OSError:
         return
     problem = f"pool {pool}: client.{images.ceph.user} has other capabilities than mon 'profile rbd'"
-    risk = "with only 'allow r', a guest cannot write after a crash"
-    yield Finding("pool", Verdict.WARNING, f"{problem}; {risk}", _grant(images))
+    if _is_denied_lock_break(images):
+        harm = "it may not break a stale lock, so a guest could not write after a crash"
+        yield Finding("pool", Verdict.FAILED, f"{problem}; {harm}", _grant(images))
+    else:
+        yield Finding("pool", Verdict.WARNING, problem, _grant(images))
 
 
 def check_qemu(pool: str, images: RbdImages, open_in_qemu: OpenInQemu) -> Finding:
@@ -55,6 +59,15 @@ def check_qemu(pool: str, images: RbdImages, open_in_qemu: OpenInQemu) -> Findin
     unknown = (f"QEMU cannot open a disk: {summary_of(failure)}", _MANUAL)
     problem, remedy = next((cause for sign, cause in causes.items() if sign in failure), unknown)
     return Finding("qemu", Verdict.FAILED, f"pool {pool}: {problem}", remedy)
+
+
+def _is_denied_lock_break(images: RbdImages) -> bool:
+    """To break a lock, librbd puts its holder on the blocklist. This entry expires after a second."""
+    try:
+        images.ceph.run("ceph", "osd", "blocklist", "add", _ABSENT_CLIENT, "1")
+    except OSError as error:
+        return error.errno == errno.EPERM
+    return False
 
 
 def _grant(images: RbdImages) -> str:

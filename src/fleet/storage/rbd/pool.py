@@ -24,6 +24,7 @@ from fleet.storage.mounted_folder import ANSWER_SECONDS
 from fleet.storage.pool import NO_ANSWER, GuestVolumes, NotMarked, OpenInQemu, Pool, PoolSpace, QemuUser
 from fleet.storage.rbd import checks, entries
 from fleet.storage.rbd.addresses import source_addresses
+from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.commands import Ceph
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.maps import read_pool_map
@@ -55,7 +56,8 @@ class RbdPool(Pool):
         self._home = Note(self.folder.with_suffix(".identity"), name, math.inf)
         impatient = RbdImages(replace(ceph, answer_seconds=ANSWER_SECONDS), location.ceph_pool, fleet_id)
         self._probe = Probe(name, impatient, fleet_id, self._home)
-        self._guests_share = GuestsShare(self._images)
+        bases = BaseImages(self._images, self._free_bytes)
+        self._guests_share = GuestsShare(self._images, lambda: bases.evict_for(self.space()))
         self._read_limit = TimeLimit(2 * ANSWER_SECONDS)
         self._read_at = -math.inf
 
@@ -107,6 +109,9 @@ class RbdPool(Pool):
 
     def prepare(self, *, any_file_system: bool = False, again: bool = False) -> bool:
         """It needs no marker. `again` accepts another pool than that in which the node has seen disks."""
+        for finding in checks.check_profile(self.name, self._images):
+            if finding.verdict is Verdict.FAILED:
+                raise NotMarked(f"{finding.found}; {finding.remedy}")
         is_changed = again and self._home.read() is not None
         try:
             if is_changed:

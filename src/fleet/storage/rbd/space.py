@@ -3,7 +3,7 @@
 import errno
 import json
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
@@ -71,8 +71,10 @@ def census_of(rows: Iterable[Mapping[str, Any]], prefix: str, stored_bytes: int)
 class GuestsShare:
     """`rbd du` reads every image of the pool. So a node leaves its result in the pool, for the other nodes."""
 
-    def __init__(self, images: RbdImages) -> None:
+    def __init__(self, images: RbdImages, evict: Callable[[], object]) -> None:
+        """`evict` precedes each scan. Unused bases lower the limit, and a refused create imports nothing."""
         self._images = images
+        self._evict = evict
         self._rados = partial(images.ceph.run, "rados", "--pool", images.ceph_pool)
         self._object = f"{images.prefix}census"
         self._census = Census()
@@ -93,6 +95,10 @@ class GuestsShare:
         if self._census.holds_for(stored_bytes):
             return
         ceph_pool = self._images.ceph_pool
+        try:
+            self._evict()
+        except OSError as error:
+            _log.warning("pool.bases_not_evicted", pool=ceph_pool, reason=str(error))
         try:
             rows = self._images.ceph.json("rbd", "du", "--pool", ceph_pool, seconds=CENSUS_SECONDS_MAX)["images"]
         except OSError as error:

@@ -129,6 +129,7 @@ def test_check_lets_qemu_connect(ceph, ceph_host, open_pool):
     assert [finding.verdict for finding in findings] == [Verdict.OK, Verdict.OK], findings
     _, profile, secret = check(CEPH_USER="weak", CEPH_KEY_FILE=weak_key)
     assert "other capabilities than mon 'profile rbd'" in profile.found
+    assert profile.verdict is Verdict.FAILED
     assert "with the key in libvirt's secret" in secret.found
 
 

@@ -1,5 +1,7 @@
 """From Ceph's figures to those of a pool."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from fleet.model.units import GIB
@@ -45,7 +47,9 @@ class CountingCeph:
 
 def test_nodes_share_one_scan_in_which_only_current_disks_are_own():
     ceph = CountingCeph()
-    nodes = [GuestsShare(RbdImages(ceph, "vms", "a")) for _ in range(3)]
+    evict = Mock(side_effect=[None, TimeoutError])
+    nodes = [GuestsShare(RbdImages(ceph, "vms", "a"), evict) for _ in range(3)]
 
     assert ([node.of(4 * GIB) for node in nodes], ceph.scans) == ([GIB] * 3, 1)
     assert ([node.of(9 * GIB) for node in nodes], ceph.scans) == ([GIB] * 3, 2)
+    assert evict.call_count == 2
