@@ -147,7 +147,7 @@ def test_domains_with_large_requests_arrive_in_pages(control, node):
     shape = {"name": "i", "state": DomainState.RUNNING, "vcpus": 1, "memory_mb": 64, "disk_gb": 1, "owned": True}
     domains = [Domain(uuid=str(uuid4()), request=request, **shape) for _ in range(150)]
     assert len(json.dumps(request)) * len(domains) > ANSWER_BYTES_MAX
-    driver = SimpleNamespace(domains=lambda: domains, some_disk_sizes=lambda seconds: {})
+    driver = SimpleNamespace(domains=lambda: domains, some_disk_sizes=lambda **_limits: {})
     answer = partial(answer_question, lambda _node: driver, "n1")
     ctx = SimpleNamespace(ask=Questions(control).ask)
     stop = Event()

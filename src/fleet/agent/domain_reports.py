@@ -15,21 +15,30 @@ from fleet.model.driver_errors import StorageOffline
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations import guests
 from fleet.services.recovery import found_disks
-from fleet.services.recovery.domain_comparison import compare_domains, compared_nodes, confirm_differences
+from fleet.services.recovery.domain_comparison import (
+    DifferenceKind,
+    compare_domains,
+    compared_nodes,
+    confirm_differences,
+)
 from fleet.telemetry import get_logger, logged_errors
 
 INTERVAL_SECONDS: Final = 180.0
 RETRY_SECONDS: Final = 15.0
+MEASURE_SECONDS: Final = 15.0
+_OF_DISKS: Final = frozenset({DifferenceKind.DISK_SIZE, DifferenceKind.DATA_DISKS})
 
 _log = get_logger(__name__)
 
 
-def measured_domains(driver: Hypervisor, seconds: float | None = None) -> list[Domain]:
+def measured_domains(
+    driver: Hypervisor, seconds: float | None = None, only: Collection[str] | None = None
+) -> list[Domain]:
     """List the domains with the real size of their disks. The rest of a comparison does not depend on those."""
     domains = driver.domains()
     sizes: Mapping[str, Mapping[str, int]] = {}
     with logged_errors(_log, "disks.not_measured"):
-        sizes = driver.some_disk_sizes(seconds=seconds) if domains else {}
+        sizes = driver.some_disk_sizes(seconds=seconds, only=only) if domains else {}
     measured = []
     for domain in domains:
         sizes_gb = dict(sizes.get(domain.uuid, {}))
@@ -59,21 +68,26 @@ class Comparison:
                     due[keys[node_id]] = time.monotonic() + INTERVAL_SECONDS
             stop.wait(RETRY_SECONDS)
 
-    def compare(self, node_ids: Collection[int]) -> list[int]:
-        """Compare these nodes once, and return those that could be compared."""
+    def compare(self, node_ids: Collection[int], with_other_disks: Collection[str] = ()) -> list[int]:
+        """Compare these nodes once, and return those that could be compared.
+
+        Network disks cost a call each. They are read for the guests `with_other_disks`, and while they differ.
+        """
         if not node_ids:
             return []
         done = []
         for node in self.control.call(compared_nodes, list(node_ids)):
             with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=node.name):
-                self._compare(node)
+                self._compare(node, with_other_disks)
                 done.append(node.node_id)
         return done
 
-    def _compare(self, node: ComparedNode) -> None:
+    def _compare(self, node: ComparedNode, with_other_disks: Collection[str]) -> None:
+        differing = {uuid for uuid, kind in node.reported.items() if kind in _OF_DISKS}.union(with_other_disks)
+
         def listing() -> list[Domain]:
             # Only a rebuild needs the requests, which could exceed the size of a call.
-            measured = measured_domains(self.drivers(node.name))
+            measured = measured_domains(self.drivers(node.name), MEASURE_SECONDS, only=differing)
             return [replace(domain, data_disks=found_disks.of_domain(domain), request={}) for domain in measured]
 
         domains = listing()

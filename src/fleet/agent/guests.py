@@ -128,12 +128,18 @@ class GuestWatcher:
             return False
         return not any(self._domains[guest.uuid].contradicts(guest.hardware) for guest in known)
 
-    def match_disks(self) -> bool:
-        """Whether no guest of the last poll has other disks, or disks of another size, than the ledger says."""
+    def with_other_disks(self) -> set[str]:
+        """Return the guests of the last poll whose disks, or their sizes, differ from the ledger."""
         managed = [guest for guest in self.report.guests if not guest.adopted and guest.uuid in self._domains]
         has_disks = any(guest.disk_gb or guest.data_disks for guest in managed)
-        real = self.driver.some_disk_sizes(calls_max=IDLE_SIZE_CALLS) if has_disks else {}
-        return all(_has_listed_disks(guest, self._domains[guest.uuid], real.get(guest.uuid, {})) for guest in managed)
+        real: Mapping[str, Mapping[str, int]] = {}
+        with logged_errors(_log, "disks.not_measured"):
+            real = self.driver.some_disk_sizes(calls_max=IDLE_SIZE_CALLS) if has_disks else {}
+        return {
+            guest.uuid
+            for guest in managed
+            if not _has_listed_disks(guest, self._domains[guest.uuid], real.get(guest.uuid, {}))
+        }
 
     def expect_change(self) -> bool:
         """Whether something may soon happen that raises no event: a guest gets its address, or its end gets stuck."""

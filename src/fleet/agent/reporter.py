@@ -169,8 +169,9 @@ class Reporter:
         if is_due:
             self._compare_at = self._clock() + RETRY_SECONDS
             with logged_errors(_log, "domains.not_compared", "domains.comparison_broke", node=self._worker.node):
-                agrees = not may_differ and self._guests.match_disks()
-                if agrees or self._comparison.compare([answer.node_id]):
+                with_other_disks = self._guests.with_other_disks()
+                agrees = not may_differ and not with_other_disks
+                if agrees or self._comparison.compare([answer.node_id], with_other_disks):
                     self._compare_at = now + INTERVAL_SECONDS
         if may_differ:
             self._report_at = min(self._report_at, self._compare_at)

@@ -358,9 +358,12 @@ class Hypervisor(Protocol):
         return {}
 
     def some_disk_sizes(
-        self, *, calls_max: int | None = None, seconds: float | None = None
+        self, *, calls_max: int | None = None, seconds: float | None = None, only: Collection[str] | None = None
     ) -> Mapping[str, Mapping[str, int]]:
-        """`disk_sizes`, with limits for the disks that cost a call to their storage. Those take turns."""
+        """`disk_sizes`, with limits for the disks that cost a call to their storage. Those take turns.
+
+        `only`: the uuids of the guests whose disks may cost a call.
+        """
         return self.disk_sizes()
 
     def add_disk(self, uuid: str, disk: Disk) -> bool:

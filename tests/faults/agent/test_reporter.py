@@ -232,6 +232,25 @@ def test_false_disk_size_is_corrected_at_the_next_comparison(rig: Rig, node: Nod
     assert "domains.compare" not in node.live(2 * INTERVAL_SECONDS)
 
 
+def test_lasting_difference_reads_only_the_disks_that_differ(rig: Rig, node: Node) -> None:
+    def some_disk_sizes(*, calls_max=None, seconds=None, only=None):
+        sizes = node.driver.disk_sizes()
+        uuids = [grown] if calls_max else [uuid for uuid in sizes if only is None or uuid in only]
+        measured.update(uuids)
+        return {uuid: sizes[uuid] for uuid in uuids}
+
+    measured = set()
+    running(rig, "n1")
+    grown = running(rig, "n1")
+    node.driver.put(replace(FOREIGN, owned=True))
+    node.driver.some_disk_sizes = some_disk_sizes
+    node.settle()
+    node.put(grown, disk_gb=3)
+
+    assert node.live(2 * INTERVAL_SECONDS).count("domains.compare") == 2
+    assert (measured, rig.instance(grown).disk_gb) == ({grown}, 3)
+
+
 def test_guest_that_has_lost_its_charge_is_charged_again(rig: Rig, node: Node) -> None:
     uuid = running(rig, "n1")
     node.settle()

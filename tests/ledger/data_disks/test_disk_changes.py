@@ -187,7 +187,7 @@ def test_watcher_compares_all_disks(site):
 
     def matches():
         watcher.poll()
-        return watcher.match_disks()
+        return not watcher.with_other_disks()
 
     assert matches()
     driver.add_disk(site.uuid, LOGS)

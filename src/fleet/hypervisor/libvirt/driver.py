@@ -293,9 +293,9 @@ class LibvirtHypervisor(Hypervisor):
         return self._sizes.of_all_disks()
 
     def some_disk_sizes(
-        self, *, calls_max: int | None = None, seconds: float | None = None
+        self, *, calls_max: int | None = None, seconds: float | None = None, only: Collection[str] | None = None
     ) -> Mapping[str, Mapping[str, int]]:
-        return self._sizes.of_all_disks(calls_max=calls_max, seconds=seconds)
+        return self._sizes.of_all_disks(calls_max=calls_max, seconds=seconds, only=only)
 
     def adopt(self, uuid: str, name: str, namespace: str) -> None:
         names = {"name": name, "namespace": namespace}

@@ -1,6 +1,6 @@
 """The part of the libvirt driver that reads the real sizes of guests and disks."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import lru_cache, partial
 from typing import Final
 
@@ -51,10 +51,10 @@ class SizeReader:
         return sizes
 
     def of_all_disks(
-        self, *, calls_max: int | None = None, seconds: float | None = None
+        self, *, calls_max: int | None = None, seconds: float | None = None, only: Collection[str] | None = None
     ) -> Mapping[str, Mapping[str, int]]:
         self._reads.require_answer()
-        return self._disks.read(calls_max=calls_max, seconds=seconds)
+        return self._disks.read(calls_max=calls_max, seconds=seconds, only=only)
 
     def _ask_pool(self, uuid: str, disk: DefinedDisk, _events: int) -> int:
         """Each growth is an event. Until then, a resize that waits for a restart costs no call to the pool."""

@@ -37,3 +37,29 @@ def test_disk_of_a_failing_or_silent_pool_is_unknown():
     assert sizes_of("a", Mock(side_effect=PermissionError)).read() == {}
     assert sizes_of("a", lambda _volume: release.wait()).read(seconds=0) == {}
     release.set()
+
+
+def test_read_of_named_guests_keeps_the_turns_of_the_others():
+    sizes = sizes_of("abc", Mock(return_value=GIB))
+
+    assert list(sizes.read(calls_max=1)) == ["a"]
+    assert list(sizes.read(only=())) == []
+    assert list(sizes.read(only={"c"})) == ["c"]
+    assert list(sizes.read(calls_max=1)) == ["b"]
+
+
+def test_audit_asks_the_qemu_of_an_adopted_guest_unless_a_pool_hangs():
+    known = Mock(
+        domain=Mock(uuid="a", adopted=True, pools=[]), disks=[DefinedDisk(volume=Mock())], has_network_disk=True
+    )
+    domain = Mock(UUIDString=lambda: "a")
+    stats = {"block.count": 1, "block.0.name": "vda", "block.0.capacity": GIB}
+    connection = Mock(listAllDomains=lambda: [domain], domainListGetStats=lambda *_: [(domain, stats)])
+    link = Mock(call=lambda action: action(connection), definitions=lambda _: [known])
+    stalled = []
+    sizes = DiskSizes(link, Mock(pools=Mock(names=[], stalled=lambda: stalled)))
+
+    assert sizes.read(seconds=3) == {"a": {ROOT: 1}}
+    assert sizes.read(calls_max=1) == {}
+    stalled.append("vms")
+    assert sizes.read(seconds=3) == {}

@@ -2,11 +2,12 @@
 
 To give the size of any disk, QEMU reads from each of its network disks, and the whole guest stands still until they
 answer. NOWAIT does not help. So only the pools are asked about such a guest, with one call for each network disk.
+No pool has the disks of an adopted guest. Its QEMU is asked in an audit, unless a pool hangs: it may use the same Ceph.
 """
 
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
@@ -39,20 +40,25 @@ class DiskSizes:
         self._asked_at: dict[_StoredDisk, float] = {}
         self._differing: set[_StoredDisk] = set()  # from their definitions, when they were last read
 
-    def read(self, *, calls_max: int | None = None, seconds: float | None = None) -> dict[str, dict[str, int]]:
+    def read(
+        self, *, calls_max: int | None = None, seconds: float | None = None, only: Collection[str] | None = None
+    ) -> dict[str, dict[str, int]]:
         """A guest with an offline pool is left out, because libvirt would open all its files."""
         definitions = self._link.call(self._link.definitions)
         further = {pool for definition in definitions for pool in definition.domain.pools} - {DEFAULT_POOL}
         offline = {pool for pool in further if not self._storage.pools.is_online(pool)}
         readable = [known for known in definitions if offline.isdisjoint(known.domain.pools)]
-        on_files = {known.domain.uuid: known for known in readable if not known.has_network_disk}
-        sizes = defaultdict(dict, self._link.call(partial(_ask_libvirt, self._link, definitions=on_files)))
+        by_libvirt = {known.domain.uuid: known for known in readable if not known.has_network_disk}
+        is_audit = calls_max is None and only is None
+        if is_audit and not self._storage.pools.stalled():
+            by_libvirt |= {known.domain.uuid: known for known in readable if known.domain.adopted}
+        sizes = defaultdict(dict, self._link.call(partial(_ask_libvirt, self._link, definitions=by_libvirt)))
 
         stored_gb = {}
         on_network = []
         for known in readable:
             uuid = known.domain.uuid
-            if not known.domain.owned or known.domain.adopted or (uuid in on_files and uuid not in sizes):
+            if not known.domain.owned or known.domain.adopted or (uuid in by_libvirt and uuid not in sizes):
                 continue
             volumes = {disk.name: disk.volume for disk in known.disks}
             for disk in known.domain.disks if known.has_network_disk else known.domain.data_disks:
@@ -61,7 +67,7 @@ class DiskSizes:
                     on_network.append(stored)
                 elif disk.name not in sizes[uuid]:
                     stored_gb[stored] = self._ask_pool(stored)
-        stored_gb |= self._ask_in_turn(on_network, calls_max, seconds)
+        stored_gb |= self._ask_in_turn(on_network, calls_max, seconds, only)
 
         for stored, size_gb in stored_gb.items():
             if size_gb is not None and (size_gb or stored.disk.name != ROOT):
@@ -69,7 +75,7 @@ class DiskSizes:
         return {uuid: sizes_gb for uuid, sizes_gb in sizes.items() if sizes_gb}
 
     def _ask_in_turn(
-        self, disks: Sequence[_StoredDisk], calls_max: int | None, seconds: float | None
+        self, disks: Sequence[_StoredDisk], calls_max: int | None, seconds: float | None, only: Collection[str] | None
     ) -> dict[_StoredDisk, int | None]:
         """Repeated reads cover all disks. A disk that differs goes first, because an audit needs to see it twice."""
 
@@ -85,7 +91,8 @@ class DiskSizes:
         asked_at = {stored: self._asked_at.get(stored, float("-inf")) for stored in disks}
         self._asked_at = asked_at
         self._differing.intersection_update(disks)
-        due = sorted(disks, key=asked_at.__getitem__)[:calls_max]
+        wanted = [stored for stored in disks if only is None or stored.uuid in only]
+        due = sorted(wanted, key=asked_at.__getitem__)[:calls_max]
         due.sort(key=lambda stored: stored not in self._differing)
         executor = ThreadPoolExecutor(PARALLEL_CALLS, thread_name_prefix="disk-size")
         calls = {executor.submit(ask, stored): stored for stored in due}
