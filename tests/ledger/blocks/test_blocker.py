@@ -1,15 +1,20 @@
 """A block from its request to its lift."""
 
 import errno
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from fleet.agent import unblocking as node_side
 from fleet.ledger.checks.rollback import blockers
-from fleet.ledger.nodes import blocks
+from fleet.ledger.nodes import blocks, outages
 from fleet.ledger.records import leases
+from fleet.model.fence_conditions import cannot_restart
+from fleet.services.inventory import nodes
 from fleet.services.recovery import blocker, fencing, lost_node, restore
+from fleet.services.tasks import fence_findings
+from fleet.services.tasks.recovery_forecast import Forecaster
 from fleet.storage.blocklist import Entry
 from tests.support import fleet_setup
 from tests.support.api_client import client_for
@@ -203,3 +208,15 @@ def test_thread_advances_only_under_the_lease(site):
     for lease, expected in ((None, []), (site.lease, ADDRESSES["a"])):
         blocker.run(site.ctx, site.ceph, Mock(return_value=lease), Mock(wait=Mock(side_effect=[False, True])))
         assert site.ceph.addresses() == expected
+
+
+@pytest.mark.parametrize("key_file", ["", "/etc/sf/ceph-blocklist.key"])
+def test_guest_counts_as_unable_to_restart_without_a_key(site, monkeypatch, key_file):
+    monkeypatch.setattr(outages, "has_old_worker", lambda _row: False)
+    ctx = replace(site.ctx, settings=replace(site.ctx.settings, ceph_blocklist_key_file=key_file))
+    stuck = None if key_file else f"{site.instance().name} ({blocker.NO_KEY})"
+
+    forecast = Forecaster(ctx, dict.fromkeys(ADDRESSES, Mock(manual=False))).find()
+    assert forecast == ({"a": cannot_restart(stuck)} if stuck else {})
+    site.freeze("a")
+    assert fence_findings.find(ctx, nodes.get(site.db, "a"), is_off=False).stuck_guests == stuck

@@ -80,6 +80,13 @@ def advance(ctx: Context, blocklist: Blocklist | None, lease: LeaderLease) -> No
                 _store(ctx, lease, block, reason=problem)
 
 
+def unblockable_pools(ctx: Context) -> dict[str, Sequence[str]]:
+    """Return, by node, the pools whose guests would wait in an evacuation, because this reconciler has no key."""
+    if ctx.settings.ceph_blocklist_key_file:
+        return {}
+    return {block.name: block.pools for block in blocks.listing(ctx.database)}
+
+
 @dataclass(kw_only=True)
 class _Round:
     ctx: Context

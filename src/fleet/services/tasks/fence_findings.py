@@ -14,7 +14,7 @@ from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import worker_answers
-from fleet.services.recovery import fencing
+from fleet.services.recovery import blocker, fencing
 from fleet.services.recovery.domain_comparison import DifferenceKind
 from fleet.services.tasks import evacuate, steps
 
@@ -25,6 +25,7 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
     for compared in observed_domains.nodes(ctx.database, [node.node_id]):
         differences.update(compared.reported)
     stuck = unmanaged_guests(node.metrics.get("cpu_foreign_vcpus"), node.failed, differences)
+    unblockable = blocker.unblockable_pools(ctx).get(node.name, ())
     runs_guest = False
     moves = plan_evacuation(ctx, node).moves
     for move in moves:
@@ -33,6 +34,8 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
             runs_guest = runs_guest or instance.state is InstanceState.RUNNING
             if not _restarts(move):
                 stuck.append(f"{move.name} ({move.why})")
+            elif any(disk.pool in unblockable for disk in instance.disks):
+                stuck.append(f"{move.name} ({blocker.NO_KEY})")
     findings = NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest, has_instances=bool(moves))
     if not moves or (not is_off and (stuck or not runs_guest)):
         return findings

@@ -18,6 +18,7 @@ from fleet.placement.moves.margins import Margins
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestCache
+from fleet.services.recovery import blocker
 from fleet.services.tasks import fence_findings, steps
 from fleet.telemetry import get_logger, logged_errors
 
@@ -70,22 +71,25 @@ class Forecaster:
         margins = Margins(self._cache.reader.guests_by_node, lambda: ctx.views.peek().frame)
         stopped = recovery_obstacles.stopped_instances(ctx.database)
         external = recovery_obstacles.external_instances(ctx.database)
+        unblockable = blocker.unblockable_pools(ctx)
         for node in candidates:
             stuck = fence_findings.unmanaged_guests(node.foreign_vcpus, node.failed, node.domain_differences)
             stuck += [f"{instance} (it is external)" for instance in external.get(node.name, ())]
-            stuck += _stuck_guests(margins, node.name, stopped)
+            stuck += _stuck_guests(margins, node.name, stopped, unblockable.get(node.name, ()))
             if stuck:
                 found[node.name] = fence_conditions.cannot_restart(steps.listed(stuck))
         return found
 
 
-def _stuck_guests(margins: Margins, node: str, stopped: Collection[str]) -> list[str]:
+def _stuck_guests(
+    margins: Margins, node: str, stopped: Collection[str], unblockable_pools: Collection[str]
+) -> list[str]:
     """Name the running guests that could not restart. Room is examined only if nothing else is in the way."""
     guests = margins.guests_by_node.guests.get(node, ())
     running = [guest for guest in guests if guest.uuid not in stopped]
     bound = []
     for guest in running:
-        why = _why_bound(margins.guests_by_node, guest)
+        why = _why_bound(margins.guests_by_node, guest, unblockable_pools)
         if why:
             bound.append(f"{guest.name} ({why})")
     if bound or not running:
@@ -100,10 +104,12 @@ def _stuck_guests(margins: Margins, node: str, stopped: Collection[str]) -> list
     return sorted(f"{guest.name} (no other node can take it)" for guest in stranded)
 
 
-def _why_bound(guests_by_node: GuestsByNode, guest: Guest) -> str | None:
+def _why_bound(guests_by_node: GuestsByNode, guest: Guest, unblockable_pools: Collection[str]) -> str | None:
     """Return why the guest could not restart even in an empty fleet."""
     if guests_by_node.origins[guest.home].lost_disks(guest):
         return "it has a local disk"
     if any(is_device(holding) for holding in guest.holdings):
         return "the data on its devices would stay behind"
+    if any(disk.pool in unblockable_pools for disk in guest.needs.disks):
+        return blocker.NO_KEY
     return guests_by_node.why_left(guest)
