@@ -95,7 +95,10 @@ def _check_machine(attempt: OperationAttempt, machine: Machine, job: CreateJob) 
     spec = job.definition.require()
     images = Path(settings.blobs_path, IMAGES_FOLDER)
     download_bytes = missing_bytes(images, spec.needed_image) if spec.needed_image else 0
-    if unfit := check_space(_space(settings, machine, downloads=download_bytes > 0), job, download_bytes):
+    unfit = check_space(_space(settings, machine, downloads=download_bytes > 0), job, download_bytes)
+    if unfit and download_bytes and not attempt.driver.needs_image(spec):  # asked last, because it calls the pool
+        unfit = check_space(_space(settings, machine, downloads=False), job, 0)
+    if unfit:
         return unfit
     if unfit := _check_pools(settings, spec):
         return unfit

@@ -78,6 +78,12 @@ def test_image_needs_room_only_until_node_has_it(rig: Rig, host: Host) -> None:
     assert finding(rig, host, image="small") == {}
 
 
+def test_image_in_the_pool_needs_no_room(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    images.add(rig.db, IMAGE)
+    monkeypatch.setattr(type(rig.driver("n1")), "needs_image", lambda *_: False)
+    assert finding(rig, host, image="small") == {}
+
+
 def test_missing_instances_folder_redirects_create(rig: Rig, host: Host) -> None:
     shutil.rmtree(rig.instances_folder)
     assert finding(rig, host)["reason"] == "node_unreadable"
