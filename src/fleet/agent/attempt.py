@@ -218,8 +218,12 @@ class OperationAttempt:
 
     def require_unstalled(self) -> None:
         """Raise StorageOffline if the guest's QEMU would wait for a pool. In a full pool, even its start may."""
+        self.require_writable(self.leased.pools)
+
+    def require_writable(self, pools: Collection[str]) -> None:
+        """Raise StorageOffline if a write or a rename would wait for one of these pools."""
         for pool in self.worker.stalled_pools():
-            if pool in self.leased.pools:
+            if pool in pools:
                 self.worker.require_pool(pool)
                 raise StorageOffline(f"pool {pool} is full")
 

@@ -59,6 +59,7 @@ def _remove(attempt: OperationAttempt, leftover: clean.Leftover) -> list[str]:
             safeguard.keep_unlisted(attempt, [pool], leftover.data_disks)
         driver.delete(uuid, keep_disks=not deletes, pools=(pool,))
         if sets_aside:
+            attempt.require_writable([pool])
             kept_paths.append(driver.set_aside(uuid, AsideReason.EVACUATED.suffix(leased.uuid), pool))
         elif pool in unused and leased.step == KEEP_DISKS:
             driver.disown_copy(uuid, pool)

@@ -75,6 +75,7 @@ def keep_unlisted(attempt: OperationAttempt, pools: Collection[str], listed: Col
     if not unlisted:
         return []
     attempt.driver.delete(uuid, keep_disks=True)
+    attempt.require_writable({disk.pool for disk in unlisted})
     attempt.driver.require_unlocked(uuid, pools)
     paths = attempt.driver.set_aside_disks(uuid, unlisted, AsideReason.UNLISTED.suffix(attempt.leased.uuid))
     return list(paths.values())

@@ -10,6 +10,7 @@ ID_PATTERN: Final = "[0-9a-f]{16}"
 # UUID, UUID.SUFFIX or UUID/FILE. All other names in a pool are not fleet's.
 ENTRY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}([./]\w[\w.-]{0,199})?", re.ASCII)
 UUID_CHARACTERS: Final = 36
+INCOMING: Final = "incoming."  # begins the FILE of a snapshot's disk that is not staged yet
 
 
 class LeftoverOrigin(StrEnum):
@@ -106,6 +107,10 @@ class PoolEntry:
     @property
     def is_nested(self) -> bool:
         return "/" in self.name
+
+    @property
+    def is_incoming(self) -> bool:
+        return self.name.startswith(f"/{INCOMING}", UUID_CHARACTERS)
 
     @property
     def suffix(self) -> str:

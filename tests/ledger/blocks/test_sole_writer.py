@@ -1,11 +1,13 @@
 """Each way to a disk that a silent node may run waits for that node's block."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from fleet.agent.dispatch import carry_out
 from fleet.ledger.records import operations
+from fleet.model.disks import Disk
 from fleet.model.leftovers import Footprint, PoolEntry, PoolPage
 from fleet.model.lifecycle import OperationKind
 from fleet.services.leftovers.pools import PoolPlace
@@ -106,3 +108,32 @@ def test_leftover_is_in_use_until_a_removed_node_is_blocked(site):
     assert "node a may use it" in place.leftovers()[0].in_use
     site.reconcile()
     assert place.leftovers()[0].in_use is None
+
+
+def test_incoming_disk_of_a_living_guest_is_a_leftover(site):
+    entry = PoolEntry(f"{site.uuid}/incoming.snapshot-a.1", (), Footprint(1, 1, "stamp"))
+    inquiry = Mock(whole_pool=lambda *_: PoolPage("vms", (entry,)), measured=lambda _node, _pool, entries: entries)
+    home = Mock(node_id=site.ids["a"])
+    place = PoolPlace(db=site.db, inquiry=inquiry, key="vms@ceph", pool="vms", storage="ceph", nodes=[home], cluster=[])
+
+    [leftover] = place.leftovers()
+    assert (leftover.origin, leftover.in_use) == ("unfinished_restore", None)
+    change_power(site.ctx, site.uuid, None, OperationKind.STOP)
+    assert "the open stop operation" in place.leftovers()[0].in_use
+
+
+def test_delete_with_an_unlisted_disk_waits_for_room(site):
+    driver = site.drivers["a"]
+    driver.stored_data_disks = Mock(return_value=[Disk(name="unlisted", size_gb=0, pool="vms")])
+    driver.set_aside_disks = Mock(return_value={"unlisted": "vms/aside"})
+    driver.delete = Mock(wraps=driver.delete)
+    stalled = ["vms"]
+    site.workers["a"] = replace(site.workers["a"], stalled_pools=lambda: stalled)
+    delete_instance(site.ctx, site.uuid, None)
+
+    assert "pool vms is full" in site.work()
+    driver.delete.assert_called_once_with(site.uuid, keep_disks=True)
+    stalled.clear()
+    assert not site.work()
+    driver.set_aside_disks.assert_called_once()
+    assert site.instance().state == "deleted"

@@ -154,6 +154,8 @@ class PoolPlace:
             return LeftoverOrigin.DISK_MOVE if ROOT in entry.disks and not uses_folder else None
         if ROOT in entry.disks:
             return LeftoverOrigin.DISK_MOVE if uses_folder and self.pool != instance.pool else None
+        if entry.is_incoming:
+            return LeftoverOrigin.UNFINISHED_RESTORE
         if not entry.disks:  # the staging folder in the default pool stands for the whole restore
             return LeftoverOrigin.UNFINISHED_RESTORE if self.pool == DEFAULT_POOL else None
         listed = {disk.name for disk in instance.data_disks if disk.pool == self.pool}

@@ -3,7 +3,7 @@
 | entry         | images                                  |
 |---------------|-----------------------------------------|
 | `UUID`        | all that the guest has now              |
-| `UUID/PART`   | one of its disks                        |
+| `UUID/PART`   | a disk, or a restore's incoming disk    |
 | `UUID.SUFFIX` | what was set aside under that suffix    |
 
 A purge has the steps of `directory/entries.py`, but renames each image. A kill can therefore split an entry into two
@@ -23,7 +23,7 @@ from fleet.model.leftovers import UNMEASURED, UUID_CHARACTERS, AsideReason, Foot
 from fleet.storage.footprints import CHANGED
 from fleet.storage.rbd.commands import side_by_side
 from fleet.storage.rbd.images import RbdImages
-from fleet.storage.rbd.names import MARK, NVRAM, RECEIPT, GuestImage
+from fleet.storage.rbd.names import INCOMING, MARK, NVRAM, RECEIPT, GuestImage
 
 PAGE_ENTRIES: Final = 5000
 
@@ -100,7 +100,7 @@ def _by_entry(images: RbdImages) -> dict[str, list[GuestImage]]:
     by_entry = defaultdict(list)
     for image in filter(None, map(GuestImage.parse, images.names(anew=True))):
         by_entry[f"{image.uuid}.{image.suffix}" if image.suffix else image.uuid].append(image)
-        if image.disk and not image.suffix:
+        if not image.suffix and (image.disk or image.part.startswith(INCOMING)):
             by_entry[f"{image.uuid}/{image.part}"].append(image)
     return by_entry
 

@@ -15,6 +15,7 @@
 import re
 from typing import Final, NamedTuple, Self
 
+from fleet.model import leftovers
 from fleet.model.disks import ROOT
 
 IMAGE_DISK: Final = "disk"
@@ -23,7 +24,7 @@ DATA: Final = "data."
 NVRAM: Final = "nvram."
 MARK: Final = "mark."
 COPY: Final = "copy."
-INCOMING: Final = "incoming."
+INCOMING: Final = leftovers.INCOMING
 RECEIPT: Final = "receipt."
 
 _NAME: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.(?:aside\.([\w-]+)\.)?(\w[\w.-]*)", re.ASCII)

@@ -84,3 +84,13 @@ def test_unmeasured_entry_cannot_be_purged():
 
     with pytest.raises(HypervisorError, match="changed"):
         withdraw(images, entries.read_page(images, "").entries[0])
+
+
+def test_incoming_disk_is_purged_without_the_disks_of_its_guest():
+    images = Images()
+    images.written[f"{GUEST}.incoming.snapshot-a.1"] = 3
+
+    [incoming] = [entry for entry in entries.read_page(images, "").entries if entry.is_incoming]
+    [purged] = entries.members_of(images, withdraw(images, entries.measure(images, incoming.name)))
+
+    assert images.written.keys() - {str(purged)} == DISKS.keys()
