@@ -98,7 +98,7 @@ def test_running_guest_is_restarted_and_a_late_question_spares_it(returned):
     assert not returned.runs_on()
     returned.work()
 
-    assert "error" in returned.ctx.ask(0, {"unblock": ["vms"], "node": "a"})
+    assert "error" in returned.ctx.ask(returned.ids["a"], {"unblock": ["vms"], "node": "a"})
     assert returned.runs_on() == {"a"}
 
 
