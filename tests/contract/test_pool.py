@@ -234,11 +234,19 @@ def test_copy_is_no_disk_until_it_is_finished(rig: PoolRig, name: str) -> None:
     disk = Disk(name, 1, rig.pool.name)
     stalled = rig.volumes.begin_copy("try.1", disk, original)
     copy = rig.volumes.begin_copy("try.2", disk, original)
-    rig.write(copy.temporary, "copied", is_formatted=copy.is_formatted)
+    clone = rig.volumes.clone("try.2", original)
+    if clone is None:
+        rig.write(copy.temporary, "copied", is_formatted=copy.is_formatted)
+    else:
+        rig.write(original, "copied")
+        clone.capture(60)
+        rig.write(original, "later")
+        clone.fill(lambda _percent: None)
     assert (rig.volumes.names(), sorted(rig.seen_elsewhere.copy_tags())) == (set(), ["try.1", "try.2"])
 
     rig.seen_elsewhere.discard_copy("try.1")
     rig.volumes.finish_copy(copy)
+    rig.pool.volumes(OTHER).delete_all()
 
     with pytest.raises(FileNotFoundError):
         rig.volumes.finish_copy(stalled)

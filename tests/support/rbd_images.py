@@ -50,7 +50,8 @@ class Image:
     content: bytes = b""
     parent: "Image | None" = None
     children: list["Image"] = field(default_factory=list)
-    is_sealed: bool = False
+    snapshots: dict[str, bytes] = field(default_factory=dict)
+    inherited: bytes = b""
     locks: int = 0
 
 
@@ -79,18 +80,18 @@ class FakeCeph:
 
     def read(self, location: str) -> bytes:
         image = self._open(location)
-        return image.content or (image.parent.content if image.parent else b"")
+        return image.content or image.inherited
 
     def json(self, program: str, *arguments: str) -> Any:
         return json.loads(self.run(program, *arguments))
 
-    def run(self, program: str, *arguments: str, seconds: float = 0, stdin: bytes = b"") -> bytes:
+    def run(self, program: str, *arguments: str, seconds: float = 0, stdin: bytes = b"", watch: object = None) -> bytes:
         self.before.pop(arguments[0], lambda: None)()
         with self._lock:
             self.calls.append(arguments[0])
             answer = self._answer(arguments)
             if answer is None:
-                self._change([argument.removesuffix("@base") for argument in arguments], stdin)
+                self._change(list(arguments), stdin)
         return answer if isinstance(answer, bytes) else json.dumps(answer).encode()
 
     def _answer(self, arguments: tuple[str, ...]) -> Any:
@@ -109,7 +110,11 @@ class FakeCeph:
             case ["status", _]:
                 answer = {"watchers": []}
             case ["children", _, location]:
-                answer = [{"id": str(id(child))} for child in self._open(location).children]
+                names = {image: other.removeprefix("vms/") for other, image in self.directory.items()}
+                children = self._open(location).children
+                answer = [{"id": str(id(child)), "pool": "vms", "image": names[child]} for child in children]
+            case ["snap", "ls", location]:
+                answer = [{"name": name} for name in self._open(location).snapshots]
             case ["export", _, location, "-"]:
                 answer = self.read(location)
             case [_, _, "stat2", rados_object]:
@@ -125,13 +130,14 @@ class FakeCeph:
                 self._create(location, len(stdin))
                 self.put(location, stdin)
             case ["clone", *_, base, location]:
-                self._clone(self._open(base), location)
+                self._clone(*base.split("@"), location)
+            case ["flatten", location]:
+                self._flatten(location)
             case ["resize", *_, size, location]:
                 self._write()
                 self._open(location).size = int(size.removesuffix("B"))
             case ["snap", verb, *_, location]:
-                self._write()
-                self._open(location).is_sealed = verb == "create"
+                self._snap(verb, *location.split("@"))
             case ["mv", location, target]:
                 self._rename(location, target)
             case ["rm", _, location]:
@@ -150,12 +156,29 @@ class FakeCeph:
         self.ids[location] = self.directory[location]
         return self.ids[location]
 
-    def _clone(self, base: Image, location: str) -> None:
-        if not base.is_sealed:
+    def _snap(self, verb: str, location: str, snapshot: str) -> None:
+        self._write()
+        if verb == "create":
+            self._open(location).snapshots[snapshot] = self.read(location)
+        else:
+            self._open(location).snapshots.pop(snapshot, None)
+
+    def _flatten(self, location: str) -> None:
+        clone = self._open(location)
+        self.put(location, self.read(location))
+        self._write()
+        clone.parent.children.remove(clone)
+        self._write()
+        clone.parent = None
+
+    def _clone(self, parent: str, snapshot: str, location: str) -> None:
+        base = self._open(parent)
+        if snapshot not in base.snapshots:
             raise OSError(errno.ENOENT, "no snapshot")
         clone = self._create(location, base.size)
         self._write()
         clone.parent = base
+        clone.inherited = base.snapshots[snapshot]
         self._write()
         base.children.append(clone)
 
@@ -173,7 +196,7 @@ class FakeCeph:
     def _remove(self, location: str) -> None:
         image = self.directory.get(location) or self._open(location)
         assert location in self.directory, "this would delete another image through its alias"
-        if image.is_sealed or image.children:
+        if image.snapshots or image.children:
             raise OSError(errno.ENOTEMPTY, "image has snapshots")
         self._write()
         self.ids.pop(location, None)

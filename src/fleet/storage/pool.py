@@ -6,6 +6,7 @@
 | `GuestVolumes` | what one guest has in that pool               | `Pool.volumes`         |
 | `Aside`        | disks that were taken from the guest and kept | `GuestVolumes.aside`   |
 | `Staging`      | that pool's share of a restore                | `GuestVolumes.staging` |
+| `Clone`        | a fork's copy that the pool makes itself      | `GuestVolumes.clone`   |
 
 Getting one of these objects does no I/O. A pool that fails raises OSError, and never reports a disk as absent. Any
 method but `require_online` may block, so callers ask that first. A change can be repeated after a kill, unless its
@@ -26,6 +27,7 @@ from fleet.model.progress import Cancelled, Progress, never, no_progress
 from fleet.model.storage_pools import PoolSample
 from fleet.model.units import GIB
 from fleet.storage.files import is_present
+from fleet.storage.formats.qemu_img import Watch
 from fleet.storage.home import VARIABLES
 from fleet.storage.incoming import IncomingFile
 from fleet.storage.listings import shared_listings
@@ -144,8 +146,23 @@ class Staging(ABC):
     def remove(self) -> None: ...
 
 
+class Clone(ABC):
+    """The steps between `begin_copy` and `finish_copy`. Neither can be repeated: discard the copy, and begin another.
+
+    What a kill leaves never prevents the deletion of the original.
+    """
+
+    @abstractmethod
+    def capture(self, seconds: float) -> None:
+        """Keep the original's content of this moment. Its guest is paused, so this fails after so many seconds."""
+
+    @abstractmethod
+    def fill(self, watch: Watch) -> None:
+        """Give the copy that content, and make it independent of the original. This takes long."""
+
+
 class GuestVolumes(ABC):
-    """A `name` is that of a disk. A volume that QEMU has open is resized and copied by QEMU, not by the pool."""
+    """A `name` is that of a disk. A volume that QEMU has open is resized by QEMU, not by the pool."""
 
     pool: str
     folder: Path  # for the files that go with these disks: UEFI variables, scratch files, snapshots in transit
@@ -260,7 +277,11 @@ class GuestVolumes(ABC):
 
     @abstractmethod
     def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
-        """Make the target of a block copy from any pool. It has the base of the original, or no base."""
+        """Begin the copy of another guest's volume in this pool. It has the base of the original, or no base."""
+
+    def clone(self, tag: str, original: Volume) -> Clone | None:
+        """None: QEMU must mirror the original into the temporary volume."""
+        return None
 
     @abstractmethod
     def finish_copy(self, copy: PendingVolume) -> None:

@@ -2,6 +2,7 @@
 
 import secrets
 import shutil
+from contextlib import ExitStack, suppress
 from dataclasses import asdict, replace
 
 import pytest
@@ -22,6 +23,7 @@ from fleet.model.units import GIB, MIB
 from fleet.services.operations.delete import delete_instance
 from fleet.storage.formats.empty_qcow2 import write_empty_qcow2
 from fleet.storage.home import VARIABLES
+from fleet.storage.rbd.forks import RbdClone
 from tests.faults.operation_steps import begin, carry_on, clean, forked, power, running, watch
 from tests.hypervisor import libvirt_rig
 from tests.hypervisor.libvirt_driver import move_root, open_driver, put_firmware
@@ -135,6 +137,91 @@ def test_clone_moves_out_thin_and_whole(drivers, ceph, access):
     assert file.stat().st_size < 16 * MIB
     ceph.run("qemu-img", "dd", "-U", "-f", "qcow2", f"if={file}", f"of={there.images.folder}/raw", "bs=1M", "count=4")
     assert (there.images.folder / "raw").read_bytes() == WRITTEN
+
+
+def is_running(driver):
+    return domain_of(driver).state()[0] == import_libvirt()[0].VIR_DOMAIN_RUNNING
+
+
+def snapshots_of_root(ceph, driver):
+    [root] = volumes_of(driver).find(ROOT)
+    return ceph.run("rbd", "snap", "ls", "--all", root.location).strip()
+
+
+def test_fork_takes_images_and_files_in_one_pause_and_outlives_its_source(drivers, ceph, monkeypatch):
+    def record(owner, method):
+        original = getattr(owner, method)
+
+        def recorded(*arguments):
+            result = original(*arguments)
+            steps.append(method)
+            if method == "resume":
+                write_as_guest(here, UUID, "write -P 9 0 2M")
+            return result
+
+        monkeypatch.setattr(owner, method, recorded)
+
+    here, _ = drivers
+    spec = replace(GUEST, boot=put_disk_image(here), data_disks=(DATA, Disk("file", 1)))
+    twin = replace(spec, uuid=TWIN)
+    here.create(spec)
+    write_as_guest(here, UUID, WRITE)
+    steps = []
+    for method in ("suspend", "blockJobAbort", "resume"):
+        record(import_libvirt()[0].virDomain, method)
+    for method in ("capture", "fill"):
+        record(RbdClone, method)
+
+    here.copy_disk(UUID, twin, no_progress, never)
+
+    assert steps == ["suspend", "blockJobAbort", "capture", "capture", "resume", "fill", "fill"]
+    assert (is_running(here), snapshots_of_root(ceph, here)) == (True, "")
+    here.delete(UUID, pools=spec.pools)
+    here.create(twin)
+    assert root_of(ceph, here, TWIN) == WRITTEN
+    assert volumes_of(here, TWIN).occupied_bytes(*volumes_of(here, TWIN).find(ROOT)) < 16 * MIB
+
+
+@pytest.mark.soak
+def test_fork_is_cancelled_during_its_flatten(drivers, ceph, access):
+    def is_deleted():
+        with suppress(HypervisorError):  # Ceph counts the killed command as a client for 30 s
+            here.delete(TWIN, pools=spec.pools)
+        return not any(TWIN in name for name in names_in(ceph, access))
+
+    here, _ = drivers
+    spec = replace(GUEST, disk_gb=200)
+    here.create(spec)
+    write_as_guest(here, UUID, WRITE)
+    reports = []
+
+    with pytest.raises(HypervisorError, match="cancelled"):
+        here.copy_disk(UUID, replace(spec, uuid=TWIN), reports.append, lambda: reports[-1].percent > 0)
+
+    wait_until(is_deleted, seconds=120, what="the removal of the clone")
+    assert (is_running(here), snapshots_of_root(ceph, here)) == (True, "")
+
+
+@pytest.mark.soak
+def test_source_of_a_fork_resumes_while_ceph_hangs(drivers, ceph, monkeypatch):
+    def freeze_and_capture(clone, _seconds):
+        outage.enter_context(ceph.frozen("osd"))
+        capture(clone, 2)
+
+    here, _ = drivers
+    here.create(GUEST)
+    write_as_guest(here, UUID, WRITE)
+    capture = RbdClone.capture
+    with ExitStack() as outage, monkeypatch.context() as patch:
+        patch.setattr(RbdClone, "capture", freeze_and_capture)
+        with pytest.raises(HypervisorError, match="not answer") as caught:
+            here.copy_disk(UUID, replace(GUEST, uuid=TWIN), no_progress, never)
+        assert (is_running(here), caught.value.transient) == (True, True)
+
+    here.stop(UUID, force=True)
+    here.copy_disk(UUID, replace(GUEST, uuid=TWIN), no_progress, never)
+    assert root_of(ceph, here, TWIN) == root_of(ceph, here)
+    assert (volumes_of(here, TWIN).copy_tags(), snapshots_of_root(ceph, here)) == ([], "")
 
 
 def test_migrated_guest_runs_only_on_the_word_of_its_source(drivers):

@@ -8,12 +8,14 @@ import json
 import os
 import re
 import subprocess
+import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import wait
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from fleet.storage.formats.qemu_img import POLL_SECONDS, Watch
 from fleet.time_limit import in_thread
 
 T = TypeVar("T")
@@ -27,6 +29,7 @@ _DETAIL_CHARACTERS: Final = 300
 
 _KEY: Final = re.compile(r"A[A-Za-z0-9+/]{30,}={0,2}")
 _LOG_LINE: Final = re.compile(r"\d{4}-\d\d-\d\dT")
+_PROGRESS: Final = re.compile(r"\r[\w ]+: (\d+)% complete\.\.\.(?:failed\.)?")
 # `rados` and `ceph` exit with 1 for most errors, and `rbd` with 2 for a missing image, pool or key file alike.
 _ERROR_NUMBER: Final = re.compile(r"\((\d+)\) [A-Z]|\[errno (\d+)\]")
 _NOT_CONNECTED: Final = re.compile(r"couldn't connect|error connecting to the cluster|failed to fetch mon config")
@@ -67,23 +70,30 @@ class Ceph:
             "rados_osd_op_timeout": timeout,
         }
 
-    def run(self, program: str, *arguments: str, seconds: float = CALL_SECONDS, stdin: bytes = b"") -> bytes:
-        """`program` is rbd, rados or ceph. Return its output."""
+    def run(
+        self,
+        program: str,
+        *arguments: str,
+        seconds: float = CALL_SECONDS,
+        stdin: bytes = b"",
+        watch: Watch | None = None,
+    ) -> bytes:
+        """`program` is rbd, rados or ceph. Return its output. A call with a `watch` takes no `stdin`."""
         call = " ".join([program, *arguments])
         for file in (self.config_file, self.key_file):
             if not os.access(file, os.R_OK):
                 raise OSError(errno.ENOTCONN, f"{file} is missing, or closed to this user", call)
         options = [word for name, value in self.options(seconds).items() for word in (f"--{name}", value)]
         environment = {name: value for name, value in os.environ.items() if name not in _OVERRIDES}
+        environment |= {"LC_ALL": "C", "TZ": "UTC"}
+        command = [program, *options, *arguments]
         try:
-            ended = subprocess.run(
-                [program, *options, *arguments],
-                input=stdin,
-                capture_output=True,
-                timeout=seconds,
-                check=False,
-                env=environment | {"LC_ALL": "C", "TZ": "UTC"},
-            )
+            if watch is None:
+                ended = subprocess.run(
+                    command, input=stdin, capture_output=True, timeout=seconds, check=False, env=environment
+                )
+            else:
+                ended = _run_watched(command, environment, seconds, watch)
         except subprocess.TimeoutExpired:
             raise OSError(errno.ETIMEDOUT, f"Ceph does not answer within {seconds:g} s", call) from None
         except OSError as error:
@@ -122,7 +132,8 @@ class Ceph:
 
 def summary_of(stderr: str) -> str:
     """Leave out the library's log, which quotes a key that it cannot decode."""
-    lines = [line.strip() for line in stderr.splitlines() if line.strip() and not _LOG_LINE.match(line)]
+    messages = _PROGRESS.sub("", stderr)
+    lines = [line.strip() for line in messages.splitlines() if line.strip() and not _LOG_LINE.match(line)]
     return _KEY.sub("KEY", " ".join(lines))[:_DETAIL_CHARACTERS]
 
 
@@ -135,6 +146,27 @@ def side_by_side(action: Callable[[T], R], subjects: Iterable[T]) -> list[R]:
         wait(calls)
         results += [call.result() for call in calls]
     return results
+
+
+def _run_watched(
+    command: list[str], environment: dict[str, str], seconds: float, watch: Watch
+) -> subprocess.CompletedProcess[bytes]:
+    deadline = time.monotonic() + seconds
+    with subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
+    ) as process:
+        try:
+            while time.monotonic() < deadline:
+                try:
+                    stdout, stderr = process.communicate(timeout=POLL_SECONDS)
+                except subprocess.TimeoutExpired as running:
+                    shown = _PROGRESS.findall((running.stderr or b"").decode(errors="replace"))
+                    watch(max(map(int, shown), default=0))
+                else:
+                    return subprocess.CompletedProcess(command, process.returncode, stdout, stderr)
+        finally:
+            process.kill()
+    raise subprocess.TimeoutExpired(command, seconds)
 
 
 def _error_number(program: str, status: int, stderr: str) -> int:

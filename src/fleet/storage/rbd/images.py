@@ -27,10 +27,11 @@ from fleet.model.driver_errors import HypervisorError, refused, unfit_request
 from fleet.model.pool_setting import CEPH_SECRET_UUID
 from fleet.storage.formats import qemu_img
 from fleet.storage.listings import Listing
-from fleet.storage.rbd.commands import Ceph, side_by_side, summary_of
+from fleet.storage.rbd.commands import CALL_SECONDS, Ceph, side_by_side, summary_of
 from fleet.storage.volume import Volume
 
 REMOVE_SECONDS: Final = 3600.0  # a large disk has a million objects; each request has its own timeout
+FLATTEN_SECONDS: Final = 7 * 86_400.0  # the fork's own deadline ends a flatten that does not advance
 # The object map makes `du` and `rm` quick, and needs the lock. That lock excludes no second writer.
 _DISK_FEATURES: Final = ("--image-feature", "layering,exclusive-lock,object-map,fast-diff,deep-flatten")
 _NOTE_FEATURES: Final = ("--image-feature", "layering")
@@ -123,6 +124,15 @@ class RbdImages:
         """Return the ids of its clones, in all pools and in the trash."""
         return [child["id"] for child in self.ceph.json("rbd", "children", "--all", self.location(base))]
 
+    def own_clones(self, name: str) -> list[str]:
+        """Return the names of its clones among these images."""
+        children = self.ceph.json("rbd", "children", "--all", self.location(name))
+        locations = {f"{child['pool']}/{child['image']}" for child in children}
+        return [clone for clone in self.names(anew=True) if self.location(clone) in locations]
+
+    def snapshots(self, name: str) -> list[str]:
+        return [snapshot["name"] for snapshot in self.ceph.json("rbd", "snap", "ls", self.location(name))]
+
     def read(self, name: str) -> bytes:
         return self.ceph.run("rbd", "export", "--no-progress", self.location(name), "-")
 
@@ -162,17 +172,21 @@ class RbdImages:
 
         qemu_img.fill(file, file_format, self.qemu_name(name), watch, failure)
 
-    def seal(self, base: str) -> None:
+    def seal(self, parent: str, snapshot: str = _SNAPSHOT, seconds: float = CALL_SECONDS) -> None:
         """Take the snapshot that `clone` needs."""
-        self.ceph.run("rbd", "snap", "create", f"{self.location(base)}@{_SNAPSHOT}")
+        self.ceph.run("rbd", "snap", "create", f"{self.location(parent)}@{snapshot}", seconds=seconds)
 
-    def unseal(self, base: str) -> None:
-        """Allow no further clone. Ceph keeps the snapshot's data, and the base, until the last clone has gone."""
+    def unseal(self, parent: str, snapshot: str = _SNAPSHOT) -> None:
+        """Allow no further clone. Ceph keeps the snapshot's data, and the parent, until the last clone has gone."""
         with suppress(FileNotFoundError):
-            self.ceph.run("rbd", "snap", "rm", "--no-progress", f"{self.location(base)}@{_SNAPSHOT}")
+            self.ceph.run("rbd", "snap", "rm", "--no-progress", f"{self.location(parent)}@{snapshot}")
 
-    def clone(self, base: str, name: str) -> None:
-        self._add(name, "clone", "--rbd-default-clone-format", "2", f"{self.location(base)}@{_SNAPSHOT}")
+    def clone(self, parent: str, name: str, snapshot: str = _SNAPSHOT) -> None:
+        self._add(name, "clone", "--rbd-default-clone-format", "2", f"{self.location(parent)}@{snapshot}")
+
+    def flatten(self, name: str, watch: qemu_img.Watch) -> None:
+        """Copy the data of all its parents into a clone. A repeat fails."""
+        self.ceph.run("rbd", "flatten", self.location(name), seconds=FLATTEN_SECONDS, watch=watch)
 
     def grow(self, name: str, size_bytes: int) -> None:
         """Not for an image that QEMU has open. `rbd` refuses to shrink it."""

@@ -7,6 +7,7 @@
 | `nvram.GENERATION.DIGEST`   | a copy of the UEFI variables                         |
 | `mark.MARKER`               | a marker                                             |
 | `copy.TAG`                  | the unfinished copy for a fork                       |
+| `origin.TAG.of.IMAGE`       | the name of that copy's snapshot (`forks.py`)        |
 | `incoming.FOLDER.KEY`       | a snapshot's disk, before it is staged               |
 | `restore-KEY.…`             | a part of a staged restore (`staging.py`)            |
 | `receipt.…`                 | the proof that a step has ended                      |
@@ -25,6 +26,7 @@ NVRAM: Final = "nvram."
 MARK: Final = "mark."
 COPY: Final = "copy."
 INCOMING: Final = leftovers.INCOMING
+ORIGIN: Final = "origin."
 RECEIPT: Final = "receipt."
 
 _NAME: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.(?:aside\.([\w-]+)\.)?(\w[\w.-]*)", re.ASCII)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from fleet.storage.rbd.forks import remove_with_dependents
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.names import GuestImage
 
@@ -36,4 +37,4 @@ class Parts:
                 self.images.remove_if_broken(self.name(part))
 
     def remove(self, parts: Iterable[str]) -> None:
-        self.images.remove_all(map(self.name, parts))
+        remove_with_dependents(self.images, map(self.name, parts))

@@ -26,6 +26,7 @@ from fleet.storage.rbd import checks, entries
 from fleet.storage.rbd.addresses import source_addresses
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.commands import Ceph
+from fleet.storage.rbd.forks import remove_with_dependents
 from fleet.storage.rbd.images import RbdImages
 from fleet.storage.rbd.maps import read_pool_map
 from fleet.storage.rbd.notes import Note
@@ -167,7 +168,7 @@ class RbdPool(Pool):
         return entries.withdraw(self._images, entry, stamp, leftover_id, is_full=is_full)
 
     def erase(self, entry: str) -> None:
-        self._images.remove_all(map(str, entries.members_of(self._images, entry)))
+        remove_with_dependents(self._images, map(str, entries.members_of(self._images, entry)))
 
     def _free_bytes(self) -> int:
         """A copy that does not fit stalls every guest of the pool, so it relies on no note."""

@@ -18,13 +18,14 @@ from fleet.storage.files import no_room, require_room
 from fleet.storage.formats.qcow2 import stored_bytes
 from fleet.storage.incoming import IncomingFile
 from fleet.storage.listings import shared_listings
-from fleet.storage.pool import STAGING_PREFIX, Aside, GuestVolumes, Staging
+from fleet.storage.pool import STAGING_PREFIX, Aside, Clone, GuestVolumes, Staging
 from fleet.storage.rbd import variables
 from fleet.storage.rbd.aside import AsideImages
 from fleet.storage.rbd.bases import BaseImages
 from fleet.storage.rbd.commands import side_by_side
+from fleet.storage.rbd.forks import Origin, RbdClone
 from fleet.storage.rbd.images import RbdImages
-from fleet.storage.rbd.names import COPY, IMAGE_DISK, INCOMING, MARK, OWN_DISK, GuestImage, disk_of, part_for
+from fleet.storage.rbd.names import COPY, IMAGE_DISK, INCOMING, MARK, ORIGIN, OWN_DISK, GuestImage, disk_of, part_for
 from fleet.storage.rbd.parts import Parts
 from fleet.storage.rbd.staging import StagedImages, displaced_part
 from fleet.storage.volume import PendingVolume, Volume
@@ -151,23 +152,31 @@ class RbdVolumes(GuestVolumes):
         variables.delete(self._parts)
 
     def begin_copy(self, tag: str, disk: Disk, original: Volume) -> PendingVolume:
-        is_in_pool = original.location.startswith(self._images.location(""))
-        size_bytes = self.size_bytes(original) if is_in_pool else disk.size_gb * GIB  # a mirror needs the exact size
-        is_from_image = is_in_pool and original.location.endswith(f".{IMAGE_DISK}")
-        self._images.ensure(self._parts.name(COPY + tag), size_bytes)
+        self._images.touch(self._parts.name(Origin(tag, self._name_of(original)).part))
+        is_from_image = original.location.endswith(f".{IMAGE_DISK}")
         return PendingVolume(self._volume(COPY + tag), self._volume(part_for(disk.name, own_disk=not is_from_image)))
+
+    def clone(self, tag: str, original: Volume) -> Clone:
+        return RbdClone(self._images, self._parts.uuid, Origin(tag, self._name_of(original)))
 
     def finish_copy(self, copy: PendingVolume) -> None:
         if self._name_of(copy.temporary) not in self._images.names(anew=True):
             raise OSError(errno.ENOENT, "the copy was discarded", copy.temporary.location)
+        if self._images.info(self._name_of(copy.temporary)).parent is not None:
+            raise OSError(errno.EINVAL, "the copy still depends on its original", copy.temporary.location)
         self._images.rename(self._name_of(copy.temporary), self._name_of(copy.final))
 
+    @shared_listings()
     def copy_tags(self) -> list[str]:
-        return [part.removeprefix(COPY) for part in self._parts.listed(COPY)]
+        begun = {Origin.parse(part).tag for part in self._parts.listed(ORIGIN)}
+        cloned = {part.removeprefix(COPY) for part in self._parts.listed(COPY)}
+        return sorted(begun | cloned)
 
     def discard_copy(self, tag: str) -> None:
-        if COPY + tag in self._parts.listed(anew=True):
+        present = self._parts.listed(anew=True)
+        if COPY + tag in present:
             self._parts.remove([COPY + tag])
+        self._parts.remove(part for part in present if part.startswith(ORIGIN) and Origin.parse(part).tag == tag)
 
     def require_room_to_take_in(self, files: Sequence[IncomingFile], reserved_bytes: int) -> None:
         largest_bytes = max((file.size_bytes for file in files), default=0)

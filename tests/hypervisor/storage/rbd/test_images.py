@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from fleet.model.disks import ROOT
+from fleet.model.disks import ROOT, Disk
 from fleet.model.progress import never, no_progress
 from fleet.model.units import GIB, MIB
 from fleet.storage.markers import Markers
@@ -109,6 +109,36 @@ def test_full_pool_deletes_all_but_an_open_disk(ceph: Ceph, images: RbdImages, f
         volumes.delete_all()
         BaseImages(images, lambda: 0).evict(0)
         assert images.names() == []
+
+
+def test_delete_removes_what_forks_have_left_and_nothing_of_an_operator(
+    ceph: Ceph, images: RbdImages, tmp_path: Path
+) -> None:
+    source = volumes_of(images, tmp_path)
+    fork = volumes_of(images, tmp_path, OTHER)
+    original = source.create("data", 1)
+    for tag in ("captured", "cloned"):
+        copy = fork.begin_copy(tag, Disk("data", 1, "vms"), original)
+        fork.clone(tag, original).capture(60)
+    images.flatten = lambda *_: None
+    fork.clone("cloned", original).fill(lambda _percent: None)
+    with pytest.raises(OSError, match="still depends"):
+        fork.finish_copy(copy)
+    snapshot = f"{original.location}@fork.mine"
+    foreign_clone = f"{images.ceph_pool}/{OTHER}.copy.mine"
+    ceph.run("rbd", "snap", "create", snapshot)
+    ceph.run("rbd", "clone", "--rbd-default-clone-format", "2", snapshot, foreign_clone)
+
+    for operators_removal in (("snap", "rm", snapshot), ("rm", foreign_clone)):
+        with pytest.raises(OSError, match="snapshots") as caught:
+            source.delete_all()
+        assert caught.value.errno == errno.ENOTEMPTY
+        ceph.run("rbd", *operators_removal)
+    source.delete_all()
+
+    assert fork.copy_tags() == ["captured"]
+    fork.discard_copy("captured")
+    assert images.names() == []
 
 
 def is_killed(images: RbdImages, writes: int, *arguments: str) -> bool:

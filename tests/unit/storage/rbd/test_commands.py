@@ -6,22 +6,39 @@ from pathlib import Path
 
 import pytest
 
+from fleet.model.driver_errors import HypervisorError, raise_if_cancelled
 from fleet.storage.rbd.commands import Ceph
 
 KEY = "AQ" + "x" * 36 + "=="
+SHOW_PROGRESS = r"printf '\rImage flatten: %d%% complete...' 9 12 >&2"
 
 
-def failure_of(script: str, folder: Path, seconds: float = 60) -> OSError:
+def failure_of(script: str, folder: Path, seconds: float = 60, watch=None) -> OSError:
     program = folder / "rbd"
     program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
     with pytest.raises(OSError, match="rbd") as caught:
-        Ceph(config_file=os.devnull, user="fleet", key_file=os.devnull).run(str(program), "ls", seconds=seconds)
+        Ceph(config_file=os.devnull, user="fleet", key_file=os.devnull).run(
+            str(program), "ls", seconds=seconds, watch=watch
+        )
     return caught.value
 
 
-def test_call_that_ignores_its_timeouts_ends_at_the_deadline(tmp_path: Path) -> None:
-    assert failure_of("exec sleep 600", tmp_path, seconds=0.05).errno == errno.ETIMEDOUT
+@pytest.mark.parametrize("watch", [None, lambda _percent: None])
+def test_call_that_ignores_its_timeouts_ends_at_the_deadline(tmp_path: Path, watch) -> None:
+    assert failure_of("exec sleep 600", tmp_path, seconds=0.05, watch=watch).errno == errno.ETIMEDOUT
+
+
+def test_watch_gets_the_progress_and_can_end_the_call(tmp_path: Path) -> None:
+    def watch(percent: int) -> None:
+        raise_if_cancelled(lambda: percent == 12)
+
+    with pytest.raises(HypervisorError, match="cancelled"):
+        failure_of(f"{SHOW_PROGRESS}; exec sleep 600", tmp_path, watch=watch)
+
+
+def test_message_has_no_progress(tmp_path: Path) -> None:
+    assert failure_of(f"{SHOW_PROGRESS}; echo failed. the cause >&2; exit 5", tmp_path).strerror == "the cause"
 
 
 def test_message_has_no_key(tmp_path: Path) -> None:

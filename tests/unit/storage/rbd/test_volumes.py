@@ -62,6 +62,14 @@ class Rig:
     def contents(self) -> set[bytes | None]:
         return {self.read(ROOT), self.read("data"), self.there.saved_variables()}
 
+    def fork(self) -> None:
+        [original] = self.here.find("data")
+        copy = self.other_guest.begin_copy("try.1", Disk("data", 1, "vms"), original)
+        clone = self.other_guest.clone("try.1", original)
+        clone.capture(1)
+        clone.fill(lambda _percent: None)
+        self.other_guest.finish_copy(copy)
+
     def stage(self, name: str = "restore-1") -> tuple[DiskSwap, Intent]:
         disks = (Disk(ROOT, 1, "vms"), Disk("data", 1, "vms"))
         parts = {}
@@ -210,6 +218,31 @@ def test_killed_save_leaves_whole_variables_and_a_delete_leaves_nothing(tmp_path
             rig.here.delete_all()
         rig.here.delete_all()
         assert (rig.ceph.directory, rig.here.folder.exists()) == ({}, False)
+
+
+@pytest.mark.parametrize("then", ["discard", "delete the fork", "delete the source", "restore the source"])
+def test_killed_fork_leaves_no_snapshot_and_no_dependent_disk(tmp_path: Path, then: str) -> None:
+    for rig in each_kill(tmp_path):
+        rig.write_guest(b"old")
+        with rig.dying():
+            rig.fork()
+
+        if then == "discard":
+            for tag in rig.other_guest.copy_tags():
+                rig.other_guest.discard_copy(tag)
+            assert (rig.other_guest.copy_tags(), rig.contents()) == ([], {b"old"})
+        elif then == "delete the fork":
+            rig.other_guest.delete_all()
+        elif then == "delete the source":
+            rig.there.delete_all()
+        else:
+            swap, intent = rig.stage()
+            swap.commit()
+            complete(swap, intent)
+
+        assert not any(image.snapshots or image.children for image in rig.ceph.directory.values())
+        for disk in rig.other_guest.find("data"):
+            assert (rig.ceph.ids[disk.location].content, rig.ceph.ids[disk.location].parent) == (b"old", None)
 
 
 def test_variables_do_not_outlast_a_delete_that_overtakes_their_save(rig: Rig) -> None:

@@ -1,14 +1,19 @@
 """Copying a guest's disks for a fork (ADR 29).
 
-QEMU mirrors each disk into a temporary volume. Ending a mirror once it has caught up leaves the disk of that moment.
-libvirt ends one mirror at a time, so a guest that has several is paused meanwhile. A copy shares at most the read-only
-image with its source, and the source's backing chain never changes.
+| a disk is copied by | before the instant    | at the instant  | afterwards   |
+|---------------------|-----------------------|-----------------|--------------|
+| QEMU                | its mirror catches up | the mirror ends |              |
+| its pool            |                       | `Clone.capture` | `Clone.fill` |
+
+The guest is paused for the instant, unless that is only the end of a single mirror. A finished copy shares at most the
+read-only image with its source, and the source's backing chain never changes.
 
 An attempt that finds only some of the fork's disks removes them first. So a complete set is always of one attempt.
 """
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import wait
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -25,15 +30,27 @@ from fleet.model.driver_errors import HypervisorError, file_errors, raise_if_can
 from fleet.model.progress import Cancelled, Progress, ProgressReport
 from fleet.storage.guests import GuestStorage
 from fleet.storage.listings import shared_listings
-from fleet.storage.pool import GuestVolumes
+from fleet.storage.pool import Clone, GuestVolumes
 from fleet.storage.volume import PendingVolume
+from fleet.time_limit import in_thread
 
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.25
 CALL_SECONDS: Final = 90.0
+CAPTURE_SECONDS: Final = 20.0  # less than PAUSE_SECONDS_MAX, after which any process resumes the guest
 
-_Jobs = Mapping[str, Sequence[str]]  # the locations of the copies, by the uuid of the domain that mirrors into them
+
+class _Job(NamedTuple):
+    """The copies of the disks that one domain has open."""
+
+    uuid: str
+    mirrored: Sequence[str]  # their locations
+    clones: Sequence[Clone]
+
+    @property
+    def needs_pause(self) -> bool:
+        return bool(self.clones) or len(self.mirrored) > 1
 
 
 class _Attempt(NamedTuple):
@@ -81,22 +98,27 @@ class DiskCopy:
                     disk.name: self.volumes[disk.pool].begin_copy(attempt.tag(disk.name), disk, original.volume)
                     for disk, original in zip(disks, originals, strict=True)
                 }
-                jobs = self._ask_qemu(source, partial(self._begin, attempt=attempt, disks=originals, copies=copies))
+                clones = self._clones(attempt, disks, originals)
+                begin = partial(self._begin, attempt=attempt, disks=originals, copies=copies, clones=clones)
+                jobs = self._ask_qemu(source, begin)
                 while (report := self._ask_qemu(source, partial(self._advance, jobs=jobs))) is not None:
                     progress(report)
                     raise_if_cancelled(cancelled)
                     time.sleep(POLL_SECONDS)
                 self._release(attempt)
+                for name, clone in clones.items():
+                    _fill(clone, name, progress, cancelled)
                 if not self._has_all(disks):  # else this worker has stalled, and another's guest may run on them
                     for disk in disks:
                         self.volumes[disk.pool].finish_copy(copies[disk.name])
             finally:
-                with suppress(HypervisorError):  # the copies stay, so the next attempt or the delete tries again
-                    self._discard([tag for tag in self._tags() if _Attempt.of(tag) == attempt])
+                with suppress(HypervisorError, OSError):  # the next attempt or the delete tries again
+                    self._discard([attempt.tag(name) for name in names])
 
     def abandon(self) -> None:
-        """End the mirrors of a worker that died. They would prevent migrations and other forks of the source."""
-        self._discard(self._tags())
+        """Discard a dead worker's copies. Their mirrors would prevent migrations and other forks of the source."""
+        with file_errors("an unfinished copy cannot be removed", transient=True):  # a pool may still count its writer
+            self._discard(self._tags())
 
     @shared_listings(anew=True)
     def _has_all(self, disks: Iterable[Disk]) -> bool:
@@ -108,6 +130,14 @@ class DiskCopy:
             for earlier in volumes.names():
                 volumes.delete(earlier)
             volumes.require_room(needed_bytes, reserved_bytes, f"the copy of the disks in pool {pool}")
+
+    def _clones(self, attempt: _Attempt, disks: Sequence[Disk], originals: Sequence[DefinedDisk]) -> dict[str, Clone]:
+        clones = {}
+        for disk, original in zip(disks, originals, strict=True):
+            clone = self.volumes[disk.pool].clone(attempt.tag(disk.name), original.volume)
+            if clone is not None:
+                clones[disk.name] = clone
+        return clones
 
     def _tags(self) -> list[str]:
         return [tag for volumes in self.volumes.values() for tag in volumes.copy_tags()]
@@ -123,29 +153,42 @@ class DiskCopy:
         return self.link.call(action, CALL_SECONDS, lane=Lane.GUEST, uuid=source)
 
     def _begin(
-        self, connection: Any, attempt: _Attempt, disks: Sequence[DefinedDisk], copies: Mapping[str, PendingVolume]
-    ) -> _Jobs:
+        self,
+        connection: Any,
+        attempt: _Attempt,
+        disks: Sequence[DefinedDisk],
+        copies: Mapping[str, PendingVolume],
+        clones: Mapping[str, Clone],
+    ) -> list[_Job]:
         lib = self.link.libvirt
         guest = connection.lookupByUUIDString(attempt.source)
-        jobs = {}
+        jobs = []
         opened = open_disks(lib, self.storage, guest, disks, attempt.reader_name, self.reader_cpus, title=attempt.key)
         for domain, held in opened:
-            for disk in held:
+            mirrored = [disk for disk in held if disk.name not in clones]
+            for disk in mirrored:
                 _begin_mirror(lib, domain, disk, copies[disk.name])
-            jobs[domain.UUIDString()] = [copies[disk.name].temporary.location for disk in held]
+            locations = [copies[disk.name].temporary.location for disk in mirrored]
+            held_clones = [clones[disk.name] for disk in held if disk.name in clones]
+            jobs.append(_Job(domain.UUIDString(), locations, held_clones))
         return jobs
 
-    def _advance(self, connection: Any, jobs: _Jobs) -> ProgressReport | None:
-        """Return the progress, or end the mirrors and return None if all have caught up."""
+    def _advance(self, connection: Any, jobs: Sequence[_Job]) -> ProgressReport | None:
+        """Return the progress, or take the instant and return None if all mirrors have caught up."""
         try:
-            domains = {connection.lookupByUUIDString(uuid): copies for uuid, copies in jobs.items()}
-            mirrors = [(domain, mirror) for domain, copies in domains.items() for mirror in _mirrors_to(domain, copies)]
+            domains = {connection.lookupByUUIDString(job.uuid): job for job in jobs}
+            mirrors = [
+                (domain, mirror) for domain, job in domains.items() for mirror in _mirrors_to(domain, job.mirrored)
+            ]
             if not all(mirror.is_ready for _, mirror in mirrors):
                 return mirror_progress([domain.blockJobInfo(mirror.target) for domain, mirror in mirrors])
-            for domain, copies in domains.items():
-                with paused(self.link.libvirt, domain) if len(copies) > 1 else nullcontext():
-                    for mirror in _mirrors_to(domain, copies):
+            for pool in self.volumes:  # QEMU completes all requests when it pauses, and cannot resume until then
+                self.storage.pools[pool].require_unstalled()
+            for domain, job in domains.items():
+                with paused(self.link.libvirt, domain) if job.needs_pause else nullcontext():
+                    for mirror in _mirrors_to(domain, job.mirrored):
                         domain.blockJobAbort(mirror.target)
+                    _capture(job.clones)
         except self.link.libvirt.libvirtError as error:
             raise ended_early(str(error)) from error
         return None
@@ -167,6 +210,24 @@ class DiskCopy:
                             domain.blockJobAbort(mirror.target)
 
         self.link.call(end_mirrors, CALL_SECONDS, lane=Lane.STEER, uuid=attempt.source)
+
+
+def _capture(clones: Iterable[Clone]) -> None:
+    """All run at once, so that the pause has one time limit."""
+    captures = [in_thread("capture", partial(clone.capture, CAPTURE_SECONDS)) for clone in clones]
+    wait(captures)
+    with file_errors("the disk cannot be copied"):  # else the pool's timeout would count as libvirt's
+        for capture in captures:
+            capture.result()
+
+
+def _fill(clone: Clone, name: str, progress: Progress, cancelled: Cancelled) -> None:
+    def watch(percent: int) -> None:
+        progress(ProgressReport(f"copying disk {name}", percent, (100 - percent,)))
+        raise_if_cancelled(cancelled)
+
+    watch(0)
+    clone.fill(watch)
 
 
 def _begin_mirror(lib: Any, domain: Any, disk: DefinedDisk, copy: PendingVolume) -> None:
