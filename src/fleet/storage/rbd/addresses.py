@@ -142,4 +142,5 @@ def _output(*command: str) -> str:
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True, timeout=COMMAND_SECONDS).stdout
     except (OSError, subprocess.SubprocessError) as error:
-        raise OSError(errno.EIO, f"`{command[0]}` of iproute2 cannot read this host's addresses: {error}") from error
+        cause = error.stderr.strip() if isinstance(error, subprocess.CalledProcessError) else error
+        raise OSError(errno.EIO, f"`{command[0]}` of iproute2 cannot read this host's addresses: {cause}") from error
