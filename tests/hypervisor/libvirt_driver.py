@@ -26,6 +26,8 @@ from tests.hypervisor.conftest import TinyImage
 LIBRARIES = ("nl-", "ssh", "yajl", "tirpc", "numa", "virt")
 TEST_DRIVER = "test:///default"
 
+_loaded_names: set[str] = set()
+
 
 def load_binding(packages: Path) -> Any:
     """Return the module `libvirt`; from now on `import_libvirt` finds it in this process too."""
@@ -119,8 +121,12 @@ def remove_domains(connection: Any) -> None:
 
 
 def _loads(path: Path) -> bool:
+    """The packages with Ceph have the same libraries. A second copy of libnl would crash the process at its exit."""
+    if path.name in _loaded_names:
+        return True
     try:
         ctypes.CDLL(str(path), ctypes.RTLD_GLOBAL)
     except OSError:
         return False
+    _loaded_names.add(path.name)
     return True

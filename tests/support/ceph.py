@@ -128,10 +128,14 @@ def running_ceph(
 @pytest.fixture(scope="session")
 def ceph_packages() -> Path:
     """Like `host_packages`, with Ceph and QEMU's RBD driver."""
+    # The download has its own limits, and must not use up the timeout of the test that happens to come first.
+    seconds_left, _ = signal.setitimer(signal.ITIMER_REAL, 0)
     try:
         return fetch_ceph_packages()
     except CannotRunHosts as reason:
         cannot_run(f"embedded Ceph: {reason}")
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, seconds_left)
 
 
 @pytest.fixture(scope="session")
