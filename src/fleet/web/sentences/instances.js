@@ -119,7 +119,8 @@ export const INSTANCES = {
     `The machine type changed${phrase(" from ")(old)}${phrase(" to ")(now)}`,
   "devices replaced": ({ node, data_lost: lost }) => `The guest got other devices${on(node)}${dataLost(lost)}`,
   "cores and pages chosen anew": ({ error }) => `The guest got other cores and huge pages${because(error)}`,
-  "guest had failed before its node was lost": ({ error }) => `The guest had failed before its node was lost: ${error}`,
+  "guest had failed before its node was lost": ({ error }) =>
+    `The guest had failed before its node was lost${because(error)}`,
   "instance lost with its node": ({ node }) => `The instance was lost with its node${named(node)}`,
   "instance returned with its node": ({ node, state }) =>
     `The instance is back with its node${named(node)}${phrase(", and is ")(state)}`,
