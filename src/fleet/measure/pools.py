@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from concurrent.futures import Future, wait
 from dataclasses import replace
 from decimal import Decimal
 from threading import Thread
@@ -14,11 +15,11 @@ from fleet.model.units import GIB, MIB
 from fleet.storage.pool import NO_ANSWER, Pool
 from fleet.storage.pools import Pools
 from fleet.telemetry import get_logger
-from fleet.time_limit import TimeLimit
+from fleet.time_limit import in_thread
 
 PROBE_SECONDS: Final = 15.0
 SCAN_INTERVAL_SECONDS: Final = 60.0
-SCAN_SECONDS_MAX: Final = 30.0
+SCAN_SECONDS_MAX: Final = 30.0  # then the probes go on, and a later probe collects the scan's result
 
 _log = get_logger(__name__)
 
@@ -58,7 +59,7 @@ class _MeasuredPool:
         self.name = pool.name
         self._pool = pool
         self._share = share
-        self._scan_limit = TimeLimit(SCAN_SECONDS_MAX)
+        self._running_scan: Future[PoolSample] | None = None
         self._scanned_at = float("-inf")
         reservation_gb = round(reserved_bytes / GIB, 3)
         self._unmeasured = PoolSample(storage=pool.storage, reservation_gb=reservation_gb)
@@ -71,18 +72,31 @@ class _MeasuredPool:
             _log.error("pool.offline", pool=self.name, reason=self._unmeasured.offline)
             self.latest = self._unmeasured
             return
-        # The scan may take long.
-        self.latest = replace(
-            self._unmeasured, total_gb=before.total_gb, free_gb=before.free_gb, foreign_gb=before.foreign_gb
-        )
+        self._publish_sizes_of(before)  # the scan may take long
         is_outdated = before.total_gb is None or before.is_full != self.latest.is_full
-        if is_outdated or now - self._scanned_at >= SCAN_INTERVAL_SECONDS:
+        if self._running_scan is None and (is_outdated or now - self._scanned_at >= SCAN_INTERVAL_SECONDS):
+            self._running_scan = in_thread("pool-scan", self._scan)
+            wait([self._running_scan], SCAN_SECONDS_MAX)
+        if self._running_scan is not None:
             self._scanned_at = now
-            try:
-                self.latest = self._scan_limit.run(self._scan)
-            except OSError as error:
-                _log.warning("pool.not_measured", pool=self.name, reason=str(error))
-                self.latest = self._unmeasured
+            self._collect(self._running_scan)
+
+    def _collect(self, scan: Future[PoolSample]) -> None:
+        if not scan.done():
+            _log.warning("pool.not_measured", pool=self.name, reason=f"no answer within {SCAN_SECONDS_MAX:g} s")
+            self.latest = self._unmeasured
+            return
+        self._running_scan = None
+        try:
+            self._publish_sizes_of(scan.result())
+        except OSError as error:
+            _log.warning("pool.not_measured", pool=self.name, reason=str(error))
+            self.latest = self._unmeasured
+
+    def _publish_sizes_of(self, scanned: PoolSample) -> None:
+        self.latest = replace(
+            self._unmeasured, total_gb=scanned.total_gb, free_gb=scanned.free_gb, foreign_gb=scanned.foreign_gb
+        )
 
     def _scan(self) -> PoolSample:
         """The disks of all guests are own use, also those of a shared storage's other nodes: they are charged."""
@@ -92,4 +106,4 @@ class _MeasuredPool:
         total_gb = part_of(space.total_bytes, share) // GIB
         free_gb = part_of(space.free_bytes, share, own_mb * MIB) // GIB
         foreign_gb = foreign_disk_gb(total_gb, free_gb, own_mb // 1024)
-        return replace(self._unmeasured, total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb)
+        return PoolSample(total_gb=total_gb, free_gb=free_gb, foreign_gb=foreign_gb)

@@ -1,0 +1,47 @@
+from decimal import Decimal
+from threading import Event
+
+from fleet.measure import pools
+from fleet.model.storage_pools import PoolSample
+from fleet.model.units import GIB
+from fleet.storage.pool import PoolSpace
+
+
+class SlowPool:
+    name = "vms"
+    storage = "ceph"
+
+    def __init__(self):
+        self.scans = 0
+        self.may_answer = Event()
+
+    def offline(self, cause):
+        return cause
+
+    def probe(self):
+        return PoolSample()
+
+    def guests_mb(self):
+        self.may_answer.wait(60)
+        self.scans += 1
+        return 0
+
+    def space(self):
+        return PoolSpace(100 * GIB, 90 * GIB)
+
+
+def test_result_of_a_slow_scan_is_published_and_the_scan_is_not_repeated(monkeypatch):
+    monkeypatch.setattr(pools, "SCAN_SECONDS_MAX", 0)
+    pool = SlowPool()
+    measured = pools._MeasuredPool(pool, 0, Decimal(1))
+    measured.measure(now=0)
+    measured.measure(now=90)
+    assert (measured.latest.offline, measured.latest.total_gb) == ("", None)
+
+    pool.may_answer.set()
+    measured._running_scan.result(60)
+    pool.may_answer.clear()
+    measured.measure(now=105)
+    measured.measure(now=120)
+
+    assert (measured.latest.total_gb, measured.latest.free_gb, pool.scans) == (100, 90, 1)
