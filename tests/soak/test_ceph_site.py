@@ -109,6 +109,8 @@ class CephSite:
         return self.host.run(shlex.join(login), check=check)
 
     def migrate_while_writing(self):
+        for host in (self.h1, self.h2):  # a roll-out can end before the pool is online again
+            self.wait_for_room(host, "ceph")
         self.blocks.start(self.blocks.moment())
         self.fleet(f"instance migrate db --to {self.other_host.name} --wait")
         self.find_guest()
@@ -277,7 +279,8 @@ def test_guest_runs_on_with_a_new_key_which_a_rollback_keeps(site):
 
 def test_roll_out_needs_no_ceph_while_its_values_stay(site):
     with site.ceph.frozen("mon"):
-        site.play("rollout.yml", "--limit", "h1")
+        site.host.run("systemctl stop sf-worker sf-resources")  # so that they must start without Ceph
+        site.play("rollout.yml", "--limit", site.host.name)
 
     for host in (site.h1, site.h2):
         site.wait_for_room(host, "ceph")
