@@ -4,6 +4,7 @@ Each instance is one plan, and the node is removed last, so an interrupted call 
 """
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from fleet.ledger.checks import observed_domains
@@ -118,29 +119,18 @@ def _end_move(
         if not lost_source:  # the source's older disk may be the only one that survives
             clean_up = clean.keeping_disk(ctx.new_uuid(), reservation, reservation.source)
             return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
+        on_destination = partial(
+            NewOperation, instance_uuid=instance.uuid, namespace=instance.namespace, node_id=reservation.destination
+        )
         power_change = None
         overtaken: tuple[Ending, ...] = ()
         if instance.state is InstanceState.STOPPED:  # it arrives paused
             # The stop joins the end of the queue, so it would undo a start that has reported success.
             queue = operations.unfinished(ctx.database, instance.uuid)
             overtaken = _ended([waiting for waiting in queue if waiting.kind in power.RESULTS], why)
-            power_change = NewOperation(
-                uuid=ctx.new_uuid(),
-                kind=OperationKind.STOP,
-                instance_uuid=instance.uuid,
-                namespace=instance.namespace,
-                node_id=reservation.destination,
-                step=FORCED,
-            )
+            power_change = on_destination(uuid=ctx.new_uuid(), kind=OperationKind.STOP, step=FORCED)
         elif _may_stay_held(ctx, node, instance):
-            power_change = NewOperation(
-                uuid=ctx.new_uuid(),
-                kind=OperationKind.START,
-                instance_uuid=instance.uuid,
-                namespace=instance.namespace,
-                node_id=reservation.destination,
-                step=AFTER_RESTART,
-            )
+            power_change = on_destination(uuid=ctx.new_uuid(), kind=OperationKind.START, step=AFTER_RESTART)
         # A resize continues on its new node.
         rest = Handover.of(move, reservation.destination) if move.resizes else ending
         return Plan(charge=SettleMove(instance.uuid), changes=(arrived, rest, *overtaken), operation=power_change)
