@@ -15,6 +15,7 @@ from typing import Any, Final
 COMMAND_SECONDS: Final = 20
 MONITOR_PORTS: Final = (3300, 6789)
 _FIX_SOURCE: Final = "give the route to Ceph a fixed `src`"
+_VRRP_MACS: Final = ("00:00:5e:00:01:", "00:00:5e:00:02:")
 _OPTION: Final = re.compile(r"^[ \t]*(\w[\w -]*?)[ \t]*=([^#\n]*)", re.MULTILINE)
 _IPV6: Final = re.compile(r"(?:[0-9a-f]*:){2,}[0-9a-f.]*", re.IGNORECASE)
 
@@ -40,10 +41,10 @@ def source_addresses(config_file: str, osds: Iterable[str] = ()) -> tuple[str, .
         problem = f"this host reaches Ceph from {unfit[0]}, a floating or temporary address that fleet must not block"
         raise OSError(errno.EADDRNOTAVAIL, f"{problem}; {_FIX_SOURCE}")
     ambiguous = _ambiguous_addresses(interfaces, floating)
-    if sources & ambiguous:
-        ambiguous -= _fixed_ipv6_sources(peers)
+    for version in {ip_address(source).version for source in sources & ambiguous}:
+        ambiguous -= _fixed_sources(peers, version)
     if unfit := sorted(sources & ambiguous):
-        problem = f"this host reaches Ceph from {unfit[0]}, one of several addresses in its subnet, which may float"
+        problem = f"this host reaches Ceph from {unfit[0]}, which lies beside another address and may float"
         raise OSError(errno.EADDRNOTAVAIL, f"{problem}; {_FIX_SOURCE}")
     sources |= _connected_sources(monitors) - floating - ambiguous
     return tuple(sorted(sources))
@@ -53,40 +54,59 @@ def floating_addresses(interfaces: Iterable[Mapping[str, Any]]) -> set[str]:
     """Read the output of `ip -json address`. keepalived and Pacemaker add an address beside the interface's own."""
     floating = set()
     for interface in interfaces:
-        entries = [entry for entry in interface.get("addr_info", ()) if entry.get("scope") == "global"]
+        entries = _global_entries(interface)
+        is_virtual_router = interface.get("address", "").startswith(_VRRP_MACS)
         families_with_subnet = {entry["family"] for entry in entries if not _is_host_prefix(entry)}
         for entry in entries:
             # A routed host has only a host prefix, and DHCPv6 leases such a prefix too.
             is_added = _is_host_prefix(entry) and entry["family"] in families_with_subnet and not entry.get("dynamic")
-            if is_added or entry.keys() & {"secondary", "temporary", "deprecated"}:
+            if is_virtual_router or is_added or entry.keys() & {"secondary", "temporary", "deprecated"}:
                 floating.add(entry["local"])
     return floating
 
 
 def _ambiguous_addresses(interfaces: Iterable[Mapping[str, Any]], floating: Collection[str]) -> set[str]:
-    """IPv6 marks no address as secondary, so any static address that shares its subnet may be a virtual address."""
-    by_subnet = defaultdict(list)
+    """Return the static addresses that the kernel shows just as it would show a virtual address.
+
+    IPv4 marks no address of a further subnet as secondary, but lists an interface's oldest address first.
+    IPv6 has no such mark at all, so each address that shares its interface or its subnet is in doubt.
+    """
+    in_doubt = []
+    ipv6_by_subnet = defaultdict(list)
     for interface in interfaces:
-        for entry in interface.get("addr_info", ()):
-            if entry.get("scope") == "global" and entry["family"] == "inet6" and entry["local"] not in floating:
-                by_subnet[ip_network(f"{entry['local']}/{entry['prefixlen']}", strict=False)].append(entry)
-    shared = [entries for entries in by_subnet.values() if len(entries) > 1]
-    return {entry["local"] for entries in shared for entry in entries if not entry.get("dynamic")}
+        entries = [entry for entry in _global_entries(interface) if entry["local"] not in floating]
+        ipv4 = [entry for entry in entries if entry["family"] == "inet"]
+        ipv6 = [entry for entry in entries if entry["family"] == "inet6"]
+        in_doubt += ipv4[1:]
+        if len(ipv6) > 1:
+            in_doubt += ipv6
+        for entry in ipv6:
+            ipv6_by_subnet[ip_network(f"{entry['local']}/{entry['prefixlen']}", strict=False)].append(entry)
+    for neighbours in ipv6_by_subnet.values():
+        if len(neighbours) > 1:
+            in_doubt += neighbours
+    return {entry["local"] for entry in in_doubt if not entry.get("dynamic")}
 
 
-def _fixed_ipv6_sources(peers: Collection[str]) -> set[str]:
-    """Return the `src` of the most specific routes to the peers."""
-    routes = [
-        (ip_network("::/0" if route["dst"] == "default" else route["dst"]), route.get("prefsrc"))
-        for route in json.loads(_output("ip", "-json", "-6", "route", "show", "table", "all"))
-        if route.get("type") != "local"
-    ]
+def _fixed_sources(peers: Collection[str], version: int) -> set[str]:
+    """Return the `src` that the operator has given to the most specific routes to the peers."""
+    default = "0.0.0.0/0" if version == 4 else "::/0"
+    routes = []
+    for route in json.loads(_output("ip", "-json", f"-{version}", "route", "show", "table", "all")):
+        if route.get("type") != "local":
+            network = ip_network(default if route["dst"] == "default" else route["dst"])
+            is_automatic = version == 4 and route.get("protocol") == "kernel"  # it comes and goes with its address
+            routes.append((network, None if is_automatic else route.get("prefsrc")))
     sources: set[str] = set()
     for peer in map(ip_address, peers):
         matches = [(network.prefixlen, source) for network, source in routes if peer in network]
         longest = max((length for length, _ in matches), default=0)
         sources.update(source for length, source in matches if source and length == longest)
     return sources
+
+
+def _global_entries(interface: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    return [entry for entry in interface.get("addr_info", ()) if entry.get("scope") == "global"]
 
 
 def _is_host_prefix(entry: Mapping[str, Any]) -> bool:

@@ -71,3 +71,30 @@ def test_fixed_or_autoconfigured_source_is_blocked_without_its_neighbour(sources
     entries = [entry("2001:db8::11", 64, *flags), entry("2001:db8::50", 64)]
     sockets = "0 0 [2001:db8::50]:4000 [2001:db8::1]:3300\n"
     assert sources("mon_host = 2001:db8::1", entries=entries, routes=routes, sockets=sockets) == ["2001:db8::11"]
+
+
+@pytest.mark.parametrize(
+    ("monitor", "neighbour", "automatic_route"),
+    [
+        ("192.0.2.1", "203.0.113.5", {"dst": "192.0.2.0/24", "protocol": "kernel", "prefsrc": "192.0.2.11"}),
+        ("2001:db8::1", "3fff::5", {"dst": "2001:d00::/24", "protocol": "kernel"}),
+    ],
+)
+def test_added_address_that_is_alone_in_its_subnet_needs_a_fixed_source(sources, monitor, neighbour, automatic_route):
+    source = ROUTES[monitor]
+    entries = [entry(neighbour, 24), entry(source, 24)]
+    fixed_route = {"dst": automatic_route["dst"], "prefsrc": source}
+
+    with pytest.raises(OSError, match="may float"):
+        sources(f"mon_host = {monitor}", entries=entries, routes=[automatic_route])
+    assert sources(f"mon_host = {monitor}", entries=entries, routes=[automatic_route, fixed_route]) == [source]
+
+
+def test_first_ipv4_address_of_an_interface_needs_no_fixed_source(sources):
+    entries = [entry("192.0.2.11", 24), entry("203.0.113.5", 24)]
+    assert sources("mon_host = 192.0.2.1", entries=entries) == ["192.0.2.11"]
+
+
+def test_only_address_of_a_vrrp_interface_floats():
+    interface = {"address": "00:00:5e:00:01:33", "addr_info": [entry("192.0.2.50", 24)]}
+    assert addresses.floating_addresses([interface]) == {"192.0.2.50"}
