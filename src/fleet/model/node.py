@@ -76,6 +76,10 @@ class NodeAbilities:
     evacuates: bool
     shared_pools: frozenset[tuple[str, str]] = frozenset()  # further pools with their counters, online or not
 
+    def is_network_pool(self, pool: str) -> bool:
+        """Whether QEMU reaches the pool's disks by a network protocol, and not as files."""
+        return self.endpoint is not None and pool in self.endpoint.network_access
+
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:

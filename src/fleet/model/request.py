@@ -29,7 +29,7 @@ from fleet.model.fixed_addresses import FixedAddresses, require_hosts
 from fleet.model.gpu import parse_kind, parse_profile, supports_mig
 from fleet.model.gpu_inventory import GpuRequest
 from fleet.model.guest import parse_user_data
-from fleet.model.image import Firmware, Image
+from fleet.model.image import Firmware, Image, ImageFormat
 from fleet.model.input_errors import invalid, kind_of, path_part, refusal_of, shown
 from fleet.model.json_schemas import RULES_DESCRIPTION, DocumentedAs, RuleShape, TagAffinity, without_default
 from fleet.model.labels import LABEL_SYNTAX, is_label, parse_labels
@@ -453,11 +453,13 @@ class ImageNeeds(StrictModel):
         return -(-self.size_mb // 1024)
 
 
-def image_needs(image: Image | None) -> ImageNeeds | None:
+def image_needs(image: Image | None, *, has_network_root: bool = False) -> ImageNeeds | None:
+    """An existing root disk in a network pool has no backing file, so its node fetches only a kernel."""
     if image is None:
         return None
     size_bytes = image.file.size_bytes + (0 if image.initrd is None else image.initrd.size_bytes)
-    size_mb = -(-size_bytes // 2**20)
+    is_fetched = not has_network_root or image.format is ImageFormat.KERNEL
+    size_mb = -(-size_bytes // 2**20) if is_fetched else 0
     return ImageNeeds(arch=image.arch, min_disk_gb=image.min_disk_gb, size_mb=size_mb, firmware=image.firmware)
 
 

@@ -41,7 +41,7 @@ class GuestReader:
         self.guests_by_node = GuestsByNode(abilities.listing(db), frame.nodes, frame.config)
         self._guests: dict[int, dict[Version, Guest]] = {}  # by node id
         self._needs: WeakValueDictionary[str, Needs] = WeakValueDictionary()
-        self._image_needs: dict[str | None, Any] = {None: None}
+        self._image_needs: dict[tuple[str | None, bool], Any] = {}
 
     def read(self, node_ids: Collection[int]) -> None:
         node_index = self.guests_by_node.node_index
@@ -97,9 +97,13 @@ class GuestReader:
         return needs
 
     def _guest(self, row: GuestRow, home: str) -> Guest:
-        if row.image_id not in self._image_needs:
-            image = image_needs(images.by_id(self._db, row.image_id or ""))
-            self._image_needs[row.image_id] = image and image.model_dump()
+        source = self.guests_by_node.abilities[home]
+        has_network_root = source.is_network_pool(row.request.get("pool", DEFAULT_POOL))
+        image_key = (row.image_id, has_network_root)
+        if image_key not in self._image_needs:
+            image = images.by_id(self._db, row.image_id) if row.image_id else None
+            of_image = image_needs(image, has_network_root=has_network_root)
+            self._image_needs[image_key] = of_image and of_image.model_dump()
         holdings = holdings_of(row.holdings)
         held = totals_of(holdings)
         body = {
@@ -113,7 +117,7 @@ class GuestReader:
             "gpu_kind": row.gpu_kind,
             "gpu_profile": row.gpu_profile,
             **guest_needs(row.guest),
-            "image_needs": self._image_needs[row.image_id],
+            "image_needs": self._image_needs[image_key],
         }
         amounts = Amounts(cpus=row.cpus, memory_mb=row.memory_mb, disk_gb=row.disk_gb, instances=row.instances)
         unrecoverable = None

@@ -10,7 +10,7 @@ from typing import Any
 
 from fleet.ledger.capacity import charges, disk_charges
 from fleet.ledger.capacity.resize_charge import changes_holdings
-from fleet.ledger.nodes import node_registry
+from fleet.ledger.nodes import abilities, node_registry
 from fleet.ledger.plan import Outdated, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records import decisions, images, instances
 from fleet.ledger.records.events import Event
@@ -180,14 +180,14 @@ def scarce_cpu_features(ctx: Context, instance: InstanceView) -> list[str]:
     return sorted({name for offer in offers for name in cpu_features.missing_features(needed, offer.cpu_features)})
 
 
-def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
+def original_request(ctx: Context, instance: InstanceView, *, has_network_root: bool = False) -> dict[str, Any]:
     """Return the parts of the create request that placement reads, and the needs of the image and the guest."""
     body: dict[str, Any] = dict(without_fields(instance.request, NOT_FOR_PLACEMENT))
     if body.get("metadata"):
         body["metadata"] = {"affinity": body["metadata"].get("affinity")}
     body |= guest_needs(instance.guest)
     image = images.by_id(ctx.database, instance.image_id) if instance.image_id else None
-    if needs := image_needs(image):
+    if needs := image_needs(image, has_network_root=has_network_root):
         body["image_needs"] = needs.model_dump()
     if body.get("strategy") not in all_strategies():  # an uninstalled strategy must not block a move
         body.pop("strategy", None)
@@ -196,7 +196,11 @@ def original_request(ctx: Context, instance: InstanceView) -> dict[str, Any]:
 
 def request_body(ctx: Context, current: ChargedInstance, reason: Reason, size: Amounts) -> dict[str, Any]:
     """`size` is that of a charge: with the overhead, the dedicated vCPUs and the huge pages. The disks stay."""
-    body = original_request(ctx, current.instance)
+    has_network_root = False
+    if current.instance.image_id and current.instance.pool != DEFAULT_POOL:
+        homes = abilities.listing(ctx.database, [current.node])
+        has_network_root = any(home.is_network_pool(current.instance.pool) for home in homes)
+    body = original_request(ctx, current.instance, has_network_root=has_network_root)
     placement = dict(body.get("placement") or {})
     if reason is not Reason.RESIZE or placement.get("node") != current.node:
         placement.pop("node", None)  # a pin applies only while the instance stays on that node

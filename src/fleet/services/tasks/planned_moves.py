@@ -48,9 +48,10 @@ class Survey:
         self._frame = frame
         self._resting = resting
         self._busy = rebalancing.busy(ctx.database)
-        groups = {node.name: migration_group(node) for node in abilities.listing(ctx.database)}
+        self._abilities = {node.name: node for node in abilities.listing(ctx.database)}
+        groups = {name: migration_group(node) for name, node in self._abilities.items()}
         self.groups = {name: group for name, group in groups.items() if group is not None}
-        self._image_needs: dict[str | None, Any] = {}
+        self._image_needs: dict[tuple[str | None, bool], Any] = {}
         self._requests: dict[str, PlacementRequest] = {}
         self.names: dict[str, dict[str, Any]] = {}
         self.staying: dict[str, str] = {}  # by uuid: why the instance must not migrate
@@ -129,13 +130,17 @@ class Survey:
         """Return the request of a migration. Each image is read once, and each distinct request is parsed once."""
         node_index = self._frame.nodes
         node = instance.node or ""
-        if instance.image_id not in self._image_needs:
-            self._image_needs[instance.image_id] = original_request(self._ctx, instance).get("image_needs")
+        home = self._abilities.get(node)
+        has_network_root = home is not None and home.is_network_pool(instance.pool)
+        image_key = (instance.image_id, has_network_root)
+        if image_key not in self._image_needs:
+            original = original_request(self._ctx, instance, has_network_root=has_network_root)
+            self._image_needs[image_key] = original.get("image_needs")
         current = ChargedInstance(instance=replace(instance, image_id=None), charge=charge, node=node)
         body = request_body(self._ctx, current, Reason.MIGRATE, charge.size)
         body = {name: value for name, value in body.items() if name not in {"name", "tags", "instance"}}
         body["arch"] = body.get("arch") or effective_arch(node_index.attributes[node_index.index[node]].arch)
-        body["image_needs"] = self._image_needs[instance.image_id]
+        body["image_needs"] = self._image_needs[image_key]
         body["cpu_features"] = cpu_features.of_guest(instance.guest)
         if pin := instance.broken_pin:
             body["destinations"] = [pin] if pin in node_index.index else []
