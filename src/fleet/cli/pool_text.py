@@ -11,7 +11,7 @@ COLUMNS: Final = ("pool", "node", "state", "storage", "left_gb", "committed_gb",
 
 def print_pools(output: Output, nodes: Mapping[str, Mapping[str, Any]]) -> None:
     rows = [
-        _row(name, node, pool)
+        _row(name, node, pool, is_node_missing=figures.get("state") == "missing")
         for node, figures in nodes.items()
         for name, pool in (figures.get("storage_pools") or {}).items()  # compat(0.2.0): its API has none
     ]
@@ -25,11 +25,17 @@ def print_pools(output: Output, nodes: Mapping[str, Mapping[str, Any]]) -> None:
             output.text(f"Pool {row['pool']} of {row['node']} is offline: {row['cause']}", style="bold red")
 
 
-def _row(name: str, node: str, pool: Mapping[str, Any]) -> dict[str, Any]:
+def _row(name: str, node: str, pool: Mapping[str, Any], *, is_node_missing: bool) -> dict[str, Any]:
+    if pool["offline"]:
+        state = "offline"
+    elif is_node_missing:
+        state = "unknown"
+    else:
+        state = "online"
     return {
         "pool": name,
         "node": node,
-        "state": "offline" if pool["offline"] else "online",
+        "state": state,
         "cause": pool["offline"],
         "storage": pool["storage"] or "local",
         "left_gb": 0 if pool["offline"] else pool["limit_gb"] - pool["used_gb"],
