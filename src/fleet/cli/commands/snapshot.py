@@ -179,5 +179,7 @@ def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
     fields = {name: value for name, value in snapshot.items() if name not in hidden}
     for disk in [*snapshot.get("disks", ())[1:], *snapshot.get("left_out", ())]:
         content = f"{disk['size_bytes']} bytes, sha256 {disk['sha256'] or '-'}" if "sha256" in disk else "left out"
-        fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB in pool {disk['pool']}, {content}"
+        # An imported disk has never been in a pool: the create chooses its pool.
+        place = "" if snapshot.get("imported") else f" in pool {disk['pool']}"
+        fields[f"disk {disk['name']}"] = f"{disk['size_gb']} GiB{place}, {content}"
     cli.output.record(fields)

@@ -84,7 +84,7 @@ const diskTable = (snapshot) =>
   table(snapshot.disks, (disk) => disk.name, {
     Name: (disk) => el("b", disk.name),
     Size: (disk) => amount(disk.size_gb, "disk_gb"),
-    Pool: (disk) => disk.pool,
+    Pool: !snapshot.imported && ((disk) => disk.pool),
     File: (disk) => `${fileSize(disk.size_bytes)}, qcow2`,
     "SHA-256": (disk) => copyable(disk.sha256),
     Actions: mayExport() && ((disk) => exportButton(snapshot, disk, "plain")),

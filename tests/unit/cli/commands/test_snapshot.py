@@ -1,0 +1,18 @@
+"""How the command line shows a snapshot."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from fleet.cli.commands.snapshot import _show
+from fleet.cli.output import Output, OutputFormat
+
+
+@pytest.mark.parametrize(("imported", "shown"), [(False, "1 GiB in pool default, 512"), (True, "1 GiB, 512")])
+def test_imported_disk_has_no_pool(imported: bool, shown: str, capsys) -> None:
+    disk = {"size_gb": 1, "pool": "default", "size_bytes": 512, "sha256": "ab"}
+    disks = [disk | {"name": "root"}, disk | {"name": "data"}]
+
+    _show(SimpleNamespace(output=Output(OutputFormat.HUMAN)), {"imported": imported, "disks": disks})
+
+    assert shown in capsys.readouterr().out
