@@ -12,7 +12,7 @@ import { fencingTable } from "../ui/fencing.js";
 import { pagedList } from "../ui/list.js";
 import { nodeLoad } from "../ui/load.js";
 import { taskTable } from "../ui/task.js";
-import { chips, facts, link, notice, pageHeader, section } from "../ui/widgets.js";
+import { chips, facts, link, notice, pageHeader, section, withCode } from "../ui/widgets.js";
 import { gpuUnitTable, instanceNames } from "./gpus.js";
 import { instanceTable } from "./instances.js";
 import { nodeBadges, nodeUsage, sampleAge } from "./nodes.js";
@@ -62,9 +62,9 @@ export const nodeView = (name) =>
           ". If the guests use all of theirs, the kernel kills some.",
         ),
       Object.entries(node.storage_pools).map(
-        ([pool, { offline }]) => offline && notice("bad", sentence(`Pool ${pool} is offline: ${offline}`)),
+        ([pool, { offline }]) => offline && notice("bad", withCode(sentence(`Pool ${pool} is offline: ${offline}`))),
       ),
-      node.hardware?.problems.map((problem) => notice("warn", sentence(problem))),
+      node.hardware?.problems.map((problem) => notice("warn", withCode(sentence(problem)))),
       el(
         "div.columns",
         section("Capacity", el("div.card.stack", nodeUsage(node))),

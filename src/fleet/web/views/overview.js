@@ -43,7 +43,12 @@ function* tiles({ cluster, ...sums }) {
   const fullest = Object.entries(sums.custom_resources).sort((a, b) => fullness(b) - fullness(a));
   const pools = Object.entries(sums.storage_pools).map(([name, sum]) => [`pool/${name}`, sum]);
   const shown = [...pools, ...Object.entries(sums.hardware_resources), ...fullest.slice(0, RESOURCES_SHOWN)];
-  for (const [name, { used, total }] of shown) yield countTile({ ...resourceStyle(name), used, limit: total });
+  for (const [name, { used, total }] of shown) {
+    const { label, unit } = resourceStyle(name);
+    // An offline pool has no total, and must not look full.
+    if (total === 0) yield tile(`${label} in use`, amount(used, unit), "no node offers any now");
+    else yield countTile({ label, unit, used, limit: total });
+  }
 }
 
 async function fleetSummary(withLoad) {
