@@ -60,6 +60,7 @@ class _MeasuredPool:
         self._pool = pool
         self._share = share
         self._running_scan: Future[PoolSample] | None = None
+        self._scan_spans_outage = False  # it may then have measured the folder beneath a lost mount
         self._scanned_at = float("-inf")
         reservation_gb = round(reserved_bytes / GIB, 3)
         self._unmeasured = PoolSample(storage=pool.storage, reservation_gb=reservation_gb)
@@ -70,9 +71,13 @@ class _MeasuredPool:
         self._unmeasured = replace(self._pool.probe(), storage=before.storage, reservation_gb=before.reservation_gb)
         if self._unmeasured.offline:
             _log.error("pool.offline", pool=self.name, reason=self._unmeasured.offline)
+            self._scan_spans_outage = True
             self.latest = self._unmeasured
             return
         self._publish_sizes_of(before)  # the scan may take long
+        if self._scan_spans_outage and (self._running_scan is None or self._running_scan.done()):
+            self._running_scan = None
+            self._scan_spans_outage = False
         is_outdated = before.total_gb is None or before.is_full != self.latest.is_full
         if self._running_scan is None and (is_outdated or now - self._scanned_at >= SCAN_INTERVAL_SECONDS):
             self._running_scan = in_thread("pool-scan", self._scan)
@@ -82,7 +87,7 @@ class _MeasuredPool:
             self._collect(self._running_scan)
 
     def _collect(self, scan: Future[PoolSample]) -> None:
-        if not scan.done():
+        if self._scan_spans_outage or not scan.done():
             _log.warning("pool.not_measured", pool=self.name, reason=f"no answer within {SCAN_SECONDS_MAX:g} s")
             self.latest = self._unmeasured
             return

@@ -13,13 +13,15 @@ class SlowPool:
 
     def __init__(self):
         self.scans = 0
+        self.cause = ""
+        self.free_gb = 90
         self.may_answer = Event()
 
     def offline(self, cause):
         return cause
 
     def probe(self):
-        return PoolSample()
+        return PoolSample(offline=self.cause)
 
     def guests_mb(self):
         self.may_answer.wait(60)
@@ -27,7 +29,7 @@ class SlowPool:
         return 0
 
     def space(self):
-        return PoolSpace(100 * GIB, 90 * GIB)
+        return PoolSpace(100 * GIB, self.free_gb * GIB)
 
 
 def test_result_of_a_slow_scan_is_published_and_the_scan_is_not_repeated(monkeypatch):
@@ -45,3 +47,21 @@ def test_result_of_a_slow_scan_is_published_and_the_scan_is_not_repeated(monkeyp
     measured.measure(now=120)
 
     assert (measured.latest.total_gb, measured.latest.free_gb, pool.scans) == (100, 90, 1)
+
+
+def test_scan_that_spans_an_outage_is_repeated(monkeypatch):
+    monkeypatch.setattr(pools, "SCAN_SECONDS_MAX", 0)
+    pool = SlowPool()
+    measured = pools._MeasuredPool(pool, 0, Decimal(1))
+    measured.measure(now=0)
+    pool.cause = "is not mounted"
+    measured.measure(now=45)
+    pool.may_answer.set()
+    measured._running_scan.result(60)
+
+    pool.cause = ""
+    pool.free_gb = 5
+    monkeypatch.setattr(pools, "SCAN_SECONDS_MAX", 60)
+    measured.measure(now=60)
+
+    assert measured.latest.free_gb == 5
