@@ -26,7 +26,9 @@ PACKAGES = (
     " python3-libvirt python3-venv qemu-system-x86 qemu-utils redis-server systemd-container logrotate ovmf"
 )
 # In the repository, but never preinstalled.
-OPTIONAL = "bridge-utils curl dnsmasq-base ifupdown iptables mariadb-backup node-xterm redis-sentinel"
+OPTIONAL = (
+    "bridge-utils curl dnsmasq-base ifupdown iptables keepalived mariadb-backup nftables node-xterm redis-sentinel"
+)
 
 # Prints the entries of an apt repository for the packages in the current folder.
 INDEX = """\
