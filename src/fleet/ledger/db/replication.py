@@ -1,20 +1,24 @@
-"""What each server of `DATABASE_URL` says about its replication. The query needs no privilege."""
+"""What each server of `DATABASE_URL` says about its replication. The queries need no privilege."""
 
-from collections.abc import Sequence
+import time
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
-from sqlalchemy import URL, NullPool, create_engine
+from sqlalchemy import URL, Connection, NullPool, create_engine
 from sqlalchemy.exc import DBAPIError
 
 from fleet.ledger.db.database_servers import WRITABLE, address_of, driver_options
 
 TIMEOUT_SECONDS: Final = 1  # a scrape has 10 s, of which a hanging primary takes most
 _TIMEOUTS: Final = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), TIMEOUT_SECONDS)
-_STATUS: Final = (
-    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_status', 'Slaves_running', 'Slave_running')"
-)
+_STATUS: Final = """
+    SHOW GLOBAL STATUS WHERE Variable_name IN ('Rpl_semi_sync_master_status', 'Slaves_running', 'Slave_running',
+        'wsrep_provider_name', 'wsrep_cluster_status', 'wsrep_cluster_size', 'wsrep_local_state',
+        'wsrep_flow_control_active', 'wsrep_flow_control_requested')
+"""
+_SERVING_STATES: Final = {"2", "4"}  # Donor, which mariabackup does not block, and Synced
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,27 +28,117 @@ class Primary:
 
 @dataclass(frozen=True, slots=True)
 class Replica:
-    """Any server that is read-only."""
+    """Any server outside Galera that is read-only."""
 
     applies: bool
     receives_and_applies: bool
 
 
-def read(urls: Sequence[URL]) -> dict[str, Primary | Replica | None]:
-    """Ask all servers at once, and return their states by address. None: it did not answer."""
+class ClockOffset(NamedTuple):
+    """Bounds of a server's clock minus this process's monotonic one. Only differences between servers mean anything."""
+
+    min_seconds: float
+    max_seconds: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """A server of a Galera cluster."""
+
+    serves: bool  # it belongs to the majority, and has caught up
+    cluster_size: int  # the members that it sees, with itself
+    is_paused: bool  # by flow control, whichever member has asked for that
+    stalls_cluster: bool  # it has asked
+    clock: ClockOffset
+
+
+State = Primary | Replica | Member | None
+"""None: the server did not answer."""
+
+
+def read(urls: Sequence[URL]) -> dict[str, State]:
+    """Ask all servers at once, and return their states by address."""
     with ThreadPoolExecutor(len(urls), thread_name_prefix="replication") as threads:
         return dict(zip(map(address_of, urls), threads.map(_state, urls), strict=True))
 
 
-def _state(url: URL) -> Primary | Replica | None:
+def members_of(states: Mapping[str, State]) -> dict[str, Member]:
+    return {address: state for address, state in states.items() if isinstance(state, Member)}
+
+
+def why_stops_without(states: Mapping[str, State], host: str) -> str | None:
+    """Return why writes would not go on by themselves without a host, which may be down already.
+
+    `host` is spelled as in `DATABASE_URL`. With a port, it means only that server.
+    """
+    others = {address: state for address, state in states.items() if host not in {address, address.rpartition(":")[0]}}
+    if len(others) == len(states):
+        return None
+    if not others:
+        return "DATABASE_URL names no server on another host"
+    if not any(others.values()):
+        return "no other database server answers"
+    if members_of(states):
+        return _why_galera_stops(members_of(others))
+    primaries = [state for state in others.values() if isinstance(state, Primary)]
+    if not primaries:
+        return "no other host has a MariaDB primary, and only an operator can promote a replica"
+    has_replica = any(isinstance(state, Replica) and state.receives_and_applies for state in others.values())
+    if primaries[0].waits_for_replica and not has_replica:
+        return "the primary's commits wait for a replica, and no other one follows it"
+    return None
+
+
+def _why_galera_stops(survivors: Mapping[str, Member]) -> str | None:
+    serving = {address: member for address, member in survivors.items() if member.serves}
+    if not serving:
+        return "no other Galera member serves"
+    # Galera needs a majority of its present members, among which an expelled host no longer counts.
+    size = max(member.cluster_size for member in serving.values())
+    if 2 * len(serving) <= size:
+        return f"only {len(serving)} of {size} Galera members would serve, which is no majority"
+    for address, member in survivors.items():
+        if member.stalls_cluster:
+            return f"the Galera member {address} cannot keep up, and holds up all writes"
+    return None
+
+
+def clock_skews(members: Mapping[str, Member]) -> dict[str, float]:
+    """Return by how many seconds each clock differs from the median one, at least: a slow answer is no skew."""
+    clocks = sorted((member.clock for member in members.values()), key=sum)
+    if len(clocks) <= 1:
+        return {}
+    median = clocks[len(clocks) // 2]
+    return {
+        address: max(0.0, member.clock.min_seconds - median.max_seconds, median.min_seconds - member.clock.max_seconds)
+        for address, member in members.items()
+    }
+
+
+def _state(url: URL) -> State:
     engine = create_engine(url, poolclass=NullPool, connect_args=driver_options(url) | _TIMEOUTS)
     try:
         with engine.connect() as conn:
-            is_writable = conn.exec_driver_sql("SELECT @@global.read_only").scalar() in WRITABLE
             status = {row.Variable_name: row.Value for row in conn.exec_driver_sql(_STATUS)}
+            if status.get("wsrep_provider_name") == "Galera":
+                return _member(conn, status)
+            is_writable = conn.exec_driver_sql("SELECT @@global.read_only").scalar() in WRITABLE
     except DBAPIError:
         return None
     if is_writable:
         return Primary(waits_for_replica=status["Rpl_semi_sync_master_status"] == "ON")
     # Slaves_running counts the appliers. Slave_running also needs a connection to the primary.
     return Replica(applies=status["Slaves_running"] != "0", receives_and_applies=status["Slave_running"] == "ON")
+
+
+def _member(conn: Connection, status: Mapping[str, str]) -> Member:
+    asked_at = time.monotonic()
+    clock_seconds = float(conn.exec_driver_sql("SELECT @@timestamp").scalar_one())
+    answered_at = time.monotonic()
+    return Member(
+        serves=status["wsrep_cluster_status"] == "Primary" and status.get("wsrep_local_state") in _SERVING_STATES,
+        cluster_size=int(status["wsrep_cluster_size"]),
+        is_paused=status.get("wsrep_flow_control_active") == "true",
+        stalls_cluster=status.get("wsrep_flow_control_requested") == "true",
+        clock=ClockOffset(clock_seconds - answered_at, clock_seconds - asked_at),
+    )
