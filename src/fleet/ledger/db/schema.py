@@ -696,3 +696,14 @@ table(
     column("number", BigInteger, "0"),  # the fencing number, incremented for each new holder
     column("expires_at", Moment, "0"),
 )
+
+table(
+    "writer_slots",  # `db/writer.py`; only Galera has rows
+    column("slot", Integer, primary_key=True, autoincrement=False),
+    column("member", Uuid),  # the writer's `wsrep_gcomm_uuid`
+    column("address", String(255)),  # its entry in `wsrep_incoming_addresses`
+    column("epoch", BigInteger),  # incremented for each new writer
+    column("stamps", BigInteger, "0"),
+    column("stamped_at", Moment),
+    since=26,
+)
