@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from fleet.model import machine_types, storage_pools
 from fleet.model.capacity import Ratios
-from fleet.model.config_parsers import FLAG, decimal, matching, one_of, or_unlimited, or_word, whole
+from fleet.model.config_parsers import FLAG, decimal, list_of, matching, one_of, or_unlimited, or_word, whole
 from fleet.model.config_value import (
     ConfigError,
     ConfigKey,
@@ -110,6 +110,9 @@ class ClusterConfig(ReservationKeys):
     pressure_swap_in_mb: int = key("4", whole(1, 2**20), "memory shortage: MiB that the host swaps in each second")
     relieve_pressure: bool = key("false", FLAG, "move guests away from nodes under pressure automatically")
     new_disks_pool: str = key(DEFAULT_POOL, _POOL, "the storage pool of new disks that name none")
+    pools_closed_to_tenants: tuple[str, ...] = key(
+        "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
+    )
     show_nodes_to_tenants: bool = key("true", FLAG, "show tenants the names and figures of nodes in explanations")
     strict_names: bool = key("false", FLAG, "the admin's bare name never means an instance or snapshot of a tenant")
     events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")

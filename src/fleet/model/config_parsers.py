@@ -4,7 +4,9 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
+
+LIST_CHARACTERS_MAX: Final = 1000  # the ledger stores no longer value
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +67,16 @@ def or_word(parser: Parser, word: str) -> Parser:
 
 def or_empty(parser: Parser, value: object = "") -> Parser:
     return Parser(f"{parser.accepted}; may be empty", lambda text: parser.read(text) if text else value)
+
+
+def list_of(parser: Parser) -> Parser:
+    def read(text: str) -> tuple[Any, ...]:
+        if len(text) > LIST_CHARACTERS_MAX:
+            raise ValueError(f"has more than {LIST_CHARACTERS_MAX} characters")
+        parts = text.split(",") if text else []
+        return tuple(dict.fromkeys(parser.read(part.strip()) for part in parts))
+
+    return Parser(f"{parser.accepted}; several are separated by commas; may be empty", read)
 
 
 FLAG = matching(

@@ -5,9 +5,9 @@ from dataclasses import asdict
 import pytest
 
 from fleet.hypervisor.simulated.state import read_state
-from fleet.ledger.records import disk_snapshots, operations
+from fleet.ledger.records import cluster_config, disk_snapshots, operations
 from fleet.model.disks import Disk
-from fleet.model.errors import Conflict, InvalidRequest
+from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import NodeScope
 from fleet.services.disk_snapshots.rebuild import rebuild
@@ -136,6 +136,17 @@ def test_restore_in_doubt_keeps_its_disks_charged_and_can_be_repeated(site: Outa
     site.set_faults("n1", {})
     assert site.carry_out(restore_instance(site.context, uuid, None, "first").operation_id) == "done"
     assert_has(site, uuid, DATA, CACHE, LOGS)
+
+
+def test_restore_brings_no_disk_back_into_a_closed_pool(site: Outage, uuid: str) -> None:
+    change(site, uuid, RemoveDisk("logs"))
+    cluster_config.store(site.db, "POOLS_CLOSED_TO_TENANTS", "default,bulk")
+    site.context.configuration.forget()
+
+    with pytest.raises(Forbidden, match="disk logs needs another pool"):
+        restore_instance(site.context, uuid, None, "first")
+    others = restore_instance(site.context, uuid, None, "first", disks=["root", "data"])
+    assert site.carry_out(others.operation_id) == "done"
 
 
 def test_restore_needs_room_for_a_removed_disk(site: Outage, uuid: str) -> None:

@@ -239,7 +239,7 @@ class ConfigAnswer(ResponseModel):
     updated_by: NullIfEmpty
     meaning: str
     accepted: str = Field(description="the valid values, in words")
-    warnings: list[str] = Field([], description="after a change: the claims and settings that ignore `NEW_DISKS_POOL`")
+    warnings: list[str] = Field([], description="after a change: what conflicts with the settings for pools")
 
 
 class ConfigBody(StrictModel):

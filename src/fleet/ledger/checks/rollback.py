@@ -177,6 +177,15 @@ FEATURES: Final = (
         remedy="run `fleet ctl unset-config NEW_DISKS_POOL`",
     ),
     _Feature(
+        since="r0026",
+        name="pools that are closed to tenants",
+        users=Sql("""
+            SELECT '' AS namespace, name, '' AS uuid FROM config
+            WHERE name = 'POOLS_CLOSED_TO_TENANTS' AND value <> '' LIMIT :limit
+        """),
+        remedy="run `fleet ctl unset-config POOLS_CLOSED_TO_TENANTS`",
+    ),
+    _Feature(
         since="r0021",
         name="snapshots of data disks",
         users=Sql("""

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from fleet.model import storage_pools
+from fleet.model import closed_pools, storage_pools
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.request import PlacementRequest
 from fleet.model.supply import Need
@@ -64,6 +64,8 @@ def other_pools(request: PlacementRequest, frame: FleetColumns) -> Iterator[Edit
     for name in sorted(frame.supplies.names()):
         if pool := storage_pools.pool_of(name):
             free_gb[pool] = int(stocks.free(frame, Need(name, 0)).max())
+    for closed in closed_pools.closed_to(frame.config, request.namespace):
+        free_gb.pop(closed, None)
     movable = list(largest_disks(request).values()) or [DiskFields(request.disks[0], "disk_gb", "pool")]
     for pool in sorted(free_gb, key=free_gb.__getitem__, reverse=True):
         for disk, _, name in movable:

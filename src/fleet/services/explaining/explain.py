@@ -10,7 +10,7 @@ from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.capacity.rule_scope import Change
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records import instance_names, watches
-from fleet.model import custom_resources
+from fleet.model import closed_pools, custom_resources
 from fleet.model.admission import Stage
 from fleet.model.decision import Decision
 from fleet.model.errors import Conflict, NeedsStop
@@ -70,6 +70,7 @@ def explain(ctx: Context, namespace: str, request: InstanceRequest, *, seed: int
         instance_names.require_free(ctx.database, namespace, request.name)
     addresses.require_free(ctx.database, request)
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
+    closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     explanation = explain_request(ctx, placement, seed)
     of_tags = misspellings.tag_warnings(ctx, namespace, request)
     return replace(explanation, warnings=(*explanation.warnings, *guest_warnings(request), *of_tags))

@@ -12,6 +12,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.idempotency import Keyed
 from fleet.ledger.records.instances import NewInstance
 from fleet.ledger.records.operations import NewOperation
+from fleet.model import closed_pools
 from fleet.model.affinity import DEPRECATED_EVENT
 from fleet.model.descent import new_disk
 from fleet.model.errors import NoSuch
@@ -149,6 +150,7 @@ def prepare(
 ) -> Creation:
     """Raise what no node can change, or give the instance its ids. `further` adds fields to its placement request."""
     ctx.error_limit.check(namespace)
+    closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
     # The ledger checks the name under a lock, but a full fleet would refuse before that.

@@ -20,7 +20,7 @@ from fleet.ledger.records.disk_snapshots import LeavingRotation, Reading
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
-from fleet.model import disk_identity
+from fleet.model import closed_pools, disk_identity
 from fleet.model.disk_snapshot import DiskSnapshot
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, FencedOff, InstanceProtected
@@ -228,7 +228,9 @@ def _new_instance_hint(ctx: Context, snapshot: DiskSnapshot) -> str:
     command = f"fleet instance create {qualified(namespace, 'NAME')} --snapshot {snapshot.name}"
     wanted = InstanceRequest(cpus=snapshot.cpus, memory_mb=snapshot.memory_mb, snapshot=snapshot.uuid)
     request = placement_request(namespace, *with_image(ctx, namespace, wanted))
-    if rehearse(scenario_now(ctx, request)).is_admitted:
+    closed = closed_pools.closed_to(ctx.configuration(), namespace)
+    has_open_pools = all(disk.pool not in closed for disk in request.disks)
+    if has_open_pools and rehearse(scenario_now(ctx, request)).is_admitted:
         return f"create a new instance from it: `{command}`"
     return f"a new instance from it would be refused too, and `{command} --dry-run` says what would help"
 

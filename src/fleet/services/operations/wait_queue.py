@@ -18,6 +18,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import images, instances, tasks, waiting
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
+from fleet.model import closed_pools
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.lifecycle import InstanceState
 from fleet.model.payer import Bill, Payer
@@ -224,6 +225,7 @@ class WaitQueue:
 
     def _place(self, uuid: str, request: PlacementRequest) -> Refusal | None:
         ctx = self._ctx
+        closed_pools.require_open_for(ctx.configuration(), request.namespace, request)
         refusal = self._check(uuid, request)
         if refusal:
             return refusal

@@ -9,7 +9,7 @@ from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.records import cluster_config
 from fleet.ledger.records.cluster_config import ConfigEntry
 from fleet.model import machine_types, storage_pools
-from fleet.model.cluster_config import cluster_key, parse_cluster_value
+from fleet.model.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.input_errors import invalid
 from fleet.model.timestamps import iso
@@ -53,8 +53,28 @@ def _require_machine_type(db: Database, setting: str) -> None:
 
 
 def warnings_after(db: Database, changed: ConfigEntry) -> list[str]:
-    """Name what does not cover the pool of new disks: each claim that lacks a limit on it, and auto-spawn."""
     config = cluster_config.load(db)
+    return [*_closed_pool_warnings(db, config, changed), *_new_disks_warnings(db, config, changed)]
+
+
+def _closed_pool_warnings(db: Database, config: ClusterConfig, changed: ConfigEntry) -> list[str]:
+    """An unknown pool is no error: closing it before a node has it leaves tenants no moment to use it."""
+    closed = config.pools_closed_to_tenants
+    warnings = []
+    if changed.key == "POOLS_CLOSED_TO_TENANTS":
+        declared = supplies.declared_names(db)
+        known = {DEFAULT_POOL, *map(storage_pools.pool_of, declared)}
+        warnings += [storage_pools.unknown_pool(pool, declared) for pool in closed if pool not in known]
+    if changed.key in {"POOLS_CLOSED_TO_TENANTS", "NEW_DISKS_POOL"} and config.new_disks_pool in closed:
+        warnings.append(
+            f"new disks go to the closed pool {config.new_disks_pool}, so tenants must name another one; "
+            "set NEW_DISKS_POOL to an open pool"
+        )
+    return warnings
+
+
+def _new_disks_warnings(db: Database, config: ClusterConfig, changed: ConfigEntry) -> list[str]:
+    """Name what does not cover the pool of new disks: each claim that lacks a limit on it, and auto-spawn."""
     if config.new_disks_pool == DEFAULT_POOL:
         return []
     warnings = []

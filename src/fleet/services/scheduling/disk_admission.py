@@ -8,6 +8,7 @@ from fleet.ledger.capacity import disk_charges
 from fleet.ledger.nodes import abilities
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records.instances import InstanceView
+from fleet.model import closed_pools
 from fleet.model.admission import Stage
 from fleet.model.data_disks import as_stored
 from fleet.model.disk_identity import DiskIds
@@ -72,7 +73,13 @@ def admit_plan(
 
 
 def growth_request(ctx: Context, current: ChargedInstance, disks: Sequence[Disk]) -> tuple[PlacementRequest, Amounts]:
-    """Return the placement request, and what it adds to the amounts of the charge."""
+    """Return the placement request, and what it adds to the amounts of the charge.
+
+    Raises Forbidden if a disk would enter a closed pool. One that is there already may grow.
+    """
+    present_pools = {disk.name: disk.pool for disk in current.instance.disks}
+    entering = [disk for disk in disks if present_pools.get(disk.name) != disk.pool]
+    closed_pools.require_open(ctx.configuration(), current.instance.namespace, entering)
     body = reschedule.request_body(ctx, current, Reason.RESIZE, current.charge.size)
     body["cpu_features"] = reschedule.scarce_cpu_features(ctx, current.instance)
     root, *data_disks = disks

@@ -8,6 +8,7 @@ from dataclasses import replace
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import instances, rebalancing, tasks
 from fleet.ledger.records.idempotency import Keyed
+from fleet.model import closed_pools
 from fleet.model.copy_deadline import BINDING_DEADLINE
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
@@ -32,6 +33,7 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     since = now_us(ctx.database)
     frame = ctx.views.peek().frame
     placement = placement_request(namespace, *with_image(ctx, namespace, request))
+    closed_pools.require_open_for(ctx.configuration(), namespace, placement)
     task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params={"since": since})
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
     if is_too_large or not len(possible_targets(placement, frame)):
