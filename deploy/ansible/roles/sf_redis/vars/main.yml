@@ -15,7 +15,7 @@ sf_redis_server_accounts:
 sf_redis_sentinel_accounts:
   admin: ~* &* +@all
   sentinel: "&* +@all"
-  discovery: +ping +sentinel|masters +sentinel|get-master-addr-by-name
+  discovery: +ping +sentinel|masters +sentinel|slaves +sentinel|get-master-addr-by-name
 
 # The address for a host that joins: the sentinels' latest choice, else the only server so far, else the first host.
 sf_redis_states: "{{ ansible_play_batch | map('extract', hostvars, ['sf_redis_probe', 'stdout']) | map('from_yaml') }}"
