@@ -102,7 +102,7 @@ def test_shortcuts_agree_with_planning_every_loss(seed, with_pools):
 
             newly = stranded(after) - before
             assert not (is_ample and newly)
-            assert bool(found.newly) == bool(newly - found.anyway)
+            assert bool(found.newly) == bool(newly - found.anyway - found.waiting)
 
 
 @pytest.mark.matrix

@@ -56,6 +56,10 @@ def _print_summary(output: Output, report: Mapping[str, Any], subject: str) -> N
             output.text(f"{len(failing)} of {len(losses)} possible losses leave instances without one.")
     else:
         output.text(f"Yes: every instance has a destination after the loss of {subject}.", style="bold")
+    # compat(0.3.0): its API names no waiting replicas.
+    replicas = [guest for loss in losses for guest in loss["instances"] if guest.get("waits")]
+    if replicas:
+        output.text(f"Replicas that would wait, because running siblings hold all their destinations: {len(replicas)}.")
     if local := sum(loss["local_disks"] for loss in losses):
         output.text(f"Instances with a local disk: {local}. They lose their data and can only be rebuilt.")
     # compat(0.3.0): its API names no devices.

@@ -29,6 +29,7 @@ def show_forecast(output: Output, forecast: Mapping[str, Any], *, everything: bo
         output.json(forecast)
     elif output.is_human:
         print_obstacles(output, forecast["items"], forecast["nodes"], forecast["age_seconds"], everything=everything)
+        _print_replicas(output, forecast.get("waiting_replicas", {}), everything=everything)  # compat(0.3.0): has none
         output.text("To see how many more instances fit, add --shape; to check the loss of a node, --survive node.")
     else:
         output.listing(forecast["items"], ("node", "reason", "detail"))
@@ -52,10 +53,21 @@ def print_obstacles(
     groups = sorted(names_by_detail.items(), key=lambda group: -len(group[1]))
     shown = groups if everything else groups[:REASONS_MAX]
     for detail, names in shown:
-        listed = ", ".join(names)
-        if len(names) > NAMES_MAX and not everything:
-            listed = f"{', '.join(names[:NAMES_MAX])} and {len(names) - NAMES_MAX} more"
-        output.text(f"  {listed}: {detail}")
+        output.text(f"  {_listed(names, everything=everything)}: {detail}")
     hidden = sum(len(names) for _, names in groups[len(shown) :])
     if hidden:
         output.text(f"… and {hidden} more nodes; --all shows them")
+
+
+def _print_replicas(output: Output, names_by_node: Mapping[str, Sequence[str]], *, everything: bool) -> None:
+    replicas = [f"{name} on {node}" for node, names in sorted(names_by_node.items()) for name in names]
+    if replicas:
+        output.text(
+            f"Replicas that would wait for a node without a sibling: {_listed(replicas, everything=everything)}."
+        )
+
+
+def _listed(names: Sequence[str], *, everything: bool) -> str:
+    if everything or len(names) <= NAMES_MAX:
+        return ", ".join(names)
+    return f"{', '.join(names[:NAMES_MAX])} and {len(names) - NAMES_MAX} more"

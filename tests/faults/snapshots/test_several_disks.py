@@ -138,7 +138,8 @@ def test_restore_in_doubt_keeps_its_disks_charged_and_can_be_repeated(site: Outa
     assert_has(site, uuid, DATA, CACHE, LOGS)
 
 
-def test_restore_brings_no_disk_back_into_a_closed_pool(site: Outage, uuid: str) -> None:
+def test_restore_brings_no_disk_back_into_a_closed_pool(site: Outage, uuid: str, monkeypatch) -> None:
+    monkeypatch.setattr("fleet.model.closed_pools.SYSTEM", "another")  # the rig has no tenant
     change(site, uuid, RemoveDisk("logs"))
     cluster_config.store(site.db, "POOLS_CLOSED_TO_TENANTS", "default,bulk")
     site.context.configuration.forget()

@@ -75,7 +75,7 @@ def test_create_that_would_strand_itself_is_refused(db):
     for _ in range(2):
         created(ctx, tags={"role": "db"}, placement_rules=[APART])
 
-    assert "to restart it" in refused(create(ctx, tags={"role": "db"}, placement_rules=[APART])).detail
+    assert "to restart it" in refused(create(ctx, placement_rules=[APART])).detail
     assert "another instance" in refused(create(ctx, tags={"role": "db"}, placement={"node": free_node(db)})).detail
 
 
@@ -159,6 +159,32 @@ def test_instance_without_a_second_node_gets_a_warning_and_blocks_nobody(db):
     assert survival.UNPROTECTED in messages(db, alone.uuid)
     assert survival.UNPROTECTED not in messages(db, others[1].uuid)
     assert [loss["stranded"] for loss in report(ctx, "node", 9)["items"]] == [0, 0, 2]
+
+
+@pytest.mark.parametrize("rules", [[APART], []])
+def test_replica_that_only_siblings_strand_is_admitted_with_a_warning(db, rules):
+    ctx = nodes(db, "abc")
+    for name in "ab":
+        assert created(ctx, tags={"role": "db"}, placement_rules=[APART], placement={"node": name}).warnings == ()
+    request = InstanceRequest(cpus=1, memory_mb=64, tags={"role": "db"}, placement_rules=rules, placement={"node": "c"})
+    key = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
+
+    assert explain(ctx, NAMESPACE, request).warnings == (survival.REPLICA_WARNING,)
+    for _ in range(2):
+        assert create_instance(ctx, NAMESPACE, request, key).warnings == (survival.REPLICA_WARNING,)
+    assert created(ctx).warnings == ()
+
+
+def test_replica_is_refused_if_the_node_without_a_sibling_only_lacks_room(db):
+    ctx = nodes(db, "abc")
+    for _ in range(3):
+        on(ctx, "c", 2)
+    replica = {"tags": {"role": "db"}, "placement_rules": [APART]}
+    on(ctx, "a", 1, **replica)
+
+    refusal = refused(create(ctx, cpus=5, **replica))
+
+    assert refusal.detail == survival.REFUSALS[survival.Unproven.STRANDS_ITSELF]
 
 
 def test_dry_run_names_the_node_of_the_create_or_its_refusal(db):

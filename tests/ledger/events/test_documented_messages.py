@@ -204,8 +204,11 @@ def transient_load(db: Database, ctx: Context) -> None:
 def unprotected(db: Database) -> None:
     ctx = context(db, survive="node")
     for name in ("lonely", "spare"):
-        node(db, ctx, name, {"only": name})
+        node(db, ctx, name, {"only": name, "pair": "yes"})
     created(ctx, placement={"labels": {"only": "lonely"}})
+    replica = {"tags": {"replica": "yes"}, "affinity": {"require_without_tag": ["replica"]}}
+    for _ in range(2):
+        created(ctx, placement={"labels": {"pair": "yes"}}, **replica)
     context(db, survive="none")
 
 

@@ -37,6 +37,7 @@ class RestartAnswer(ResponseModel):
     lost_disks: list[str] = Field(description="the names of those disks; `root` is the root disk")
     lost_devices: list[str] = Field(description="the names of its PCI devices, whose data stays with the node")
     why: str | None = Field(description="why it has no destination")
+    waits: bool = Field(description="it is a replica whose running siblings hold all its destinations")
 
 
 class RecoveryObstacle(ResponseModel):
@@ -69,6 +70,7 @@ class RecoveryAnswer(Page[UnrecoveredNode]):
     auto_evacuate: bool = Field(description="if false, all nodes are listed with the reason `disabled`")
     age_seconds: float | None = Field(description="the age of the forecast; null if there is none")
     nodes: int = Field(description="the number of all nodes, also those that would be recovered")
+    waiting_replicas: dict[str, list[str]] = Field(description="by node, those that would wait; they are no obstacle")
 
 
 @router.get("/recovery", operation_id="placement_recovery", response_model=RecoveryAnswer)

@@ -2,8 +2,8 @@
 
 import json
 from collections import defaultdict
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 
 from sqlalchemy import Connection
 
@@ -22,6 +22,10 @@ NODES = Sql(f"""
 """)
 NAMES = Sql("SELECT name FROM nodes WHERE state <> 'deleted'")
 STOPPED = Sql("SELECT uuid FROM instances WHERE state IN ('stopped', 'deleting')")
+NOT_RUNNING = Sql("""
+    SELECT uuid FROM instances WHERE state IN ('creating', 'stopped', 'error', 'lost', 'deleting')
+        OR (state = 'running' AND (panicked = 1 OR pause_reason IS NOT NULL))
+""")
 EXTERNAL = Sql("""
     SELECT n.name AS node, i.name FROM instances i JOIN nodes n ON n.id = i.node_id
     WHERE i.state = 'running' AND JSON_EXTRACT(i.request, '$.external') = JSON_EXTRACT('true', '$')
@@ -43,6 +47,7 @@ class Obstacles:
     by_node: Mapping[str, FenceRefusal]
     of_all: FenceRefusal | None = None
     age_seconds: float | None = None
+    waiting_replicas: Mapping[str, Sequence[str]] = field(default_factory=dict)  # qualified names, by node
 
     @property
     def is_enabled(self) -> bool:
@@ -59,10 +64,14 @@ def read(db: Database) -> Obstacles:
     if stored is None:
         return Obstacles({}, FenceRefusal(FenceReason.UNKNOWN, "no reconciler has made a forecast yet"))
     by_node = {node: FenceRefusal(*refusal) for node, refusal in stored.body.items()}
-    return Obstacles(by_node, age_seconds=stored.age_seconds)
+    replicas = summaries.get(db, Subject.WAITING_REPLICAS)
+    return Obstacles(by_node, age_seconds=stored.age_seconds, waiting_replicas=replicas.body if replicas else {})
 
 
-def store(conn: Connection, by_node: Mapping[str, FenceRefusal]) -> None:
+def store(
+    conn: Connection, by_node: Mapping[str, FenceRefusal], waiting_replicas: Mapping[str, Sequence[str]] | None = None
+) -> None:
+    summaries.store(conn, Subject.WAITING_REPLICAS, waiting_replicas or {})
     summaries.store(conn, Subject.RECOVERY_OBSTACLES, {node: list(refusal) for node, refusal in by_node.items()})
 
 
@@ -80,6 +89,10 @@ def node_names(db: Database) -> list[str]:
 
 def stopped_instances(db: Database) -> set[str]:
     return set(STOPPED.scalars(db))
+
+
+def not_running_instances(db: Database) -> set[str]:
+    return set(NOT_RUNNING.scalars(db))
 
 
 def external_instances(db: Database) -> dict[str, list[str]]:

@@ -26,6 +26,7 @@ class Subject(StrEnum):
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"
     RECOVERY_OBSTACLES = "recovery_obstacles"
+    WAITING_REPLICAS = "waiting_replicas"
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

@@ -4,7 +4,7 @@ The stages decide whether a node can take one guest. Those that shed load are le
 restart. What several guests take from one node is added up in the rows of `free`.
 """
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from itertools import chain
@@ -126,7 +126,7 @@ class Destinations:
             for place, tags in self.guests_by_node.matching(link.tags, unit.namespace).items()
             if place.uuid not in members
         ]
-        return self.fitting(unit) & self._satisfying(unit.rules, unit.namespace, neighbours)
+        return self.fitting(unit) & self.satisfying(unit.rules, unit.namespace, neighbours)
 
     def independent(self, unit: Unit, nodes: Mask) -> Mask:
         """Keep the nodes that stay open to the unit when another guest goes to some other node, apart from links."""
@@ -146,7 +146,7 @@ class Destinations:
 
     def pool_size(self, unit: Unit) -> int:
         """Count the independent nodes that could take the unit if no instance that it must avoid were near."""
-        nodes = self.fitting(unit) & self._satisfying(unit.rules_alone, unit.namespace, ())
+        nodes = self.fitting(unit) & self.satisfying(unit.rules_alone, unit.namespace, ())
         return int(np.count_nonzero(self.independent(unit, nodes)))
 
     def reach(self, unit: Unit) -> Mask:
@@ -155,7 +155,7 @@ class Destinations:
         for guest in unit.guests:
             rules = with_links(guest.needs.rules, lambda _link: True)
             alone = unit if len(unit.guests) == 1 else Unit([guest], unit.origin)
-            nodes |= self.fitting(alone) & self._satisfying(rules, unit.namespace, ())
+            nodes |= self.fitting(alone) & self.satisfying(rules, unit.namespace, ())
         if unit.has_needs and (nodes & self.drawing_on_shared(unit)).any():
             return np.ones_like(nodes)  # any node may have that storage, under any name
         if unit.takes_disk:
@@ -164,13 +164,17 @@ class Destinations:
 
     def has_second_node(self, guest: Guest) -> bool:
         """Whether another node could take the guest if all nodes were up, open and empty, and its links held."""
+        return bool(self.when_empty(guest, skipped_stages={"node_state", "scheduling_state"}).any())
+
+    def when_empty(self, guest: Guest, skipped_stages: Collection[str] = ()) -> Mask:
+        """Return the other nodes that could take the guest if they were empty, and its links held."""
         frame = self.frame
         request = guest.needs.request
         unit = Unit([guest], self.guests_by_node.origins[guest.home])
         stages = _filters(lambda stage: not stage.capacity)
-        stages = [named for named in stages if named.name not in {"node_state", "scheduling_state"}]
+        stages = [named for named in stages if named.name not in skipped_stages]
         nodes = self._passing(stages, guest, unit.origin)
-        nodes &= self._satisfying(with_links(unit.rules, lambda _link: True), unit.namespace, ())
+        nodes &= self.satisfying(with_links(unit.rules, lambda _link: True), unit.namespace, ())
         when_empty = locked_memory.limits_when_empty(frame)
         when_empty[1] -= stocks.lost_memory(frame, request.resource_needs)
         for limits, (name, amount) in zip(when_empty, guest.amounts.as_dict().items(), strict=True):
@@ -178,7 +182,7 @@ class Destinations:
                 nodes &= limits >= amount
         nodes &= stocks.large_enough(frame, unit.taken[0])
         nodes[frame.nodes.index[guest.home]] = False
-        return bool(nodes.any())
+        return nodes
 
     def _passing(self, stages: Sequence[NamedStage], guest: Guest, origin: Origin) -> Mask:
         frame = self.frame
@@ -192,7 +196,7 @@ class Destinations:
             origin, frame.nodes
         )
 
-    def _satisfying(self, rules: Sequence[Node], namespace: str, neighbours: Sequence[InstanceRecord]) -> Mask:
+    def satisfying(self, rules: Sequence[Node], namespace: str, neighbours: Sequence[InstanceRecord]) -> Mask:
         nodes = np.ones(len(self.frame), dtype=np.bool_)
         if rules:
             scope = RuleScope(self.frame.with_instances(InstanceIndex(neighbours)), namespace, None)

@@ -55,7 +55,9 @@ class Needs:
             rules += [_as_rule(entry, Operator.HAS) for entry in spec.require_with]
             rules += [_as_rule(entry, Operator.HAS_NOT) for entry in spec.require_without]
         self.rules = tuple(rules)
-        self.requires_others = any(link.operator is Operator.HAS for link in _links(self.rules))
+        self.links = _links(self.rules)
+        self.avoided = tuple(link for link in self.links if link.operator is Operator.HAS_NOT)
+        self.requires_others = any(link.operator is Operator.HAS for link in self.links)
 
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)

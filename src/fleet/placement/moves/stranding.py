@@ -11,6 +11,7 @@ from fleet.placement.explain import what_if
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode, Unit
+from fleet.placement.moves.replicas import would_wait
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 
 
@@ -24,10 +25,14 @@ class Arrival:
 
 @dataclass(frozen=True, slots=True)
 class Stranding:
-    """`newly` had a destination before, or are new. `anyway` are arrivals that no placement could protect."""
+    """`newly` had a destination before, or are new. `anyway` are arrivals that no placement could protect.
+
+    `waiting` would be among `newly`, but only their siblings strand them.
+    """
 
     newly: frozenset[str] = frozenset()
     anyway: frozenset[str] = frozenset()
+    waiting: frozenset[str] = frozenset()
 
 
 class Trial:
@@ -55,6 +60,7 @@ class Trial:
         with self._guests_by_node.assuming(self._changed):
             tight = self._tight_units(is_tight)
         anyway = {arrival.guest.uuid for arrival in self._arrivals if self._guests_by_node.why_left(arrival.guest)}
+        waiting: set[str] = set()
         for node, units in tight.items():
             if is_late():
                 return None
@@ -69,10 +75,14 @@ class Trial:
             if stranded <= excused:
                 continue
             with self._guests_by_node.assuming(self._changed):
-                newly = _stranded(self._after, node, without=excused)
+                unexcused = stranded - excused
+                for guest in self._guests_by_node.guests[node]:
+                    if guest.uuid in unexcused and would_wait(self._after, guest):
+                        waiting.add(guest.uuid)
+                newly = _stranded(self._after, node, without=excused | waiting)
             if newly:
-                return Stranding(newly=frozenset(newly))
-        return Stranding(anyway=frozenset(anyway))
+                return Stranding(newly=frozenset(newly), waiting=frozenset(waiting))
+        return Stranding(anyway=frozenset(anyway), waiting=frozenset(waiting))
 
     def _sees_change(self, node: str) -> bool:
         return node in self._changed or any(guest.needs.rules for guest in self._guests_by_node.guests[node])

@@ -14,7 +14,7 @@ from fleet.placement.trace import DecisionTrace
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
 from fleet.services.scheduling import survival_proof
-from fleet.services.scheduling.survival_proof import PLANNING_SECONDS, REFUSALS, WARNING, Growing, Unproven
+from fleet.services.scheduling.survival_proof import PLANNING_SECONDS, REFUSALS, Growing, Unproven
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class SurvivalForecast:
             return _refusal(Unproven.LATE)
         if stranding.newly:
             return _refusal(Unproven.STRANDS_ITSELF if growing.uuid in stranding.newly else Unproven.STRANDS_ANOTHER)
-        return Survival(warnings=(WARNING,) if growing.uuid in stranding.anyway else ())
+        return Survival(warnings=survival_proof.warnings_of(survival_proof.events_of(stranding, [growing])))
 
     def _assumed_guests(self, reader: GuestReader) -> dict[str, list[Guest]]:
         """Return the guests of the nodes that `earlier` and `moves` change."""

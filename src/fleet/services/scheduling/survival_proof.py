@@ -12,13 +12,13 @@ The last two are *tight*: every later proof must have seen them, so they take tu
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from fleet.ledger.apply import Outcome, apply
 from fleet.ledger.capacity.survival_proof import OUTDATED
-from fleet.ledger.plan import Growth, Plan, Postponed, SurvivalProof
+from fleet.ledger.plan import Plan, Postponed, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
@@ -43,6 +43,12 @@ PLANNING_SECONDS: Final = 5.0  # for all proofs of one request
 BATCH_PROOFS_MAX: Final = 3  # another process's growth can outdate the proof of a batch
 UNPROTECTED: Final = "instance could not restart after the loss of its node"
 WARNING: Final = "no other node could restart the instance after the loss of its node, despite SURVIVE=node"
+REPLICA_WAITS: Final = "replica would wait after the loss of its node"
+REPLICA_WARNING: Final = (
+    "after the loss of its node, this instance or a sibling would not be recovered until a node without a sibling "
+    "is available, despite SURVIVE=node"
+)
+WARNINGS_BY_EVENT: Final = {UNPROTECTED: WARNING, REPLICA_WAITS: REPLICA_WARNING}
 # The fields of a restart that come from the guest and its charge, not from its stored request.
 _KEPT_BY_UPDATE: Final = {"machine", "features", "image_needs", "cpus", "memory_mb", "disk_gb", "device_names"}
 
@@ -87,17 +93,11 @@ class Growing(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Proven:
     proof: SurvivalProof
-    # The growing instances that are admitted although they are stranded: the node of each, by uuid.
-    unprotected: Mapping[str, str] = field(default_factory=dict)
+    events: tuple[Event, ...] = ()  # they warn of instances that are stranded nevertheless
 
     def added_to(self, plan: Plan) -> Plan:
         assert plan.guards is not None
-        assert isinstance(plan.charge, Growth)
-        uuid = plan.charge.instance_uuid
-        recorded = plan.events
-        if uuid in self.unprotected:
-            recorded += (Event("instance", uuid, UNPROTECTED, {"node": self.unprotected[uuid]}, "warning"),)
-        return replace(plan, guards=replace(plan.guards, proof=self.proof), events=recorded)
+        return replace(plan, guards=replace(plan.guards, proof=self.proof), events=(*plan.events, *self.events))
 
 
 class Unproven(Enum):
@@ -194,7 +194,7 @@ def _apply_one(ctx: Context, candidate: Candidate, plan: Plan, began: float) -> 
                 break
             (outcome,) = apply(ctx.database, [proven.added_to(plan)])
         if outcome != OUTDATED:
-            return Attempt(outcome, planning_seconds, (WARNING,) if proven.unprotected else ())
+            return Attempt(outcome, planning_seconds, warnings_of(proven.events))
         if ctx.elapsed() >= began + PLANNING_SECONDS:
             return Attempt(Unproven.LATE.veto, planning_seconds)
     # The sum is the first test, but its stage may have seen an old view, and a fork passes no stage.
@@ -213,7 +213,7 @@ def _apply_batch(
     postponed = [Postponed()] * len(plans)
     for _ in range(BATCH_PROOFS_MAX):
         with proving(ctx, candidates[0].decided.frame, growing, began) as proven:
-            if isinstance(proven, Unproven) or proven.unprotected:  # alone, each gets another node or its warning
+            if isinstance(proven, Unproven) or proven.events:  # alone, each gets another node or its warning
                 break
             outcomes = apply(ctx.database, [proven.added_to(_keeping_reserve(plan)) for plan in plans])
         if outcomes != postponed:
@@ -241,16 +241,33 @@ def _prove(ctx: Context, known: FleetColumns, growing: Sequence[Growing], began:
         is_own = any(instance.uuid in stranding.newly for instance in growing)
         return Unproven.STRANDS_ITSELF if is_own else Unproven.STRANDS_ANOTHER
     unseen_max = max(0, margins.window - count) if margins.concern_only_their_nodes(arrivals) else 0
-    unprotected = {instance.uuid: instance.node for instance in growing if instance.uuid in stranding.anyway}
-    return Proven(SurvivalProof(cache.seen, unseen_max=unseen_max, is_tight=True), unprotected)
+    return Proven(SurvivalProof(cache.seen, unseen_max=unseen_max, is_tight=True), events_of(stranding, growing))
+
+
+def events_of(stranding: Stranding, admitted: Sequence[Growing]) -> tuple[Event, ...]:
+    found = []
+    for instance in admitted:
+        if instance.uuid in stranding.anyway:
+            found.append(Event("instance", instance.uuid, UNPROTECTED, {"node": instance.node}, "warning"))
+        if stranding.waiting:
+            found.append(Event("instance", instance.uuid, REPLICA_WAITS, {"node": instance.node}, "warning"))
+    return tuple(found)
+
+
+def warnings_of(recorded: Sequence[Event]) -> tuple[str, ...]:
+    return tuple(WARNINGS_BY_EVENT[event.message] for event in recorded)
 
 
 def recorded_warnings(ctx: Context, uuid: str) -> tuple[str, ...]:
     """Return what the admission of an instance has warned of, for the answer to a retry."""
     if ctx.configuration().survive != "node":
         return ()
-    wanted = events.EventFilter(object_type="instance", object_id=uuid, message=UNPROTECTED)
-    return (WARNING,) if events.search(ctx.database, wanted).events else ()
+    warnings = []
+    for message, warning in WARNINGS_BY_EVENT.items():
+        wanted = events.EventFilter(object_type="instance", object_id=uuid, message=message)
+        if events.search(ctx.database, wanted).events:
+            warnings.append(warning)
+    return tuple(warnings)
 
 
 def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) -> list[str]:
@@ -282,7 +299,7 @@ def warnings_of_update(ctx: Context, before: InstanceView, after: InstanceView) 
         cache.lock.release()
     if was is None or now is None:
         return [UPDATE_WARNINGS[Unproven.LATE]]
-    stranded = (now.newly | now.anyway) - was.anyway
+    stranded = (now.newly | now.anyway | now.waiting) - was.anyway
     own = [UPDATE_WARNINGS[Unproven.STRANDS_ITSELF]] if before.uuid in stranded else []
     return own + ([UPDATE_WARNINGS[Unproven.STRANDS_ANOTHER]] if stranded - {before.uuid} else [])
 
@@ -304,7 +321,7 @@ def may_strand(ctx: Context, moves: Sequence[PlannedMove], began: float) -> bool
         stranding = try_out(ctx, cache.margins, arrivals, began)
     finally:
         cache.lock.release()
-    return stranding is None or bool(stranding.newly)
+    return stranding is None or bool(stranding.newly or stranding.waiting)
 
 
 def try_out(ctx: Context, margins: Margins, arrivals: Sequence[Arrival], began: float) -> Stranding | None:

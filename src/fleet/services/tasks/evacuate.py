@@ -41,7 +41,15 @@ from fleet.services.recovery import fencing, sole_writer
 from fleet.services.scheduling.decided import Applicant, Candidate
 from fleet.services.scheduling.place import Placed, Refusal, place
 from fleet.services.scheduling.reschedule import ChargedInstance, leaving_request, move_plan
-from fleet.services.tasks import displaced, drain, evacuation_snapshots, group_moves, restart_plan, steps
+from fleet.services.tasks import (
+    displaced,
+    drain,
+    evacuation_snapshots,
+    group_moves,
+    restart_plan,
+    steps,
+    waiting_replicas,
+)
 from fleet.services.tasks.evacuation_verdicts import LOST, NO_ACTION, NOTHING, Verdict, as_announced, verdict_on
 from fleet.services.tasks.group_moves import Group, Leaver
 
@@ -88,6 +96,9 @@ def preview(
         _settle(loss, moves)
         foreseen += moves
     evacuation_snapshots.require_used(task, foreseen)
+    replicas = waiting_replicas.among(ctx, node, foreseen)
+    if replicas:
+        params[waiting_replicas.PARAMETER] = replicas
     return replace(task, params=params, moves=tuple(sorted(foreseen, key=lambda move: move.position)))
 
 
@@ -110,7 +121,10 @@ def step(ctx: Context, task: Task) -> None:
         has_returned = _has_worker_returned(ctx, task, node, has_detached=has_detached)
     retries = steps.retries(task)
     arrivals = steps.new_moves(task, drains.residents(ctx.database, node.node_id))
-    if has_returned and (retries or task.having(*UNSTARTED)):
+    returned_replicas = waiting_replicas.left_at_home(task) if has_returned else []
+    if returned_replicas:
+        steps.save(ctx, task, *returned_replicas)
+    elif has_returned and (retries or task.having(*UNSTARTED)):
         steps.finish(ctx, task, TaskState.FAILED, "the node has returned, and keeps the instances that had not moved")
     elif not has_returned and (retries or arrivals):
         steps.save(ctx, task, *retries, *arrivals)

@@ -12,11 +12,12 @@ from fleet.model.fence_conditions import NodeFindings
 from fleet.model.lifecycle import InstanceState
 from fleet.model.operation import EvacuationMethod
 from fleet.model.task import Move, MoveState, Task
+from fleet.placement.moves.replicas import HELD_BY_SIBLINGS
 from fleet.services.base.context import Context
 from fleet.services.operations.node_queries import worker_answers
 from fleet.services.recovery import blocker, fencing
 from fleet.services.recovery.domain_comparison import DifferenceKind
-from fleet.services.tasks import evacuate, steps
+from fleet.services.tasks import evacuate, steps, waiting_replicas
 
 
 def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
@@ -27,15 +28,23 @@ def find(ctx: Context, node: NodeView, *, is_off: bool) -> NodeFindings:
     stuck = unmanaged_guests(node.metrics.get("cpu_foreign_vcpus"), node.failed, differences)
     unblockable = blocker.unblockable_pools(ctx).get(node.name, ())
     runs_guest = False
-    moves = plan_evacuation(ctx, node).moves
+    replicas = []
+    evacuation = plan_evacuation(ctx, node)
+    moves = evacuation.moves
     for move in moves:
         instance = instances.get(ctx.database, move.instance_uuid)
         if instance is not None and _may_run(ctx, instance):
-            runs_guest = runs_guest or instance.state is InstanceState.RUNNING
-            if not _restarts(move):
+            waits = waiting_replicas.includes(evacuation, move)
+            if waits:
+                replicas.append(f"{move.name} ({HELD_BY_SIBLINGS})")
+            elif instance.state is InstanceState.RUNNING:
+                runs_guest = True
+            if not (waits or _restarts(move)):
                 stuck.append(f"{move.name} ({move.why})")
             elif any(disk.pool in unblockable for disk in instance.disks):
                 stuck.append(f"{move.name} ({blocker.NO_KEY})")
+    if not runs_guest:  # a fencing would recover nothing
+        stuck += replicas
     findings = NodeFindings(stuck_guests=steps.listed(stuck) or None, runs_guest=runs_guest, has_instances=bool(moves))
     if not moves or (not is_off and (stuck or not runs_guest)):
         return findings

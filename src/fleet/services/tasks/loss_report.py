@@ -9,6 +9,7 @@ from fleet.model.spelling import nearest
 from fleet.placement.fleet_columns import FleetColumns
 from fleet.placement.moves.destinations import Destinations
 from fleet.placement.moves.loss import RACK_LABEL, Restart, failure_domains, foresee
+from fleet.placement.moves.replicas import would_wait
 from fleet.placement.stages import failure_reserve
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestReader
@@ -31,11 +32,14 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
     ]
     destinations = read_destinations(ctx, frame)
     obstacles = recovery_obstacles.read(ctx.database)
+    not_running = recovery_obstacles.not_running_instances(ctx.database)
     deadline = ctx.elapsed() + PAGE_SECONDS
     items = []
     for name, nodes in domains[:limit]:
         restarts = foresee(destinations, [node_index.names[at] for at in nodes], ctx.failing.last())
         obstacle = obstacles.of(name) if kind == "node" else None
+        stranded = [restart.guest for restart in restarts if restart.destination is None and not restart.local_disk]
+        waiting = {guest for guest in stranded if len(nodes) == 1 and would_wait(destinations, guest, not_running)}
         items.append(
             {
                 "loss": name,
@@ -43,7 +47,7 @@ def report(ctx: Context, kind: str, limit: int, after: str = "", node: str | Non
                 "stranded": sum(restart.destination is None for restart in restarts),
                 "local_disks": sum(restart.local_disk for restart in restarts),
                 "not_recovered": obstacle._asdict() if obstacle else None,
-                "instances": [_public(restart) for restart in restarts],
+                "instances": [_public(restart, waits=restart.guest in waiting) for restart in restarts],
             }
         )
         if ctx.elapsed() >= deadline:
@@ -72,6 +76,7 @@ def recovery_report(ctx: Context, limit: int, after: str = "") -> dict[str, Any]
         "auto_evacuate": obstacles.is_enabled,
         "age_seconds": obstacles.age_seconds,
         "nodes": len(names),
+        "waiting_replicas": obstacles.waiting_replicas,
         "items": items[:limit],
         "next_cursor": items[limit - 1]["node"] if len(items) > limit else None,
     }
@@ -86,7 +91,7 @@ def read_destinations(ctx: Context, frame: FleetColumns) -> Destinations:
     return Destinations(ctx.views.with_mix(frame, strategies), reader.guests_by_node)
 
 
-def _public(restart: Restart) -> dict[str, Any]:
+def _public(restart: Restart, *, waits: bool) -> dict[str, Any]:
     return {
         "instance": restart.guest.uuid,
         "name": restart.guest.name,
@@ -97,4 +102,5 @@ def _public(restart: Restart) -> dict[str, Any]:
         "lost_disks": list(restart.lost_disks),
         "lost_devices": list(Assignment.of(restart.guest.holdings).device_names),
         "why": restart.why,
+        "waits": waits,
     }

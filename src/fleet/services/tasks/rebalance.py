@@ -175,10 +175,17 @@ class Timer:
         self._ctx = ctx
         self._last = float("-inf")
 
+    def _must_yield(self) -> bool:
+        """To any task, except an evacuation that only waits: a replica can keep that one open for weeks."""
+        db = self._ctx.database
+        if any(activity.kind is not TaskKind.EVACUATE for activity in tasks.activity(db)):
+            return True
+        return not all(evacuation.only_waits for evacuation in tasks.all_running(db, TaskKind.EVACUATE))
+
     def run_if_due(self) -> None:
         ctx = self._ctx
         interval = self._ctx.configuration().rebalance_interval_seconds
-        if not interval or ctx.elapsed() - self._last < interval or tasks.activity(ctx.database):
+        if not interval or ctx.elapsed() - self._last < interval or self._must_yield():
             return
         age_seconds = rebalancing.seconds_since_last_run(ctx.database)
         if age_seconds is not None and age_seconds < interval:

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -13,8 +13,10 @@ from fleet.model import fence_conditions
 from fleet.model.fence_conditions import FenceRefusal
 from fleet.model.fence_devices import FenceDevice
 from fleet.model.hardware import is_device
+from fleet.names import qualified
 from fleet.placement.moves.guests_by_node import Guest, GuestsByNode
 from fleet.placement.moves.margins import Margins
+from fleet.placement.moves.replicas import would_wait
 from fleet.placement.moves.restarts import is_room_certain, plan_restarts
 from fleet.services.base.context import Context
 from fleet.services.base.guest_cache import GuestCache
@@ -39,6 +41,7 @@ class Forecaster:
         self._devices = devices
         # Its own cache, because a relief or a waiting create must not wait for the lock of the shared one.
         self._cache = GuestCache(ctx.database, ctx.views, ctx.elapsed)
+        self.waiting_replicas: dict[str, list[str]] = {}  # by node, as of the last `find`
 
     def run(self, current_lease: Callable[[], LeaderLease | None], stop: threading.Event) -> None:
         """Use a separate thread, so that no fencing waits for a forecast."""
@@ -49,12 +52,14 @@ class Forecaster:
             with logged_errors(_log, "recovery_forecast.failed"), suppress(LeaseLost):
                 lease = current_lease()
                 if lease is not None and ctx.configuration().auto_evacuate:
-                    leases.fenced(ctx.database, lease, recovery_obstacles.store, self.find())
+                    obstacles = self.find()
+                    leases.fenced(ctx.database, lease, recovery_obstacles.store, obstacles, self.waiting_replicas)
             pause_seconds = pause_after(time.thread_time() - began)
 
     def find(self) -> dict[str, FenceRefusal]:
         """Return the first obstacle of each node that has one."""
         ctx = self._ctx
+        self.waiting_replicas = {}
         found = {}
         candidates = []
         for node in recovery_obstacles.nodes(ctx.database):
@@ -70,38 +75,47 @@ class Forecaster:
         self._cache.update(ctx.views.peek().frame, growths=0, exact_since=ctx.elapsed())
         margins = Margins(self._cache.reader.guests_by_node, lambda: ctx.views.peek().frame)
         stopped = recovery_obstacles.stopped_instances(ctx.database)
+        not_running = recovery_obstacles.not_running_instances(ctx.database)
         external = recovery_obstacles.external_instances(ctx.database)
         unblockable = blocker.unblockable_pools(ctx)
         for node in candidates:
             stuck = fence_findings.unmanaged_guests(node.foreign_vcpus, node.failed, node.domain_differences)
             stuck += [f"{instance} (it is external)" for instance in external.get(node.name, ())]
-            stuck += _stuck_guests(margins, node.name, stopped, unblockable.get(node.name, ()))
+            running = [guest for guest in margins.guests_by_node.guests.get(node.name, ()) if guest.uuid not in stopped]
+            bound = _bound_guests(margins.guests_by_node, running, unblockable.get(node.name, ()))
+            stranded = [] if bound else _without_destination(margins, node.name, running)
+            replicas = [guest for guest in stranded if would_wait(margins.destinations(), guest, not_running)]
+            if replicas:
+                self.waiting_replicas[node.name] = sorted(qualified(guest.namespace, guest.name) for guest in replicas)
+            stuck += bound
+            stuck += sorted(f"{guest.name} (no other node can take it)" for guest in stranded if guest not in replicas)
             if stuck:
                 found[node.name] = fence_conditions.cannot_restart(steps.listed(stuck))
         return found
 
 
-def _stuck_guests(
-    margins: Margins, node: str, stopped: Collection[str], unblockable_pools: Collection[str]
+def _bound_guests(
+    guests_by_node: GuestsByNode, running: Sequence[Guest], unblockable_pools: Collection[str]
 ) -> list[str]:
-    """Name the running guests that could not restart. Room is examined only if nothing else is in the way."""
-    guests = margins.guests_by_node.guests.get(node, ())
-    running = [guest for guest in guests if guest.uuid not in stopped]
     bound = []
     for guest in running:
-        why = _why_bound(margins.guests_by_node, guest, unblockable_pools)
+        why = _why_bound(guests_by_node, guest, unblockable_pools)
         if why:
             bound.append(f"{guest.name} ({why})")
-    if bound or not running:
-        return sorted(bound)
+    return sorted(bound)
+
+
+def _without_destination(margins: Margins, node: str, running: Sequence[Guest]) -> list[Guest]:
+    if not running:
+        return []
+    guests = margins.guests_by_node.guests[node]
     moving = {guest.uuid for guest in guests if guest.moving_to}  # these have their destination
     units = margins.guests_by_node.units(node, moving)
     # Each test costs far more than the one before it, and most nodes pass the first.
     if all(margins.has_margin(unit, 1) for unit in units) or is_room_certain(margins.destinations(), units):
         return []
     placed = plan_restarts(margins.destinations(), [node], without=moving)
-    stranded = (guest for guest in running if guest.uuid not in placed and guest.uuid not in moving)
-    return sorted(f"{guest.name} (no other node can take it)" for guest in stranded)
+    return [guest for guest in running if guest.uuid not in placed and guest.uuid not in moving]
 
 
 def _why_bound(guests_by_node: GuestsByNode, guest: Guest, unblockable_pools: Collection[str]) -> str | None:

@@ -25,6 +25,7 @@ from fleet.services.tasks import (
     rebalance,
     relief,
     steps,
+    waiting_replicas,
 )
 from fleet.telemetry import get_logger, logged_errors
 
@@ -108,6 +109,8 @@ def advance(ctx: Context, lease: LeaderLease, task_id: str) -> None:
             return
         if task.overdue and task.kind is TaskKind.DRAIN:
             task = drain.allow_for_shutdowns(ctx, task)
+        if task.overdue and task.kind is TaskKind.EVACUATE:
+            task = waiting_replicas.renew_deadline(ctx, task)
         if not (task.overdue and task.having(*UNSTARTED)):  # a task whose moves have all ended can still succeed
             with errors:
                 steps.withdraw_stalled(ctx, task)

@@ -130,6 +130,8 @@ export const SCHEDULING = {
     `The placement${on(node)} takes the namespace over its claim${phrase(" of ")(lacking(dimensions))}`,
   "instance could not restart after the loss of its node": ({ node = "its node" }) =>
     `If ${node} fails, no other node has room to restart the instance`,
+  "replica would wait after the loss of its node": () =>
+    "If its node fails, the instance or a sibling waits, because siblings hold all other nodes",
   "instance breaks a constraint of a neighbour": ({ name = "another instance", cause = "arrival" }) =>
     `The instance's ${cause} broke a rule of ${name}`,
   "constraint broken by a neighbour": ({ name = "another instance", cause = "arrival" }) =>
