@@ -96,6 +96,14 @@ MARIADB_DUMP = Need(
     override="FLEET_TEST_MARIADB_DUMP",
     serves="the soak tests of backup and failover",
 )
+GALERA = Need(
+    name="Galera",
+    commands=(),
+    packages=("galera-4",),
+    override="FLEET_TEST_GALERA",
+    serves="tests of the ledger on a Galera cluster",
+    file="usr/lib/galera/libgalera_smm.so",
+)
 REDIS = Need(
     name="Redis",
     commands=("redis-server", "valkey-server"),
@@ -218,6 +226,7 @@ NEEDS = (MARIADB, REDIS)
 SYSTEM_NEEDS = (
     *NEEDS,
     MARIADB_DUMP,
+    GALERA,
     SYSTEMD_ANALYZE,
     MMDEBSTRAP,
     SYSTEMD_NSPAWN,

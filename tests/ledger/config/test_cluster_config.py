@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from fleet.ledger.db import database
+from fleet.ledger.db import database, sessions
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import cluster_config, events
@@ -184,7 +184,7 @@ def test_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
 def test_locked_node_does_not_block_new_ratio_on_other_nodes(maria, monkeypatch):
     nodes = [fleet_setup.node(maria, cpus=4) for _ in range(2)]
     monkeypatch.setattr(database, "UNIT_ATTEMPTS_MAX", 1)
-    monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 0)
+    monkeypatch.setattr(sessions, "LOCK_WAIT_SECONDS", 0)
     maria.close()
     with open_transaction(maria) as conn:
         node_rows.lock(conn, nodes[0])

@@ -13,7 +13,7 @@ from pymysql.connections import Connection
 
 from fleet.ledger.capacity import release
 from fleet.ledger.checks.reconcile import reconcile
-from fleet.ledger.db import database
+from fleet.ledger.db import sessions
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import decisions, leases
@@ -312,7 +312,7 @@ def test_every_unit_survives_conflict_at_every_step(
 
 @pytest.mark.slow
 def test_lock_timeout_rolls_back_create_and_retry_succeeds(maria: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
+    monkeypatch.setattr(sessions, "LOCK_WAIT_SECONDS", 1)
     node_id = fleet_setup.node(maria, cpus=4)
     patient = Database(maria.url.render_as_string(hide_password=False))
     before = fleet_setup.row(maria, node_id)["generation"]
@@ -338,7 +338,7 @@ def test_lock_timeout_rolls_back_create_and_retry_succeeds(maria: Database, monk
 def test_permanent_lock_ends_in_unavailable_and_writes_nothing(
     maria: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(database, "LOCK_WAIT_SECONDS", 1)
+    monkeypatch.setattr(sessions, "LOCK_WAIT_SECONDS", 1)
     node_id = fleet_setup.node(maria, cpus=4)
     patient = Database(maria.url.render_as_string(hide_password=False))
     with open_transaction(maria) as conn:

@@ -98,10 +98,27 @@ def migrate_db(cli: CliContext, config: Config = None) -> None:
 
     with _database(config) as database:
         before = migrate.current(database)
+        if before is not None and before < migrate.head() and database.is_galera():
+            note("on Galera, the whole ledger waits while a table changes; guests keep running")
         migrate.migrate(database)
         for duplicate in address_list.complete(database):
             warn(f"{duplicate}; on one network they disturb each other, so replace one of them with a fork")
         cli.output.record({"before": before, "after": migrate.current(database)})
+
+
+@app.command()
+def hand_over_writer(
+    cli: CliContext,
+    from_host: Annotated[
+        str | None, Option("--from", metavar="HOST", help="Only if this host of DATABASE_URL is the writer")
+    ] = None,
+    config: Config = None,
+) -> None:
+    """Make another member of the Galera cluster the writer, before you stop the present one."""
+    from fleet.ledger.db.handover import hand_over
+
+    with _database(config) as database:
+        cli.output.record(hand_over(database, from_host)._asdict())
 
 
 @app.command()

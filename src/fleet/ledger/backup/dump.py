@@ -18,12 +18,14 @@ from fleet.model.errors import FleetError
 READ_ONLY = Sql("SELECT @@global.read_only")
 # The account of `fleet ctl` may neither lock tables nor read triggers and tablespaces.
 DUMP_OPTIONS: Final = ("--single-transaction", "--hex-blob", "--skip-add-locks", "--skip-triggers", "--no-tablespaces")
+# Newer programs would load each table in one transaction, and Galera refuses one of more than 2 GiB.
+SMALL_TRANSACTIONS: Final = "--no-autocommit=0"
 # A dump's first line since MariaDB 10.11.8. Some clients reject it, and binary mode forbids more than it does.
 SANDBOX_COMMAND: Final = re.compile(rb"/\*M?!999999\\- enable the sandbox mode \*/")
 
 
 def write(db: Database, target: IO[bytes]) -> None:
-    with _running(_primary(db), "mariadb-dump", *DUMP_OPTIONS) as process:
+    with _running(_primary(db), "mariadb-dump", *DUMP_OPTIONS, SMALL_TRANSACTIONS) as process:
         assert process.stdout is not None
         shutil.copyfileobj(process.stdout, target)
 

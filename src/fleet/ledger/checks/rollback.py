@@ -8,6 +8,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.model.shutdown import SHUTDOWN_SECONDS_DEFAULT
 
 SHOWN_MAX: Final = 100  # for each feature
+WRITER_SINCE: Final = "r0026"
 
 
 class _Feature(NamedTuple):
@@ -271,9 +272,13 @@ FEATURES: Final = (
 
 
 def blockers(db: Database, ledger_format: str) -> list[Blocker]:
-    return [
+    found = [
         Blocker(feature=feature.name, remedy=feature.remedy, **row)
         for feature in FEATURES
         if ledger_format < feature.since <= (migrate.current(db) or "")
         for row in feature.users.all(db, limit=SHOWN_MAX)
     ]
+    if ledger_format < WRITER_SINCE and db.is_galera():
+        remedy = "that release cannot enforce one writer; load a backup into a server without Galera first"
+        found.append(Blocker(feature="a Galera cluster", namespace="", name="", uuid="", remedy=remedy))
+    return found

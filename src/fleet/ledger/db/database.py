@@ -19,9 +19,10 @@ from sqlalchemy import Connection, Engine, NullPool, create_engine, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
+from fleet.ledger.db import writer
 from fleet.ledger.db.database_servers import Servers
 from fleet.ledger.db.driver_errors import Trouble, classify, redact, unavailable
-from fleet.model.errors import DatabaseUnavailable, InvariantViolation
+from fleet.model.errors import DatabaseUnavailable
 
 R = TypeVar("R")
 Callbacks = list[Callable[[], object]]
@@ -29,7 +30,6 @@ Callbacks = list[Callable[[], object]]
 UNIT_ATTEMPTS_MAX = 4
 UNIT_BACKOFF_SECONDS = 0.005
 UNIT_SECONDS_MAX = 8.0  # no attempt starts later: four timeouts in a row would outlast the caller
-LOCK_WAIT_SECONDS = 2
 SQLITE_WAIT_SECONDS = 5
 POOL_WAIT_SECONDS = 5
 
@@ -69,6 +69,10 @@ class Database:
         if inherited:
             self._sqlite_writer = threading.Lock()
 
+    def is_galera(self) -> bool:
+        with self.read() as conn:
+            return writer.TERM in conn.info
+
     def _engine(self, pool_size: int, *, autocommit: bool) -> Engine:
         if self.is_sqlite:
             arguments = {"timeout": SQLITE_WAIT_SECONDS, "check_same_thread": False}
@@ -90,8 +94,10 @@ class Database:
             hide_parameters=True,
         )
         event.listen(engine, "do_connect", self._servers.connect)
-        event.listen(engine, "connect", _set_up_mariadb)
         event.listen(engine, "checkout", self._servers.check)
+        if not autocommit:
+            # The event "commit" could only add a round trip.
+            engine.dialect.do_commit = writer.commit  # type: ignore[method-assign, assignment]
         return engine
 
     @cached_property
@@ -101,7 +107,6 @@ class Database:
             return self.engine
         engine = create_engine(self.url, poolclass=NullPool, hide_parameters=True)
         event.listen(engine, "do_connect", partial(self._servers.connect, read_timeout=None))
-        event.listen(engine, "connect", _set_up_mariadb)
         return engine
 
     @contextmanager
@@ -114,8 +119,6 @@ class Database:
                 except DBAPIError as error:
                     redact(error)
                     self._servers.fail_over(error, conn)
-                    if classify(error) is Trouble.LOST:
-                        self._servers.replace_connections()
                     raise
         except (DBAPIError, PoolTimeout) as error:
             if classify(error) is Trouble.BUG:
@@ -225,20 +228,6 @@ def _call_all(callbacks: Callbacks) -> None:
     for callback in callbacks:
         with suppress(Exception):  # a committed change must not look like a failure
             callback()
-
-
-def _set_up_mariadb(connection: Any, _record: object) -> None:
-    wanted = {"tx_isolation": "READ-COMMITTED", "time_zone": "+00:00", "innodb_lock_wait_timeout": LOCK_WAIT_SECONDS}
-    with connection.cursor() as cursor:
-        cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        cursor.execute(
-            f"SET SESSION time_zone = '+00:00', innodb_lock_wait_timeout = {LOCK_WAIT_SECONDS}, "
-            "sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'"
-        )
-        cursor.execute("SELECT @@tx_isolation, @@time_zone, @@innodb_lock_wait_timeout")
-        found = dict(zip(wanted, cursor.fetchone(), strict=True))
-    if found != wanted:
-        raise InvariantViolation(f"the database session has {found}, but the guard needs {wanted}")
 
 
 def _create_private_file(_dialect: object, _record: object, arguments: Sequence[Any], _options: object) -> None:

@@ -1,7 +1,8 @@
 """Connections to the MariaDB servers of `DATABASE_URL`.
 
 The list is a failover order. A process uses the first server that accepts writes, and stays there until it is lost.
-Writing to two servers at once is not supported, so every change of server is logged.
+Writing to two servers at once is not supported, so every change of server is logged. Of the members of a Galera
+cluster, only the writer counts as accepting writes (`writer.py`).
 """
 
 import re
@@ -9,19 +10,31 @@ import select
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from typing import Any
 
 import pymysql
-from pymysql.constants import CLIENT
+from pymysql.constants import CLIENT, ER
 from sqlalchemy import URL, Connection, make_url
 from sqlalchemy.exc import DBAPIError, DisconnectionError, InvalidatePoolError
 
-from fleet.ledger.db.driver_errors import NOT_WRITABLE, READ_ONLY, error_number
+from fleet.ledger.db import sessions, writer
+from fleet.ledger.db.driver_errors import (
+    DEPOSED,
+    NOT_WRITABLE,
+    OUTSIDE_CLUSTER,
+    READ_ONLY,
+    Trouble,
+    classify,
+    error_number,
+)
 from fleet.telemetry import get_logger
 
 CONNECT_TIMEOUT_SECONDS = 2
 ANSWER_TIMEOUT_SECONDS = 5
 PING_AFTER_IDLE_SECONDS = 45
+CONFIRM_TERM_SECONDS = 1.0
+ROUNDS_MAX = 3  # through the list: one finds no writer, one takes over, and one follows a rival that was faster
 PORT = 3306
 WRITABLE = {0, "OFF"}  # values of read_only: a number before MariaDB 12, a word since
 _log = get_logger(__name__)
@@ -53,6 +66,17 @@ def driver_options(url: URL) -> dict[str, Any]:
     }
 
 
+def _attach(connection: Any, depose: writer.Term | None) -> writer.Term:
+    """Report each failure as an unusable server. It is neither a bug nor a conflict of the caller's transaction."""
+    try:
+        return writer.attach(connection, depose)
+    except pymysql.Error as error:
+        problem = f"Galera's writer cannot be determined: {error.args[-1]}"
+        if error.args[0] == ER.TABLEACCESS_DENIED_ERROR:
+            problem = "run `fleet ctl migrate-db`, and grant this account SELECT, INSERT and UPDATE on writer_slots"
+        raise pymysql.OperationalError(OUTSIDE_CLUSTER, problem) from error
+
+
 class Servers:
     """The server that this process uses. `connect` and `check` are listeners for SQLAlchemy's events."""
 
@@ -60,35 +84,60 @@ class Servers:
         self.urls = urls_of(text)
         self._current = 0
         self._lost_at = float("-inf")
+        self._term: writer.Term | None = None  # that of the newest connection
+        self._term_confirmed_at = float("-inf")
         self._lock = threading.Lock()
 
     def connect(
         self, dialect: Any, record: Any, arguments: Sequence[Any], options: Mapping[str, Any], **overrides: Any
     ) -> Any:
         """Connect to the current server, or to the next one that accepts writes."""
-        if len(self.urls) == 1:
-            return dialect.connect(*arguments, **{**options, **driver_options(self.urls[0]), **overrides})
         start = self._current
-        error = None
-        for index in [*range(start, len(self.urls)), *range(start)]:
-            url = self.urls[index]
-            address = {"host": url.host, "port": url.port or PORT}
-            try:
-                connection = dialect.connect(*arguments, **{**options, **driver_options(url), **address, **overrides})
-                with connection.cursor() as cursor:
-                    cursor.execute("SELECT @@global.read_only")
-                    (read_only,) = cursor.fetchone()
-            except pymysql.OperationalError as refused:
-                error = refused
-                continue
-            if read_only in WRITABLE:
-                self._switch(index, str(error))
-                record.info["server"] = index
-                return connection
-            connection.close()
-            error = pymysql.OperationalError(READ_ONLY, "the server is read-only")
-        assert error is not None
-        raise error
+        order = [*range(start, len(self.urls)), *range(start)]
+        failures: dict[int, pymysql.Error] = {}
+        depose = None
+        reason = ""
+        for _ in range(ROUNDS_MAX):
+            named_writers = []
+            for index in (index for index in order if index not in failures):
+                url = self.urls[index]
+                address = {"host": url.host, "port": url.port or PORT} if len(self.urls) > 1 else {}
+                own_options = {**options, **driver_options(url), **address, **overrides}
+                try:
+                    connection = dialect.connect(*arguments, **own_options)
+                    term = self._accept(connection, depose)
+                except writer.WriterElsewhere as elsewhere:
+                    named_writers.append(elsewhere.writer)
+                    reason = str(elsewhere)
+                except pymysql.OperationalError as refused:
+                    failures[index] = refused
+                    reason = str(refused)
+                else:
+                    self._switch(index, reason)
+                    self._term = term
+                    record.info["server"] = index
+                    if term is not None:
+                        record.info[writer.TERM] = term
+                    return connection
+            if not named_writers or not writer.may_depose(named_writers[-1], failures.values()):
+                raise list(failures.values())[-1]
+            # A term that began during this round may be at an address that was tried before it.
+            depose = named_writers[0].term
+        raise pymysql.OperationalError(OUTSIDE_CLUSTER, "the writer of the Galera cluster keeps changing")
+
+    def _accept(self, connection: Any, depose: writer.Term | None) -> writer.Term | None:
+        """Set up the session, and return its term on Galera. If the server is not the one to use, close and raise."""
+        with ExitStack() as on_error:
+            on_error.callback(connection.close)
+            server = sessions.set_up(connection)
+            has_choice = len(self.urls) > 1
+            if server.read_only not in WRITABLE and (has_choice or server.is_galera):
+                raise pymysql.OperationalError(READ_ONLY, "the server is read-only")
+            if has_choice and server.names_cluster and not server.is_galera:
+                raise pymysql.OperationalError(OUTSIDE_CLUSTER, "the server runs without its Galera cluster")
+            term = _attach(connection, depose) if server.is_galera else None
+            on_error.pop_all()
+        return term
 
     def check(self, connection: Any, record: Any, _proxy: Any) -> None:
         """Make the pool replace a connection that leads to a former server, or that died while it was idle."""
@@ -97,7 +146,7 @@ class Servers:
         record.info["used_at"] = now
         if used_at is None:
             return  # a new connection; after two rejections the pool raises an error that looks like a bug
-        if record.info.get("server", 0) != self._current:
+        if record.info.get("server", 0) != self._current or record.info.get(writer.TERM) != self._term:
             raise DisconnectionError("connected to a server that is no longer used")
         if used_at < self._lost_at:
             raise DisconnectionError("another connection was lost since its last use")
@@ -113,13 +162,28 @@ class Servers:
                 connection.ping(reconnect=False)
             except pymysql.Error as error:
                 raise InvalidatePoolError("an idle connection did not answer") from error
+        if connection.get_autocommit():
+            self._confirm_term(connection, now)
 
-    def replace_connections(self) -> None:
+    def _confirm_term(self, connection: Any, now: float) -> None:
+        """Reads have no stamp, so a process that only reads would stay on a former writer, or on an expelled one."""
+        if self._term is None or now - self._term_confirmed_at < CONFIRM_TERM_SECONDS:
+            return
+        with suppress(pymysql.Error):
+            if writer.read(connection).term == self._term:
+                self._term_confirmed_at = now
+                return
+        self._replace_connections()
+        raise DisconnectionError("the server is no longer the writer")
+
+    def _replace_connections(self) -> None:
         """After one connection is lost, the others may be dead too, and each would cost its user a timeout."""
         self._lost_at = time.monotonic()
 
     def fail_over(self, error: DBAPIError, conn: Connection) -> None:
-        """Move to the next server if this one refuses writes. Of several threads, only the first moves."""
+        """Leave a server that is lost or refuses writes. Of several threads, only the first moves to the next one."""
+        if classify(error) is Trouble.LOST or error_number(error) in {DEPOSED, OUTSIDE_CLUSTER}:
+            self._replace_connections()
         current = self._current
         if error_number(error) in NOT_WRITABLE and not conn.invalidated and conn.info.get("server") == current:
             self._switch((current + 1) % len(self.urls), str(error.orig))

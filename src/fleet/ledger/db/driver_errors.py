@@ -13,9 +13,12 @@ SHOWN_MAX = 200
 LOCK_WAIT_TIMEOUT = 1205
 STATEMENT_TIMEOUT = 1969
 READ_ONLY = 1290
-NOT_WRITABLE = {READ_ONLY, 1047}  # 1047: a Galera node outside its cluster
-# Too many connections (1040, 1203, 1226), out of memory (1041), unknown database (1049), access denied, client errors.
-_CANNOT_SERVE = {1040, 1203, 1226, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
+OUTSIDE_CLUSTER = 1047  # a Galera member that cannot serve
+DEPOSED = 1231  # the session's Galera member is no longer the writer; see `writer.REQUIRE_STAMP`
+NOT_WRITABLE = {READ_ONLY, OUTSIDE_CLUSTER}
+TOO_MANY_CONNECTIONS = {1040, 1203, 1226}
+# Out of memory (1041), unknown database (1049), access denied, client errors.
+_CANNOT_SERVE = {*TOO_MANY_CONNECTIONS, 1041, 1049, 1044, 1045, 1129, 1130, 1698, *NOT_WRITABLE, *range(2000, 3000)}
 # Duplicate entry, syntax error, and invalid or out-of-range values: the server's message quotes the value.
 _QUOTES_VALUE = {1062, 1586, 1064, 1292, 1300, 1366, 1367, 1411, 1690, 1916, 1917, 1918}
 
@@ -34,8 +37,10 @@ _BY_NUMBER = {
     STATEMENT_TIMEOUT: Trouble.BUSY,
     # Deadlock, lock wait, record changed since it was read (snapshot isolation).
     **dict.fromkeys((1213, LOCK_WAIT_TIMEOUT, 1020), Trouble.RETRY),
+    DEPOSED: Trouble.RETRY,
     # Closed socket, gone away, lost during query, out of sync, system error, shutting down, killed.
     **dict.fromkeys((0, 2006, 2013, 2014, 2055, 1053, 1927), Trouble.LOST),
+    1180: Trouble.LOST,  # a Galera member was cut off during COMMIT, and the others may have the transaction
 }
 
 
@@ -80,6 +85,8 @@ def in_words(error: Exception | None) -> str:
         return "no answer"
     if isinstance(error, PoolTimeout):
         return "all connections of this process are in use"
+    if isinstance(error, DBAPIError) and error_number(error) == DEPOSED:
+        return "another member of the Galera cluster has become the writer"
     reason = getattr(error, "orig", None) or error
     message = reason.args[1] if len(reason.args) > 1 and isinstance(reason.args[1], str) else str(reason)
     line = re.sub(r"\[Errno -?\d+\] ", "", message.partition("\n")[0])

@@ -16,6 +16,7 @@ from sqlalchemy import Connection, CursorResult
 from sqlalchemy.exc import DBAPIError
 from typing_extensions import is_typeddict
 
+from fleet.ledger.db import writer
 from fleet.ledger.db.database import COMMITTED, Database
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS, Amounts
 
@@ -75,7 +76,7 @@ class Sql:
         return text if dialect == "sqlite" else self._prefix + text, bound
 
     def run(self, conn: Connection, values: Record | None = None, /, **more: Any) -> CursorResult[Any]:
-        return conn.exec_driver_sql(*self.prepare(conn.dialect.name, {**(values or {}), **more}))
+        return conn.exec_driver_sql(*self._prepare_for(conn, {**(values or {}), **more}))
 
     def into(self, target: Connection | Batch, values: Record | None = None, /, **more: Any) -> None:
         """Run the statement now on a connection, or add it to a batch."""
@@ -107,9 +108,12 @@ class Sql:
     def load(self, cls: type[T], source: Source, /, **values: Any) -> list[T]:
         return [from_row(cls, row) for row in self.all(source, **values)]
 
+    def _prepare_for(self, conn: Connection, values: Record) -> tuple[str, dict[str, Any]]:
+        return self.prepare(conn.dialect.name, values)
+
     def _read_from_driver(self, conn: Connection, values: Record) -> list[dict[str, Any]]:
         """For a short read, SQLAlchemy's execution and its result cost about as much as the driver."""
-        text, bound = self.prepare("mysql", values)
+        text, bound = self._prepare_for(conn, values)
         try:
             with closing(conn.connection.cursor()) as cursor:
                 cursor.execute(text, bound)
@@ -136,6 +140,21 @@ def _render(template: str, dialect: str, omitted: tuple[str, ...]) -> tuple[str,
 
 class Insert(Sql):
     """An `INSERT … VALUES (…)`. A batch joins all its rows into one statement, at the position of the first."""
+
+
+class FreshSelect(Sql):
+    """A SELECT that grants a right, so a Galera member that is behind or cut off must not answer it.
+
+    It costs a message to the cluster. Inside a unit, the stamp gives the same guarantee.
+    """
+
+    def __init__(self, template: str) -> None:
+        super().__init__(template)
+        self._on_galera = Sql(template, writer.SYNC_WAIT)
+
+    def _prepare_for(self, conn: Connection, values: Record) -> tuple[str, dict[str, Any]]:
+        statement = self._on_galera if writer.TERM in conn.info else self
+        return statement.prepare(conn.dialect.name, values)
 
 
 class WideSelect(Sql):
@@ -219,10 +238,14 @@ class Batch:
         """Send the batch together with COMMIT. The batch must be the whole transaction and safe to repeat."""
         if self.connection.dialect.name == "sqlite":
             return self.send()
+        count = len(self)
+        if writer.TERM in self.connection.info:
+            self.add(_STAMP, {})
+            self.add(_REQUIRE_STAMP, {})
         self.add(_COMMIT, {})
         results = self.send()
         self.connection.info[COMMITTED] = True
-        return results[:-1]
+        return results[:count]
 
     def _run(self, statement: Sql, rows: list[Record]) -> StatementResult:
         results = [statement.run(self.connection, row) for row in rows]
@@ -237,6 +260,8 @@ def _literals(values: Record, escape: Callable[[Any], str]) -> dict[str, int | s
     return {name: value if type(value) is int else escape(value) for name, value in values.items()}
 
 
+_STAMP = Sql(writer.STAMP)
+_REQUIRE_STAMP = Sql(writer.REQUIRE_STAMP)
 _COMMIT = Sql("COMMIT")
 NOW = Sql("SELECT {now} AS now_us")
 

@@ -6,12 +6,12 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events, idempotency
 from fleet.ledger.records.idempotency import Keyed
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
-READ = Sql(f"SELECT token_hash, id {_FROM}")
+READ = FreshSelect(f"SELECT token_hash, id {_FROM}")
 LOCK = Sql(f"SELECT token_hash, id, {{now}} AS now_us {_FROM} {{for_update}}")
 SET = Sql("UPDATE nodes SET token_hash = :token_hash WHERE id = :id")
 

@@ -6,7 +6,7 @@ A name is unique across both, unless that release has reused that of a read-only
 
 from typing import Final
 
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import FreshSelect, Sql
 
 _NAMED = "namespace = :namespace AND name = :name"
 # The earlier of two ends, where NULL means never.
@@ -31,8 +31,8 @@ class KeyTable:
             SELECT k.*, {{now}} AS now FROM {table} k JOIN namespaces n ON n.name = k.namespace
             WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {{now}})
         """
-        self.credentials = Sql(f"{valid} AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16")
-        self.with_hash = Sql(f"{valid} AND :key_hash IN (k.key_hash, k.former_hash) ORDER BY k.name LIMIT 16")
+        self.credentials = FreshSelect(f"{valid} AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16")
+        self.with_hash = FreshSelect(f"{valid} AND :key_hash IN (k.key_hash, k.former_hash) ORDER BY k.name LIMIT 16")
         self.long_expired = Sql(f"""
             SELECT namespace, name FROM {table} WHERE expires_at < {{now}} - :age_us ORDER BY expires_at LIMIT :batch
         """)

@@ -10,7 +10,7 @@ from typing import Concatenate, ParamSpec, TypeVar
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import Sql
+from fleet.ledger.db.statements import FreshSelect, Sql
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -24,7 +24,7 @@ NUMBER = Sql("SELECT number FROM leases WHERE name = :name")
 _OWN = " WHERE name = :name AND holder = :holder AND number = :number"
 RENEW = Sql("UPDATE leases SET expires_at = {now} + :seconds * 1000000" + _OWN)
 DROP = Sql("UPDATE leases SET expires_at = 0" + _OWN)
-HELD = Sql("SELECT 1 FROM leases WHERE name = :name AND number = :number AND expires_at > {now} {share}")
+HELD = FreshSelect("SELECT 1 FROM leases WHERE name = :name AND number = :number AND expires_at > {now} {share}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,7 @@ def load(db: Database, path: Path, admin_key_file: Path) -> archive.Manifest:
             _write_admin_key(admin_key_file, members.read(archive.ADMIN_KEY))
         with migrate.migration_lock(db), members.open(archive.DUMP) as stream:
             dump.load(db, stream)
+    db.close()  # on Galera, the dump has replaced the record of the writer
     migrate.migrate(db)
     return manifest
 
