@@ -33,6 +33,12 @@
         name: sf
         tasks_from: preflight
 
+    - name: Check the database servers
+      ansible.builtin.import_role:
+        name: sf_mariadb
+        tasks_from: preflight
+      when: "'mariadb' in group_names"
+
     - name: Check the hypervisor
       ansible.builtin.import_role:
         name: sf_hypervisor

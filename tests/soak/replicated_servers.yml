@@ -1,5 +1,5 @@
 ---
-# The servers of site.yml without fleet's daemons, for test_replicated_servers.py.
+# The servers of site.yml without fleet's daemons, for test_replicated_servers.py and test_galera_servers.py.
 - hosts: all
   gather_facts: false
   any_errors_fatal: true
@@ -8,6 +8,7 @@
     sf_node_tokens: true
     sf_addresses: "{{ dict(groups.all | zip(groups.all | map('extract', hostvars, 'ansible_host'))) }}"
   roles:
+    - {role: sf_defaults, tags: always}
     - {role: sf_accounts, tags: always}
     - {role: sf_tls, tags: tls}
     - {role: sf_mariadb, tags: mariadb, when: "'mariadb' in group_names"}

@@ -25,6 +25,9 @@ sf_own_strategies: []
 sf_secrets_dir: "{{ inventory_dir }}/secrets"
 sf_address: "{{ sf_addresses[inventory_hostname] }}"
 
+# replication: one server, or a primary with replicas. galera: three or five members, see docs/operator/galera.md.
+sf_mariadb_mode: replication
+
 # An inventory with its own database gets these three only on request.
 sf_api_tls: "{{ groups.get('mariadb', []) | length > 0 }}"
 sf_node_tokens: "{{ sf_api_tls }}"

@@ -72,6 +72,7 @@ AUTHORITIES = (
     ("ca.key", "sf_has_tls", "/etc/sf/tls/ca.pem"),
     ("libvirt-ca.key", "sf_has_libvirt", "/etc/pki/libvirt/ca.pem"),
     ("qemu-ca.key", "sf_has_libvirt", "/etc/pki/qemu/ca.pem"),
+    ("galera-ca.key", "sf_has_galera", "/etc/mysql/galera/ca.pem"),
 )
 
 

@@ -11,6 +11,10 @@ sf_node_daemons: >-
 sf_daemons: "{{ sf_units | default(sf_control_daemons + sf_node_daemons) }}"
 
 sf_has_servers: "{{ (groups.get('mariadb', []) + groups.get('redis', [])) | length > 0 }}"
+# The mode may be set for the group mariadb alone.
+sf_has_galera: >-
+  {{ 'galera' in groups.get('mariadb', []) | map('extract', hostvars)
+  | map(attribute='sf_mariadb_mode', default='replication') | list }}
 sf_has_tls: "{{ sf_api_tls | bool or sf_has_servers }}"
 sf_has_libvirt: "{{ 'hypervisors' in group_names and sf_manage_hypervisor | bool and sf_manage_services | bool }}"
 

@@ -28,3 +28,24 @@
   loop: "{{ sf_mariadb_reached.results | rejectattr('unreachable', 'defined') | map(attribute='item') }}"
   register: sf_mariadb_granted
   changed_when: sf_mariadb_granted.stdout is search('GRANT|REVOKE')
+  when: not sf_has_galera
+
+- name: Grant access to new tables on one Galera member
+  when: sf_has_galera
+  block:
+    - name: Find the members that are synced
+      ansible.builtin.command: "{{ sf_galera_tool }} wait 0"
+      delegate_to: "{{ item }}"
+      loop: "{{ sf_mariadb_reached.results | rejectattr('unreachable', 'defined') | map(attribute='item') }}"
+      register: sf_galera_asked
+      changed_when: false
+      failed_when: false
+
+    - name: Apply the grants
+      ansible.builtin.command:
+        cmd: "{{ sf_mariadb_client }}"
+        stdin: "{{ lookup('ansible.builtin.template', 'fleet-grants.sql.j2') }}"
+      delegate_to: "{{ item }}"
+      loop: "{{ [(sf_galera_asked.results | min(attribute='rc')).item] if sf_has_galera else [] }}"
+      register: sf_mariadb_granted
+      changed_when: sf_mariadb_granted.stdout is search('GRANT|REVOKE')

@@ -1,107 +1,19 @@
 ---
 - name: Install MariaDB
-  ansible.builtin.import_role:
-    name: sf_defaults
-    tasks_from: packages
-  vars:
-    sf_packages: [mariadb-server]
+  ansible.builtin.import_tasks: install.yml
 
-- name: Check that this MariaDB is safe to replicate
-  ansible.builtin.import_tasks: version.yml
-  when: sf_mariadb_replicated and not (ansible_check_mode and sf_missing_packages is changed)
+# The package of a new host may be of another series than its distribution suggested.
+- name: Check the members
+  ansible.builtin.import_tasks: preflight.yml
+  when: sf_has_galera
 
-- name: Let MariaDB read the host's key
-  ansible.builtin.user:
-    name: mysql
-    groups: [sf-tls]
-    append: true
-  # With --check the group may not exist yet.
-  when: not ansible_check_mode
+- name: Configure MariaDB
+  ansible.builtin.import_tasks: configure.yml
 
-- name: Write MariaDB's configuration
-  ansible.builtin.template:
-    src: "{{ item | basename }}.j2"
-    dest: /etc/mysql/{{ item }}
-    mode: "0644"
-    # A server with an unknown option would not start after its next reboot.
-    validate: >-
-      {{ sf_mariadb_server ~ ' --defaults-file=%s --user=mysql --help --verbose' if '.cnf' in item else omit }}
-  loop: [mariadb.conf.d/90-fleet.cnf, mariadb.conf.d/91-fleet-size.cnf, fleet-grants.sql]
+- name: Run one server, or a primary with replicas
+  ansible.builtin.import_tasks: replication.yml
+  when: not sf_has_galera
 
-- name: Write the login for backups
-  ansible.builtin.template:
-    src: fleet-backup.cnf.j2
-    dest: /etc/mysql/fleet-backup.cnf
-    mode: "0600"
-  diff: false
-
-- name: Start MariaDB
-  ansible.builtin.systemd_service:
-    name: mariadb
-    state: started
-    enabled: true
-  when: not (ansible_check_mode and sf_missing_packages is changed)
-
-- name: Read the server's state
-  ansible.builtin.command:
-    argv: [bash, -c, "{{ lookup('ansible.builtin.file', 'state.sh') }}"]
-  register: sf_mariadb_probe
-  changed_when: false
-  check_mode: false
-
-# From the servers and not from the inventory, so that a run never undoes a promotion.
-- name: Find the primary
-  ansible.builtin.set_fact:
-    sf_mariadb_primary: "{{ sf_mariadb_found }}"
-    sf_mariadb_needs_copy: "{{ inventory_hostname != sf_mariadb_found and sf_mariadb_empty }}"
-    sf_mariadb_follows: >-
-      {{ inventory_hostname != sf_mariadb_found and not sf_mariadb_empty and sf_mariadb_state.source != '' }}
-  vars:
-    sf_mariadb_found: "{{ lookup('ansible.builtin.template', 'primary.j2') | default('', true) | trim }}"
-    sf_mariadb_empty: "{{ not sf_mariadb_state.has_data or inventory_hostname == sf_mariadb_rebuild }}"
-
-- name: Stop if the primary is in doubt
-  ansible.builtin.fail:
-    msg: >-
-      {{ 'sf_mariadb_rebuild names the primary' if sf_mariadb_primary else 'exactly one server must accept writes' }};
-      {{ inventory_hostname }} has {{ sf_mariadb_probe.stdout_lines | join(', ') }}. See docs/operator/failover.md.
-  when: sf_mariadb_primary in ['', sf_mariadb_rebuild]
-
-# The files' times also reveal a restart that an interrupted run missed.
-- name: Restart MariaDB if its configuration is newer
-  ansible.builtin.shell: |
-    set -eu
-    [ /etc/mysql/mariadb.conf.d/90-fleet.cnf -nt /run/mysqld/mysqld.pid ] || exit 0
-    systemctl restart mariadb
-    echo restarted
-  args:
-    executable: /bin/bash
-  register: sf_mariadb_restart
-  changed_when: sf_mariadb_restart.stdout != ''
-  throttle: 1
-
-- name: Set the passwords and limits of MariaDB's accounts
-  ansible.builtin.command:
-    cmd: "{{ sf_mariadb_client }}"
-    stdin: "{{ lookup('ansible.builtin.template', 'accounts.sql.j2') }}"
-  register: sf_mariadb_passwords
-  changed_when: sf_mariadb_passwords.stdout != ''
-  no_log: true
-
-- name: Apply the settings and grants
-  ansible.builtin.command:
-    cmd: "{{ sf_mariadb_client }} --abort-source-on-error"
-    stdin: "{{ lookup('ansible.builtin.template', 'settings.sql.j2') }}source /etc/mysql/fleet-grants.sql"
-  register: sf_mariadb_applied
-  changed_when: sf_mariadb_applied.stdout is search('changed|GRANT|REVOKE')
-
-- name: Set up replication
-  ansible.builtin.include_tasks: replica.yml
-  when: (sf_mariadb_follows or sf_mariadb_needs_copy) and not ansible_check_mode
-
-- name: Report a former primary
-  ansible.builtin.debug:
-    msg: >-
-      {{ inventory_hostname }} is read-only and does not replicate. To replace its data with a copy from
-      {{ sf_mariadb_primary }}, run site.yml with -e sf_mariadb_rebuild={{ inventory_hostname }}.
-  when: inventory_hostname != sf_mariadb_primary and not (sf_mariadb_follows or sf_mariadb_needs_copy)
+- name: Run a Galera cluster
+  ansible.builtin.include_tasks: galera.yml
+  when: sf_has_galera and not ansible_check_mode

@@ -1,8 +1,19 @@
 ---
 sf_mariadb_client: mariadb --batch --skip-column-names
 sf_mariadb_server: /usr/sbin/mariadbd
-sf_mariadb_replicated: "{{ groups.mariadb | length > 1 }}"
+sf_mariadb_create_database: CREATE DATABASE IF NOT EXISTS fleet CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
+sf_mariadb_replicated: "{{ groups.mariadb | length > 1 and not sf_has_galera }}"
 sf_mariadb_state: "{{ sf_mariadb_probe.stdout | from_yaml }}"
+
+sf_galera_tool: /usr/local/sbin/sf-galera
+sf_galera_tls: /etc/mysql/galera
+sf_galera_hosts: "{{ groups.mariadb | map('extract', sf_addresses) | map('sf_url_host') | list }}"
+sf_galera_own_host: "{{ sf_addresses[inventory_hostname] | sf_url_host }}"
+sf_galera_lost_hosts: "{{ sf_galera_lost | string | split(',') | map('trim') | select | list }}"
+# What preflight.yml found on the servers of this run, by host.
+sf_mariadb_hosts: >-
+  {{ dict(sf_mariadb_in_run | zip(sf_mariadb_in_run | map('extract', hostvars, 'sf_mariadb_host'))) }}
+sf_mariadb_in_run: "{{ groups.mariadb | select('in', ansible_play_hosts) | list }}"
 
 # The connections that the daemons' pools can hold; see docs/reference/sizing.md.
 sf_mariadb_pools:

@@ -13,7 +13,7 @@
 - name: Check that the certificate authorities are complete
   ansible.builtin.fail:
     msg: "{{ sf_tls_files | reject('file') | first }} is missing: restore it from your backup"
-  loop: [ca, libvirt-ca, qemu-ca]
+  loop: [ca, libvirt-ca, qemu-ca, galera-ca]
   when: sf_tls_files | select('file') | list | length == 1
   vars:
     sf_tls_files: "{{ [sf_tls_authority | dirname ~ '/' ~ item] | product(['.key', '.pem']) | map('join') | list }}"

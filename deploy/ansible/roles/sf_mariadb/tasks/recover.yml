@@ -1,0 +1,69 @@
+---
+- name: Stop if a lost member answers
+  ansible.builtin.shell: |
+    timeout 3 bash -c ': <"/dev/tcp/$0/4567"' {{ sf_addresses[item] | quote }} 2>/dev/null || exit 0
+    echo {{ item | quote }} still runs Galera. Switch it off, or leave it out of sf_galera_lost. >&2
+    exit 1
+  loop: "{{ sf_galera_lost_hosts }}"
+  changed_when: false
+
+- name: Ask for confirmation
+  ansible.builtin.pause:
+    prompt: |-
+      The database continues with the data of {{ ansible_play_hosts | join(', ') }}.
+      WRITES MAY BE LOST: all that only a lost member or a lost disk had, even if fleet has acknowledged them.
+      {% if sf_galera_lost_hosts %}
+      Confirm that the power of {{ sf_galera_lost_hosts | join(', ') }} is off. Otherwise there can be two ledgers.
+      {% endif %}
+      Type yes to continue
+  register: sf_galera_answer
+  when: not sf_galera_confirmed | bool
+
+- name: Require the confirmation
+  ansible.builtin.assert:
+    that: sf_galera_confirmed | bool or sf_galera_answer.user_input == 'yes'
+    fail_msg: >-
+      nothing was changed. Writes may be lost, and the lost hosts must be off.
+      Answer yes, or add -e sf_galera_confirmed=true
+    quiet: true
+
+- name: Survey the members
+  ansible.builtin.import_tasks: survey.yml
+
+- name: Stop if a host was never set up as a member
+  ansible.builtin.fail:
+    msg: "{{ inventory_hostname }} is no Galera member. If it was installed anew, name it in sf_galera_lost"
+  when: sf_mariadb_host.mode != 'galera'
+
+- name: Start a cluster, unless one runs
+  when: sf_mariadb_hosts.values() | selectattr('in_cluster') | list == []
+  block:
+    - name: Stop the members, and read their last transactions
+      ansible.builtin.command: "{{ sf_galera_tool }} position"
+      register: sf_galera_position
+      changed_when: true
+
+    - name: Compare them
+      ansible.builtin.set_fact:
+        sf_galera_founder: "{{ dict(ansible_play_hosts | zip(sf_galera_positions)) | sf_galera_newest }}"
+      vars:
+        sf_galera_positions: "{{ ansible_play_hosts | map('extract', hostvars, ['sf_galera_position', 'stdout']) }}"
+
+    - name: Stop if no member is the newest
+      ansible.builtin.fail:
+        msg: >-
+          {{ inventory_hostname }} has {{ sf_galera_position.stdout or 'no data' }}. If the UUIDs differ, name the
+          members of the outdated cluster in sf_galera_lost. If no member has data, use restore.yml
+      when: sf_galera_founder == ''
+
+    - name: Start from the newest member
+      ansible.builtin.import_tasks: galera_found.yml
+      when: inventory_hostname == sf_galera_founder
+
+- name: Join the cluster
+  ansible.builtin.import_tasks: galera_join.yml
+
+- name: Stop awaiting the lost members
+  ansible.builtin.command: "{{ sf_galera_tool }} keep"
+  register: sf_galera_forgotten
+  changed_when: sf_galera_forgotten.stdout != ''

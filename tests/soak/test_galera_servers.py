@@ -1,0 +1,291 @@
+"""The role sf_mariadb with Galera on container hosts: forming, TLS, starts without a person, and lost members."""
+
+import contextlib
+import json
+import re
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.deploy.container_hosts import boot
+from tests.deploy.site import wait_until
+
+SERVERS = Path(__file__).with_name("replicated_servers.yml")
+CLIENT = """
+import json, sys
+from fleet.ledger.db.database import Database
+from fleet.ledger.db.migrate import migrate
+from fleet.ledger.records import namespaces
+database = json.loads(sys.argv[1])["database"]
+"""
+# Prints how the port ends a handshake. With TLS 1.2, a refusal of the client's certificate is part of it.
+HANDSHAKE = """
+import socket, ssl, sys
+address, port, folder = sys.argv[1:]
+context = ssl.create_default_context(cafile="/etc/mysql/galera/ca.pem")
+context.maximum_version = ssl.TLSVersion.TLSv1_2
+if folder.startswith("/"):
+    context.load_cert_chain(f"{folder}/cert.pem", f"{folder}/key.pem")
+with socket.create_connection((address, port), 20) as connection:
+    try:
+        if folder == "plain":
+            connection.sendall(b"no TLS here\\n")
+            print("refused" if connection.recv(1) in (b"", b"\\x15") else "accepted")
+        else:
+            context.wrap_socket(connection, server_hostname=address)
+            print("accepted")
+    except ssl.SSLCertVerificationError:
+        raise
+    except (ssl.SSLError, ConnectionError):
+        print("refused")
+"""
+# Every hypervisor has a certificate like that in /etc/sf/tls.
+ANSWERS = {"plain": "refused", "anonymous": "refused", "/etc/sf/tls": "refused", "/etc/mysql/galera": "accepted"}
+
+
+def play(site, *arguments, playbook=SERVERS, **values):
+    """Return the number of changes."""
+    run = site.play(playbook, "-e", json.dumps(values), *arguments)
+    assert run.returncode == 0, run.output[-5000:]
+    assert not re.search("[0-9a-f]{64}", run.output), "the output shows a password"
+    return sum(map(int, re.findall(r"changed=(\d+)", run.output)))
+
+
+def recover(site, lost, *, confirmed=True):
+    play(site, playbook="recover-galera.yml", sf_galera_lost=lost, sf_galera_confirmed=confirmed)
+
+
+def use_hosts(site, *names):
+    hosts = {name: {"ansible_host": site.hosts[name].address} for name in names}
+    if "c3" in hosts:
+        hosts["c3"]["ansible_host"] = "c3"  # a member can also have a name as its address
+    (site.inventory / "hosts.yml").write_text(yaml.safe_dump({"mariadb": {"hosts": hosts}}))
+
+
+def client(site, code):
+    urls = (site.inventory / "secrets/urls.json").read_text().replace("/etc/sf/tls", f"{site.inventory}/secrets")
+    site.run(sys.executable, "-c", CLIENT + code, urls)
+
+
+def sql(host, statement):
+    return host.run("mariadb -BN fleet", stdin=f"SET wsrep_sync_wait = 1; {statement}")
+
+
+def write(host):
+    """Add a row, and return all rows."""
+    return sql(host, "INSERT INTO notes VALUES (UUID()); SELECT * FROM notes")
+
+
+def on_all(hosts, script):
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda host: host.run(script), hosts))
+
+
+def wait_for_cluster(hosts, rows=None):
+    on_all(hosts, f"/usr/local/sbin/sf-galera wait 240 {len(hosts)}")
+    if rows is not None:
+        assert [sql(host, "SELECT * FROM notes") for host in hosts] == [rows] * len(hosts)
+
+
+def log_of_this_start(host):
+    return host.run(f"journalctl -o cat _SYSTEMD_INVOCATION_ID={host.unit('mariadb', 'InvocationID')}")
+
+
+def assert_waiting(hosts):
+    """The members have met, and have not formed a cluster."""
+    met = re.compile(rf"New COMPONENT: primary = \w+, .* memb_num = {len(hosts)}")
+    wait_until(lambda: all(met.search(log_of_this_start(host)) for host in hosts), "the members meet", 120)
+    with pytest.raises(AssertionError, match="is not Synced"):
+        hosts[0].run("/usr/local/sbin/sf-galera wait 5")
+    assert not any("primary = yes" in log_of_this_start(host) for host in hosts)
+
+
+def stop_in_turn(*hosts):
+    """Each member has a row that those before it lack. Return the rows of each."""
+    rows = []
+    for host in hosts:
+        rows.append(write(host))
+        host.run("systemctl stop mariadb")
+    return rows
+
+
+def form(site):
+    site.write_inventory(sf_mariadb_mode="galera", sf_mariadb_buffer_pool_mb=64, sf_galera_join_seconds=240)
+    use_hosts(site, "c1", "c2")
+    with pytest.raises(AssertionError, match="needs three or five hosts"):
+        play(site)
+    use_hosts(site, "c1", "c2", "c3")
+    play(site, "--check")
+    play(site)
+    client(site, "migrate(Database(database['schema']))")
+    play(site, "--tags=grants")
+    client(site, "namespaces.ensure(Database(database['api']), 'formed')")
+    sql(site.hosts["c1"], "CREATE TABLE notes (note CHAR(36) PRIMARY KEY)")
+    for host in site.hosts.values():
+        assert "formed" in sql(host, "SELECT name FROM namespaces")
+        assert "`fleet`.`charges`" in sql(host, "SHOW GRANTS FOR sf_api")
+        assert sql(host, "SELECT @@innodb_flush_log_at_trx_commit") == "1"
+        assert host.run("ls /etc/mysql/galera").split() == ["ca.pem", "cert.pem", "key.pem", "names"]
+    assert play(site) == 0
+
+
+def refuse_strangers(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+
+    def answer(port, folder):
+        wait_until(lambda: c2.run(f"ss -Hltn sport = {port}"), f"port {port} is open", 120)
+        return c2.run(f"python3 - {c2.address} {port} {folder}", stdin=HANDSHAKE)
+
+    assert {folder: answer(4567, folder) for folder in ANSWERS} == ANSWERS
+    # The other ports are open only until the donor connects, and each takes one connection.
+    c2.run("apt-get install -qq nftables; nft add table inet test")
+    c2.run("nft 'add chain inet test in { type filter hook input priority 0; }'")
+    for folder, expected in ANSWERS.items():
+        c2.run("systemctl stop mariadb")
+        wait_for_cluster([c1, c3])
+        rows = write(c1)
+        c2.run("nft 'add rule inet test in iifname eth0 tcp dport { 4444, 4568 } drop'; systemctl start mariadb")
+        assert [answer(4568, folder), answer(4444, folder)] == [expected, expected], folder
+        c2.run("nft flush chain inet test in")
+    wait_for_cluster(hosts, rows)
+
+
+def restart_members(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    with c1.crashed():
+        wait_for_cluster([c2, c3])
+        rows = write(c2)
+    wait_for_cluster(hosts, rows)
+    for _ in range(2):
+        c3.run("systemctl restart mariadb")
+        wait_for_cluster(hosts, rows)
+    assert "cut off from the majority" not in c3.run("journalctl -u mariadb")
+
+
+def crash_one_of_two(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    with c3.crashed():
+        wait_for_cluster([c1, c2])
+        rows = write(c2)
+        with c2.crashed():
+            wait_until(lambda: "non-Primary" in c1.run("mariadb -e 'SHOW STATUS'"), "c1 loses the quorum")
+        wait_for_cluster([c1, c2], rows)
+    wait_for_cluster(hosts, rows)
+
+
+def start_after_power_cut(site):
+    hosts = list(site.hosts.values())
+    rows = write(hosts[0])
+    with contextlib.ExitStack() as stack:
+        for host in hosts:
+            stack.enter_context(host.crashed())
+    wait_for_cluster(hosts, rows)
+
+
+def start_after_clean_stops(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    rows = write(c1)
+    on_all(hosts, "systemctl stop mariadb")
+    on_all(hosts, "systemctl start mariadb")
+    wait_for_cluster(hosts, rows)
+
+    *_, rows = stop_in_turn(c1, c2, c3)
+    on_all([c1, c2], "systemctl start mariadb")
+    assert_waiting([c1, c2])
+    c1.run("timeout 60 systemctl restart mariadb")
+    use_hosts(site, "c1", "c2")
+    with pytest.raises(AssertionError, match="is not Synced"):
+        play(site, "--tags=mariadb", sf_galera_join_seconds=5)
+    assert_waiting([c1, c2])
+    use_hosts(site, "c1", "c2", "c3")
+    c3.run("systemctl start mariadb")
+    wait_for_cluster(hosts, rows)
+
+
+def restart_majority_during_partition(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    with c1.disconnected():
+        wait_for_cluster([c2, c3])
+        *_, rows = stop_in_turn(c2, c3)
+        on_all([c2, c3], "systemctl start mariadb")
+        assert_waiting([c2, c3])
+    wait_for_cluster(hosts, rows)
+
+
+def lose_newest_disk(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    _, rows, _ = stop_in_turn(c1, c2, c3)
+    c3.run("find /var/lib/mysql -mindepth 1 -delete")
+    on_all(hosts, "systemctl start mariadb")
+    assert_waiting(hosts)
+    recover(site, "")
+    wait_for_cluster(hosts, rows)
+
+
+def lose_newest_member(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    with pytest.raises(AssertionError, match="c1 still runs Galera"):
+        recover(site, "c1")
+    stop_in_turn(c2)
+    rows, _ = stop_in_turn(c3, c1)
+    with c1.crashed():
+        with pytest.raises(AssertionError, match="Writes may be lost"):
+            recover(site, "c1", confirmed=False)
+        recover(site, "c1")
+        wait_for_cluster([c2, c3], rows)
+        *_, rows = stop_in_turn(c2, c3)
+        on_all([c2, c3], "systemctl start mariadb")
+        wait_for_cluster([c2, c3], rows)
+    # It returns after all. It gives up its own last row, and is awaited again.
+    wait_for_cluster(hosts, rows)
+    assert c1.address in c2.run("cat /var/lib/sf-galera/awaited")
+
+
+def remove_and_rebuild_member(site):
+    c1, c2, c3 = hosts = list(site.hosts.values())
+    use_hosts(site, "c2", "c3")
+    with pytest.raises(AssertionError, match="is in the cluster, but not in the group"):
+        play(site, "--tags=mariadb")
+    c1.run("systemctl stop mariadb; echo damaged > /var/lib/mysql/ibdata1")
+    play(site, "--tags=mariadb")
+    *_, rows = stop_in_turn(c2, c3)
+    on_all([c2, c3], "systemctl start mariadb")
+    wait_for_cluster([c2, c3], rows)
+    use_hosts(site, "c1", "c2", "c3")
+    play(site, "--tags=mariadb", sf_mariadb_rebuild="c1")
+    wait_for_cluster(hosts, rows)
+
+
+def replace_authority(site):
+    hosts = list(site.hosts.values())
+    c1 = hosts[0]
+    rows = write(c1)
+    since = c1.run("cp -r /etc/mysql/galera /root/old; date +%s")
+    for file in (site.inventory / "secrets").glob("galera-ca.*"):
+        file.unlink()
+    play(site, sf_tls_new_ca=True)
+    wait_for_cluster(hosts, rows)
+    assert c1.run(f"python3 - {c1.address} 4567 /root/old", stdin=HANDSHAKE) == "refused"
+    for log in on_all(hosts, f"journalctl -u mariadb --since @{since}"):
+        assert set(re.findall(r"primary = yes, .* memb_num = (\d)", log)) == {"2", "3"}
+    assert play(site, "--check") == 0
+
+
+@pytest.mark.timeout(3000)
+@pytest.mark.parametrize("release", [12, 13])
+def test_cluster_starts_by_itself_and_never_from_older_data(release):
+    with boot(dict.fromkeys(("c1", "c2", "c3"), release), empty=True) as site:
+        form(site)
+        restart_members(site)
+        crash_one_of_two(site)
+        start_after_power_cut(site)
+        start_after_clean_stops(site)
+        restart_majority_during_partition(site)
+        lose_newest_disk(site)
+        lose_newest_member(site)
+        remove_and_rebuild_member(site)
+        replace_authority(site)
+        refuse_strangers(site)
