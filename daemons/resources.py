@@ -92,6 +92,7 @@ def _measurer(settings: Settings, given: argparse.Namespace) -> Measurer:
         hardware=_hardware(settings),
         load=LoadMeter(driver.counters),
         certificates=_certificates(settings),
+        token_file=None if settings.database_url else Path(settings.node_token_file),
         read_counts=lambda: load_settings(settings.path, os.environ).node_custom_resources,
         read_pools=pools.read if settings.node_is_hypervisor else dict,
     )

@@ -142,3 +142,6 @@
       ansible.builtin.command: /opt/sf/sf-deploy record {{ sf_run_time }}
       register: sf_recorded
       changed_when: sf_recorded.stdout != ''
+
+- name: Record when the certificates expire
+  ansible.builtin.import_playbook: _expiries.yml

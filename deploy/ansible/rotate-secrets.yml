@@ -37,3 +37,6 @@
 
 - name: Make the daemons forget the old authorities
   ansible.builtin.import_playbook: _secrets.yml
+
+- name: Record when the certificates expire
+  ansible.builtin.import_playbook: _expiries.yml

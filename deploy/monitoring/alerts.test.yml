@@ -80,6 +80,13 @@ tests:
       - {series: 'node_under_pressure{node="n1", cause="cpu"}', values: '0x120'}
       - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
       - {series: 'fleet_api_certificate_expiry_timestamp_seconds{instance="a"}', values: '7776000x120'}
+      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="db-1"}', values: '7776000x120'}
+      - {series: 'fleet_authority_expiry_timestamp_seconds', values: '7776000x120'}
+      - {series: 'node_token_expiry_timestamp_seconds{node="n1"}', values: '7776000x120'}
+      - {series: 'fleet_galera_member_serving{server="g-1"}', values: '1x15 0x3 1x100'}
+      - {series: 'fleet_galera_member_stalling{server="g-1"}', values: '0x19 1 0x99'}
+      - {series: 'fleet_galera_writes_paused{server="g-1"}', values: '0x19 1 0x99'}
+      - {series: 'fleet_galera_clock_skew_seconds{server="g-1"}', values: '0.2x120'}
       - {series: 'node_sample_age_seconds{node="n1"}', values: '10 70 10 70 10x116'}
       - {series: 'scheduler_capacity_node_used{node="n1", dimension="cpus"}', values: '42x120'}
       - {series: 'scheduler_capacity_node_limit{node="n1", dimension="cpus"}', values: '42x120'}
@@ -186,6 +193,37 @@ tests:
         exp_samples:
           - {labels: '{alertname="FleetReplicaDetached", server="db-2"}', value: 1}
           - {labels: '{alertname="FleetReplicaDetached", server="db-3"}', value: 1}
+
+  - name: one Galera member is lost, one stalls, and one has a wrong clock
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'fleet_database_server_up{server="g-1"}', values: '1x4 0x24 1x15'}
+      - {series: 'fleet_galera_member_serving{server="g-1"}', values: '1x4 0x24 1x15'}
+      - {series: 'fleet_galera_member_stalling{server="g-2"}', values: '0x4 1x24 0x15'}
+      - {series: 'fleet_galera_writes_paused{server="g-3"}', values: '0x4 1x24 0x15'}
+      - {series: 'fleet_galera_clock_skew_seconds{server="g-3"}', values: '0x4 3x24 0x15'}
+    promql_expr_test:
+      - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="FleetGaleraMemberLost", server="g-1"}', value: 1}
+          - {labels: '{alertname="FleetGaleraStalled", server="g-2"}', value: 1}
+          - {labels: '{alertname="FleetGaleraClockSkew", server="g-3"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
+
+  - name: a Galera member that fleet cannot ask stalls
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'fleet_galera_member_stalling{server="g-3"}', values: '0x45'}
+      - {series: 'fleet_galera_writes_paused{server="g-3"}', values: '0x4 1x24 0x15'}
+    promql_expr_test:
+      - expr: 'count by (alertname, server) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="FleetGaleraStalled"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
 
   - name: semi-synchronous replication is left off
     interval: 1m
@@ -391,6 +429,25 @@ tests:
           - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
           - {labels: '{alertname="FleetCertificateExpiringSoon", node="n1"}', value: 1}
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 42m, exp_samples: []}
+
+  - name: a token, an authority and certificates that no node reports near their expiry
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fleet", instance="a"}', values: '1x45'}
+      - {series: 'node_token_expiry_timestamp_seconds{node="n1"}', values: '2000000x29 63072000x15'}
+      - {series: 'fleet_authority_expiry_timestamp_seconds', values: '2000000x29 63072000x15'}
+      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="db-1"}', values: '2000000x29 63072000x15'}
+      - {series: 'fleet_certificate_expiry_timestamp_seconds{host="n1"}', values: '2000000x29 63072000x15'}
+      - {series: 'node_certificate_expiry_timestamp_seconds{node="n1"}', values: '63072000x45'}
+    promql_expr_test:
+      - expr: 'count by (alertname, node) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="FleetNodeTokenExpiring", node="n1"}', value: 1}
+          - {labels: '{alertname="FleetAuthorityExpiring"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiring", node="db-1"}', value: 1}
+          - {labels: '{alertname="FleetCertificateExpiring", node="n1"}', value: 1}
+      - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 35m, exp_samples: []}
 
   - name: an evacuation leaves an instance lost
     interval: 1m

@@ -57,23 +57,47 @@ groups:
       - alert: FleetCertificateExpiring
         expr: >-
           (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
-          or max by (node) (node_certificate_expiry_timestamp_seconds)) - time() < 30 * 86400
+          or min by (node) (max by (node) (node_certificate_expiry_timestamp_seconds)
+          or label_replace(max by (host) (fleet_certificate_expiry_timestamp_seconds), "node", "$1", "host", "(.*)")))
+          - time() < 30 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: >-
             A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+            Run `ansible-playbook -i INVENTORY site.yml`.
           runbook: docs/reference/alerts.md#fleetcertificateexpiring
       - alert: FleetCertificateExpiringSoon
         expr: >-
           (min by (instance) (fleet_api_certificate_expiry_timestamp_seconds)
-          or max by (node) (node_certificate_expiry_timestamp_seconds)) - time() < 3 * 86400
+          or min by (node) (max by (node) (node_certificate_expiry_timestamp_seconds)
+          or label_replace(max by (host) (fleet_certificate_expiry_timestamp_seconds), "node", "$1", "host", "(.*)")))
+          - time() < 3 * 86400
         for: 15m
         labels: {severity: critical}
         annotations:
           summary: >-
             A certificate of {{ $labels.instance }}{{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+            Run `ansible-playbook -i INVENTORY site.yml`.
           runbook: docs/reference/alerts.md#fleetcertificateexpiringsoon
+      - alert: FleetAuthorityExpiring
+        expr: max(fleet_authority_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A certificate authority expires in {{ $value | humanizeDuration }}.
+            Run `ansible-playbook -i INVENTORY rotate-secrets.yml`.
+          runbook: docs/reference/alerts.md#fleetauthorityexpiring
+      - alert: FleetNodeTokenExpiring
+        expr: max by (node) (node_token_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The token of {{ $labels.node }} expires in {{ $value | humanizeDuration }}.
+            Run `ansible-playbook -i INVENTORY site.yml`.
+          runbook: docs/reference/alerts.md#fleetnodetokenexpiring
 
   - name: fleet-replication
     rules:
@@ -86,7 +110,7 @@ groups:
           runbook: docs/reference/alerts.md#fleetreplicanotapplying
       - alert: FleetReplicaDetached
         expr: >-
-          min by (server) (fleet_database_server_up) == 0
+          (min by (server) (fleet_database_server_up) == 0 unless on (server) fleet_galera_member_serving)
           or min by (server) (fleet_database_replica_following) < min by (server) (fleet_database_replica_applying)
         for: 15m
         labels: {severity: warning}
@@ -100,6 +124,31 @@ groups:
         annotations:
           summary: "Commits on {{ $labels.server }} wait for no replica: a failover can lose acknowledged writes."
           runbook: docs/reference/alerts.md#fleetsemisyncoff
+      - alert: FleetGaleraMemberLost
+        expr: min by (server) (fleet_galera_member_serving) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The Galera member {{ $labels.server }} does not serve: the loss of another may stop all writes."
+          runbook: docs/reference/alerts.md#fleetgaleramemberlost
+      - alert: FleetGaleraStalled
+        expr: >-
+          max by (server) (fleet_galera_member_stalling) == 1
+          or on () max(fleet_galera_writes_paused) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            A Galera member cannot keep up, and holds up all writes:
+            {{ or $labels.server "fleet cannot reach it" }}.
+          runbook: docs/reference/alerts.md#fleetgalerastalled
+      - alert: FleetGaleraClockSkew
+        expr: max by (server) (fleet_galera_clock_skew_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.server }} is {{ $value | humanizeDuration }} off the other members'."
+          runbook: docs/reference/alerts.md#fleetgaleraclockskew
 
   - name: fleet-ledger
     rules:

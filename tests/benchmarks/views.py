@@ -21,7 +21,7 @@ from fleet.ledger.checks import event_counts
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.records import cluster_config, leases, summaries
 from fleet.ledger.records.summaries import Subject
-from fleet.services.monitoring import node_troubles, overview, rule_check, verification
+from fleet.services.monitoring import expiring, node_troubles, overview, rule_check, verification
 from tests.benchmarks.figures import Figure
 from tests.benchmarks.peer import COST_RATIO_MAX, FLEET, PEER, TURNS_PER_ROUND, against_peer, by_round, in_rotation
 from tests.benchmarks.stage import token_of
@@ -159,6 +159,7 @@ def _renew_sums(site: ProductionSite, lease: leases.LeaderLease) -> None:
     if summaries.get(db, Subject.NODES).age_seconds > overview.RENEW_SECONDS:
         overview.store_sums(db, lease)
         node_troubles.store(db, lease)
+        expiring.store(db, lease)
     if summaries.get(db, Subject.NAMESPACE_USE).age_seconds > namespace_use.RENEW_SECONDS:
         namespace_use.store_large(db, lease)
 

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from fleet.api.metrics import CERTIFICATE_EXPIRY
 from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import leases, operations
+from fleet.ledger.records import expiries, leases, operations
 from fleet.model.cluster_config import ClusterConfig
 from fleet.model.load import NodeLoad
 from fleet.services.monitoring.metric_catalogue import REPLICATION_GAUGES
@@ -33,13 +33,16 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def populated(served: Served) -> Served:
-    served.node("n1", certificate_expiry=2_000_000_000, **dict.fromkeys(NodeLoad._fields, 0))
+    served.node(
+        "n1", certificate_expiry=2_000_000_000, token_expiry=2_000_000_000, **dict.fromkeys(NodeLoad._fields, 0)
+    )
     with served.admin() as admin, served.namespace("tenant") as tenant:
         for body, status in (({**SMALL, "snapshot_every_seconds": 86_400}, 201), ({**SMALL, "cpus": 5000}, 507)):
             assert tenant.post("/instances", body).status_code == status
         answer = admin.post("/auth/namespaces/tenant/claims", ENOUGH)
         assert answer.status_code == 201, answer.text
     database = Database(served.database_url)
+    expiries.record(database, {"db": expiries.Issued(2_000_000_000, 2_100_000_000)})
     database.unit(lambda conn: reconcile_history.record_ended(conn, {"duration_ms": 20, "corrections": 0}))
     store_count(database, leases.acquire(database, "reconciler", "test", 60), ClusterConfig())
     [create] = operations.listing(database, 1)

@@ -1,6 +1,7 @@
 """The graphs and the list of what needs attention, in Chromium at 390 px. A script stands in for a node's history."""
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -108,5 +109,8 @@ def test_overview_begins_with_what_needs_attention_and_admits_what_it_does_not_k
         assert f"fleet instance {command} i" in text_of(halted_guests={"items": [guest], "total": 1})
     waiting = {**guest, "cause": "pool_full", "detail": "vms"}
     assert "waits for pool vms, which is full" in text_of(halted_guests={"items": [waiting], "total": 1})
+    for kind in ("certificate", "api_certificate", "authority", "node_token"):
+        expiry = {"kind": kind, "host": "h1", "expires_at": "2020-01-01T00:00:00Z", "command": "renew it"}
+        assert re.search("expired .*run renew it", text_of(expiring={"items": [expiry], "total": 1}))
     stall = {"cause": "stalled", "since": "2026-01-01T00:00:00Z", "why": "no node can go"}
     assert "no node can go" in text_of(maintenance=stall)

@@ -63,7 +63,7 @@ not `sum`. Removed objects have no series. While the database is unavailable, on
 ## The database servers
 
 If `DATABASE_URL` names several servers, each `sf-api` asks all of them, also while none accepts writes. The label
-`server` has the address and port. A replica here is any server that is read-only.
+`server` has the address and port. A replica here is any server outside Galera that is read-only.
 
 | gauge | unit | meaning |
 |---|---|---|

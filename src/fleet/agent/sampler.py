@@ -27,6 +27,7 @@ from fleet.model.config_value import ConfigError
 from fleet.model.driver_errors import HypervisorError, StorageOffline
 from fleet.model.errors import DatabaseUnavailable, Forbidden, InvalidRequest, NodeNotFound
 from fleet.model.machine_config import MACHINE_KEYS
+from fleet.model.node_token import expiry_us
 from fleet.model.sample import GOOD_PROBES_TO_RECOVER, STORAGE_OFFLINE, SampleIn
 from fleet.model.storage_pools import PoolSample
 from fleet.services.base.calls import ControlPlane, node_ids
@@ -65,6 +66,7 @@ class RealNode:
     hardware: HardwareMeter | None = None
     load: LoadMeter | None = None
     certificates: Sequence[Path] = ()
+    token_file: Path | None = None
     read_counts: Callable[[], Mapping[str, int]] = dict  # its custom resources
     read_pools: Callable[[], Mapping[str, PoolSample]] = dict  # must not block
     monotonic: Callable[[], float] = time.monotonic
@@ -130,6 +132,11 @@ class RealNode:
         with sample.collector("certificates"):
             if (expiry := earliest_expiry(self.certificates)) is not None:
                 sample.metrics["certificate_expiry"] = expiry
+        if self.token_file:
+            with sample.collector("token"):
+                expires_at_us = expiry_us(self.token_file.read_text("ascii", "replace").strip())
+                if expires_at_us is not None:
+                    sample.metrics["token_expiry"] = expires_at_us // 1_000_000
         found = sample.gpus.contradictions if sample.gpus else None
         if found is not None and found != self._contradictions:
             self._contradictions = found

@@ -32,6 +32,7 @@ CALM = {
     "broken_rules": 0,
     "overdue_snapshots": NONE,
     "seconds_without_backup": None,
+    "expiring": NONE,
     "is_reconciler_silent": False,
     "unknown": [],
 }

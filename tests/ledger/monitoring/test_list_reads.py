@@ -18,7 +18,7 @@ from fleet.ledger.db.migrate import migrate
 from fleet.ledger.records import events, instance_search, leases
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining import timeline
-from fleet.services.monitoring import node_troubles, overview
+from fleet.services.monitoring import expiring, node_troubles, overview
 from tests.servers import MariaDBServer, fresh_database
 from tests.support import long_tables
 from tests.support.api_client import ADMIN, client_for
@@ -127,6 +127,7 @@ def reader(filled: Reader, monkeypatch: pytest.MonkeyPatch) -> Reader:
     lease = leases.acquire(filled.db, "reconciler", "test", 600)
     overview.store_sums(filled.db, lease)
     node_troubles.store(filled.db, lease)
+    expiring.store(filled.db, lease)
     namespace_use.store_large(filled.db, lease)
     leases.drop(filled.db, lease)
     return filled

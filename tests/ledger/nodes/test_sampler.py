@@ -38,6 +38,7 @@ from fleet.model.node import NodeState
 from fleet.model.request import parse_placement_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.pipeline import decide
+from fleet.services.access.authentication import node_token
 from fleet.services.base.calls import NodeScope
 from tests.support import fleet_setup
 from tests.support.certificates import certificate_until
@@ -77,6 +78,7 @@ class RealRig:
         self.instances.mkdir()
         self.blobs.mkdir()
         self.driver = Driver(folder / "domains.json", occupies_disk=False)
+        (folder / "token").write_text(node_token("n1", "secret", None))
         node = RealNode(
             "n1",
             ThisMachine(),
@@ -86,6 +88,7 @@ class RealRig:
             is_hypervisor=True,
             gpus=None if gpus is None else MachineGpus(gpus, file=file, monotonic=self.clock),
             certificates=[folder / "cert.pem"],
+            token_file=folder / "token",
             monotonic=self.clock,
         )
         self.resources = Resources(NodeScope(db), node, monotonic=self.clock)
@@ -369,6 +372,15 @@ def test_gpu_driver_failure_keeps_known_gpus_and_is_reported(db: Database, tmp_p
     driver.tells = GpuReading()
     rig.after(PUBLISH_SECONDS)
     assert units_of(db) == [("GPU-1", "", True)]
+
+
+def test_sample_has_the_expiry_of_the_present_token(rig: RealRig, tmp_path: Path) -> None:
+    rig.after(0)
+    assert "token_expiry" not in rig.node.metrics
+
+    (tmp_path / "token").write_text(node_token("n1", "secret", 2_000_000_000 * 10**6) + "\n")
+    rig.after(PUBLISH_SECONDS)
+    assert rig.node.metrics["token_expiry"] == 2_000_000_000
 
 
 def test_each_sample_reads_the_certificates_again(rig: RealRig, tmp_path: Path) -> None:

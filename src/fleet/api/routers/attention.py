@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from fastapi import Request
 from pydantic import Field
 
 from fleet.api.dependencies import CallerDep, ContextDep
@@ -9,7 +10,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import attention
+from fleet.services.monitoring import attention, expiring
 
 router = make_router("instances", "/attention")
 
@@ -65,6 +66,18 @@ class LateInstanceAnswer(ResponseModel):
     due_at: Timestamp
 
 
+class ExpiryAnswer(ResponseModel):
+    kind: expiring.Kind = Field(description="`api_certificate`: the one that the answering API has loaded")
+    host: str | None = Field(description="null for an authority")
+    expires_at: Timestamp
+    command: str = Field(description="Renews it, if the playbooks manage it")
+
+
+class Expiries(ResponseModel):
+    items: list[ExpiryAnswer]
+    total: int
+
+
 class BrokenNodes(ResponseModel):
     items: list[BrokenNodeAnswer]
     total: int
@@ -108,12 +121,14 @@ class AttentionAnswer(ResponseModel):
     broken_rules: int | None = Field(description="As the reconciler has last counted them; null: unknown")
     overdue_snapshots: LateInstances
     seconds_without_backup: float | None = Field(description="null unless a backup is overdue, and for a tenant")
+    expiring: Expiries = Field(description="Certificates and node tokens with under 30 days left; empty for a tenant")
     is_reconciler_silent: bool = Field(description="No reconciler has worked in the last two minutes")
     unknown: list[attention.Unknown] = Field(description="The subjects of which there may be more than is shown")
 
 
 @router.get("", operation_id="attention_show")
 @reads_only
-def show_attention(ctx: ContextDep, caller: CallerDep) -> AttentionAnswer:
+def show_attention(request: Request, ctx: ContextDep, caller: CallerDep) -> AttentionAnswer:
     """Show what needs attention: the first three cases of each subject, and their number. A tenant sees its own."""
-    return AttentionAnswer.of(attention.read(ctx.database, caller.scope))
+    served = expiring.of_api(ctx.settings.node_name, request.app.state.certificate_expiry)
+    return AttentionAnswer.of(attention.read(ctx.database, caller.scope, served))

@@ -5,6 +5,7 @@ import os
 import platform
 import pwd
 import re
+import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -129,6 +130,24 @@ def redis_acl(cli: CliContext, config: Config = None) -> None:
 
     with _database(config) as database:
         cli.output.json({name: node_rules(node_id) for name, node_id in sorted(node_names.ids(database).items())})
+
+
+@app.command()
+def record_certificates(cli: CliContext, config: Config = None) -> None:
+    """Store when each host's certificates expire, from JSON on standard input. The playbooks run this."""
+    from pydantic import TypeAdapter, ValidationError
+
+    from fleet.ledger.records import expiries
+    from fleet.model.errors import InvalidRequest
+
+    try:
+        by_host = TypeAdapter(dict[str, expiries.Issued | None]).validate_json(sys.stdin.read(), strict=True)
+    except ValidationError:
+        form = '{"HOST": {"certificate": SECONDS, "authority": SECONDS}}'
+        raise InvalidRequest(f"standard input must have the form {form}, with seconds since 1970") from None
+    with _database(config) as database:
+        expiries.record(database, by_host)
+    cli.output.record({"hosts": len(by_host)})
 
 
 @app.command()

@@ -23,6 +23,8 @@ class Subject(StrEnum):
     GUEST_TROUBLES = "guest_troubles"
     NAMESPACE_USE = "namespace_use"
     BACKUP = "backup"  # the last one that succeeded; `fleet ctl backup` stores it
+    CERTIFICATES = "certificates"  # `fleet ctl record-certificates` stores their expiries
+    EXPIRING = "expiring"
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"
     RECOVERY_OBSTACLES = "recovery_obstacles"

@@ -26,6 +26,7 @@ from fleet.ledger.records import namespaces
 from fleet.ledger.records.namespaces import Credential, NamespaceView
 from fleet.ledger.records.secrets import shared
 from fleet.model.errors import DatabaseUnavailable, Forbidden, Unauthenticated
+from fleet.model.node_token import expiry_us
 from fleet.model.request import is_name
 from fleet.names import SYSTEM
 from fleet.telemetry import get_logger
@@ -238,12 +239,12 @@ class Authenticator:
 
     def _verify_node(self, token: str) -> Caller | None:
         """Not cached, so that a revocation takes effect at once."""
-        node, _, secret = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")
+        node = token.removeprefix(NODE_TOKEN_PREFIX).rpartition(".")[0]
         node_id = node_tokens.verify(self.database, node, hashed_token(token)) if is_name(node) else None
         if node_id is None:
             return None
-        expires_at_us = secret.partition("~")[2]
-        if expires_at_us and int(expires_at_us) <= self.clock() * 1e6:
+        expires_at_us = expiry_us(token)
+        if expires_at_us is not None and expires_at_us <= self.clock() * 1e6:
             raise Unauthenticated(f"the token expired with the key that created it; run `fleet node token {node}`")
         return Caller(namespace="", node=node, node_id=node_id)
 

@@ -14,7 +14,8 @@ from fleet.ledger.nodes.loads import PressedNode
 from fleet.ledger.records import instances, operations, snapshot_schedules, summaries
 from fleet.ledger.records.snapshot_schedules import LateInstance
 from fleet.model.lifecycle import OperationKind
-from fleet.services.monitoring import guest_troubles, maintenance_troubles, node_troubles, rule_check
+from fleet.services.monitoring import expiring, guest_troubles, maintenance_troubles, node_troubles, rule_check
+from fleet.services.monitoring.expiring import Expiry
 from fleet.services.monitoring.maintenance_troubles import MaintenanceTrouble
 from fleet.services.monitoring.node_troubles import SHOWN_MAX, NodeTroubles
 from fleet.services.operations.kinds import KINDS
@@ -48,11 +49,12 @@ class Attention:
     broken_rules: int | None
     overdue_snapshots: Excerpt[LateInstance]
     seconds_without_backup: float | None
+    expiring: Excerpt[Expiry]
     is_reconciler_silent: bool
     unknown: Sequence[Unknown]
 
 
-def read(db: Database, namespace: str | None) -> Attention:
+def read(db: Database, namespace: str | None, served_certificate: Expiry | None = None) -> Attention:
     """The admin has no `namespace`. A tenant learns nothing about nodes but that its own instances lack theirs."""
     is_admin = namespace is None
     sums = summaries.get(db, summaries.Subject.NODES)
@@ -86,6 +88,7 @@ def read(db: Database, namespace: str | None) -> Attention:
         broken_rules=broken_rules,
         overdue_snapshots=snapshot_schedules.most_overdue(db, namespace, SHOWN_MAX),
         seconds_without_backup=_overdue_backup_seconds(db) if is_admin else None,
+        expiring=expiring.read(db, served_certificate) if is_admin else Excerpt(),
         is_reconciler_silent=is_reconciler_silent,
         unknown=unknown,
     )

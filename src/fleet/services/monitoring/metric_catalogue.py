@@ -69,6 +69,7 @@ GAUGES = (
         "seconds since 1970",
         _NODE,
     ),
+    GaugeSpec("node_token_expiry_timestamp_seconds", "Expiry of the node's token.", "seconds since 1970", _NODE),
     GaugeSpec("node_state", "1 for the node's current state.", YES, ("node", "state")),
     GaugeSpec("node_scheduling", "1 for the node's current scheduling state.", YES, ("node", "scheduling")),
     GaugeSpec(CAPACITY + "cluster_total", "Sum of the counted nodes' limits; +Inf is unlimited.", _AMOUNT, _DIMENSION),
@@ -120,6 +121,15 @@ GAUGES = (
         ("namespace",),
     ),
     GaugeSpec("scheduler_snapshot_bytes", "Size of the complete snapshots.", "bytes", ("namespace",)),
+    GaugeSpec(
+        "fleet_certificate_expiry_timestamp_seconds",
+        "First expiry among the certificates that the playbooks have issued to a host.",
+        "seconds since 1970",
+        ("host",),
+    ),
+    GaugeSpec(
+        "fleet_authority_expiry_timestamp_seconds", "First expiry among their authorities.", "seconds since 1970"
+    ),
     GaugeSpec("fleet_backup_age_seconds", "Age of the last backup, or of a ledger that has none.", "seconds"),
     GaugeSpec("scheduler_snapshot_store_free_bytes", "Space for more snapshots, by control host.", "bytes", ("host",)),
     GaugeSpec("scheduler_snapshot_store_size_bytes", "That space plus the complete snapshots.", "bytes", ("host",)),
@@ -134,7 +144,12 @@ SERVER_UP = GaugeSpec("fleet_database_server_up", "Whether the server answered."
 SEMI_SYNC = GaugeSpec("fleet_database_semi_sync", "Whether the primary's commits wait for a replica.", YES, _SERVER)
 APPLYING = GaugeSpec("fleet_database_replica_applying", "Whether the replica's applier runs.", YES, _SERVER)
 FOLLOWING = GaugeSpec("fleet_database_replica_following", "Whether the replica receives and applies.", YES, _SERVER)
-REPLICATION_GAUGES = (SERVER_UP, SEMI_SYNC, APPLYING, FOLLOWING)
+SERVING = GaugeSpec("fleet_galera_member_serving", "Whether it is in Galera's majority and up to date.", YES, _SERVER)
+CLUSTER_SIZE = GaugeSpec("fleet_galera_cluster_size", "The members that it sees, with itself.", "members", _SERVER)
+PAUSED = GaugeSpec("fleet_galera_writes_paused", "Whether flow control holds up its writes.", YES, _SERVER)
+STALLING = GaugeSpec("fleet_galera_member_stalling", "Whether it has asked for that pause.", YES, _SERVER)
+CLOCK_SKEW = GaugeSpec("fleet_galera_clock_skew_seconds", "Its distance from the median clock.", "seconds", _SERVER)
+REPLICATION_GAUGES = (SERVER_UP, SEMI_SYNC, APPLYING, FOLLOWING, SERVING, CLUSTER_SIZE, PAUSED, STALLING, CLOCK_SKEW)
 
 COUNTERS = (
     CounterSpec(CAPACITY + "passes", "Successful reconciler passes.", "passes", (reconcile_history.ENDED,)),

@@ -15,7 +15,7 @@ from fleet.ledger.checks import metrics_queries, reconcile_history
 from fleet.ledger.checks.event_counts import EventCounts
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.gauge_columns import SampleCache
-from fleet.ledger.records import cluster_config, disk_snapshots, snapshot_hosts, snapshot_schedules, tasks
+from fleet.ledger.records import cluster_config, disk_snapshots, expiries, snapshot_hosts, snapshot_schedules, tasks
 from fleet.model.resources import CLUSTER_DIMENSIONS, DIMENSIONS
 from fleet.model.task import TaskKind, TaskState
 from fleet.services.disk_snapshots.sharing import SILENT_SECONDS_MAX
@@ -116,3 +116,7 @@ def _troubles(db: Database) -> Iterator[Series]:
     for namespace, count in snapshot_schedules.overdue(db).items():
         yield "scheduler_snapshots_overdue", [namespace], count
     yield "fleet_backup_age_seconds", [], backup_history.seconds_without_backup(db)
+    issued = expiries.issued(db)
+    for host, dates in issued.items():
+        yield "fleet_certificate_expiry_timestamp_seconds", [host], dates.certificate
+    yield "fleet_authority_expiry_timestamp_seconds", [], expiries.first_authority(issued)

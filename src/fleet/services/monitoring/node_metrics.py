@@ -21,7 +21,7 @@ from fleet.services.monitoring.metric_catalogue import CAPACITY, GAUGES
 NODE_GAUGES = [spec for spec in GAUGES if "node" in spec.labels]
 SAMPLED = frozenset(
     {*NodeLoad._fields, *pressure.FLAGS.values(), *SHORTFALL_METRICS}
-    | {"storage_offline", "certificate_expiry", "memory_reserved_mb"}
+    | {"storage_offline", "certificate_expiry", "token_expiry", "memory_reserved_mb"}
 )
 """All that the gauges read from a sample."""
 
@@ -105,8 +105,9 @@ def _state_columns(nodes: Columns) -> Iterator[Column]:
     samples = zip(nodes["lacks_disk"], nodes["metrics"], strict=True)
     offline = [bool(lacks_disk and metrics.get("storage_offline")) for lacks_disk, metrics in samples]
     yield Column("node_storage_offline", {}, offline)
-    expiries = [whole_or_none(metrics.get("certificate_expiry")) for metrics in nodes["metrics"]]
-    yield Column("node_certificate_expiry_timestamp_seconds", {}, expiries)
+    for name in ("certificate_expiry", "token_expiry"):
+        expiries = [whole_or_none(metrics.get(name)) for metrics in nodes["metrics"]]
+        yield Column(f"node_{name}_timestamp_seconds", {}, expiries)
 
 
 def _counter_columns(nodes: Columns) -> Iterator[Column]:

@@ -22,7 +22,7 @@ from fleet.model.errors import DatabaseUnavailable, FleetError, QueueUnavailable
 from fleet.queue.jobs import WakeUps
 from fleet.services.base.daemon import PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN
 from fleet.services.base.wake import sweep_once
-from fleet.services.monitoring import guest_troubles, node_troubles, overview, rule_check, verification
+from fleet.services.monitoring import expiring, guest_troubles, node_troubles, overview, rule_check, verification
 from fleet.services.operations import cancel
 from fleet.telemetry import get_logger, logged_errors
 
@@ -117,6 +117,7 @@ class Reconciler:
             PeriodicTask(self.clean_namespaces, seconds=10),
             *self.scheduling,
             PeriodicTask(self.sum_nodes, overview.RENEW_SECONDS),
+            PeriodicTask(self.find_expiring, expiring.RENEW_SECONDS),
             PeriodicTask(self.sum_namespaces, namespace_use.RENEW_SECONDS),
             PeriodicTask(self.verify_if_due, seconds=2),
             self._rules,
@@ -169,6 +170,10 @@ class Reconciler:
         assert self.leadership.lease
         overview.store_sums(self.database, self.leadership.lease)
         node_troubles.store(self.database, self.leadership.lease)
+
+    def find_expiring(self) -> None:
+        assert self.leadership.lease
+        expiring.store(self.database, self.leadership.lease)
 
     def sum_namespaces(self) -> None:
         assert self.leadership.lease

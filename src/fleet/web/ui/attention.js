@@ -154,6 +154,20 @@ const overdueBackup = (seconds) =>
     ],
   });
 
+function expiry({ kind, host, expires_at: expiresAt, command }) {
+  const [subject, byHand] = {
+    certificate: [`A certificate of ${host}`, "If it is your own, replace it."],
+    api_certificate: [`The API's certificate on ${host}`, "If it is your own, replace it and restart sf-api."],
+    authority: ["A certificate authority", ""],
+    node_token: [`The token of node ${host}`, "The key in ADMIN_KEY_FILE must have no expiry."],
+  }[kind];
+  return {
+    key: `${kind} ${host}`,
+    what: [subject, new Date(expiresAt) < Date.now() ? " expired " : " expires ", when(expiresAt), "."],
+    next: ["run ", copyable(command), ". ", byHand],
+  };
+}
+
 function cases(found) {
   const nodes = (text, search) => link(text, "nodes", { search });
   const brokenOnes = [nodes("Show the missing nodes", "missing"), " or ", nodes("those in error", "error")];
@@ -175,6 +189,7 @@ function cases(found) {
       rest: failures(),
     },
     overdue_snapshots: { label: "snapshot", tone: "warn", describe: lateInstance, rest: failures() },
+    expiring: { label: "expiry", tone: "warn", describe: expiry, rest: "They appear once these are renewed." },
   };
   return [
     Object.entries(kinds).map(([field, kind]) => rows(found[field], kind)),

@@ -1,10 +1,18 @@
-"""Runs on a node. Prints whether the API accepts its token, and fails if no API answers."""
+"""Runs on a node. Prints whether the API accepts its token and will for some time, and fails if no API answers."""
 
 import ssl
 import sys
+import time
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+RENEW_SECONDS = 90 * 86_400
+
+
+def expires_soon(token: str) -> bool:
+    expiry_us = token.partition("~")[2]
+    return expiry_us.isdecimal() and int(expiry_us) < (time.time() + RENEW_SECONDS) * 1e6
 
 
 def is_valid(node: str, token_file: str, urls: str, ca_file: str) -> bool:
@@ -16,7 +24,7 @@ def is_valid(node: str, token_file: str, urls: str, ca_file: str) -> bool:
     for url in urls.split(","):
         try:
             opener.open(url.strip().rstrip("/") + ("/operations?limit=1" if usable else "/readyz"), timeout=20).close()
-            return usable
+            return usable and not expires_soon(token)
         except OSError as error:
             # After many bad tokens from one address, the API rejects a bad token with 429.
             if isinstance(error, HTTPError) and error.code in {401, 429}:
