@@ -21,6 +21,7 @@ from fleet.services.base.wake import record_eviction
 from fleet.services.operations import delete, snapshot_schedule, wait_queue
 from fleet.services.recovery import blocker, fencing, removed_node
 from fleet.services.recovery.service_watch import ApiProbe, ServiceWatch
+from fleet.services.runtime import presence
 from fleet.services.runtime.reconciler import TURN_SECONDS, Leadership, PeriodicTask, Reconciler, report_payload
 from fleet.services.scheduling import auto_spawn
 from fleet.services.tasks import restart_plan, runner, steps
@@ -84,10 +85,11 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         blocking = partial(blocker.run, context, blocklist_of(settings), current_lease, daemon.stop)
         threading.Thread(target=blocking, name="blocks", daemon=True).start()
         daemon.notifier.ready()
-        while not daemon.stop.is_set():
-            daemon.notifier.alive()
-            reconciler.turn()
-            daemon.stop.wait(TURN_SECONDS)
+        with presence.announced(db, settings.node_name):
+            while not daemon.stop.is_set():
+                daemon.notifier.alive()
+                reconciler.turn()
+                daemon.stop.wait(TURN_SECONDS)
         fencing_thread.join(AGENT_STOP_SECONDS)  # it kills a running agent, which must not outlive the lease
         return DONE
     finally:
