@@ -1,6 +1,7 @@
 """The ASGI application."""
 
 import asyncio
+import threading
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -63,6 +64,7 @@ from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.services.access.authentication import Authenticator
 from fleet.services.base.context import Context
+from fleet.services.images.mirror import Mirror
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.monitoring.replication_metrics import ReplicationGauges
 from fleet.telemetry import get_logger
@@ -178,7 +180,10 @@ async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     cleaner = asyncio.create_task(images.clean_periodically(app.state.context))
     tidier = asyncio.create_task(disk_snapshots.tidy_periodically(app.state.context))
     trimmer = asyncio.create_task(allocator.trim_periodically())
+    mirror = Mirror(app.state.context, app.state.authenticator.secret)
+    threading.Thread(target=mirror.run, name="image-mirror", daemon=True).start()
     yield
+    mirror.stop.set()
     trimmer.cancel()
     tidier.cancel()
     cleaner.cancel()

@@ -1,6 +1,7 @@
 """`/images`. All namespaces can list images, the admin adds and removes them, and nodes download them."""
 
 import asyncio
+import hmac
 import re
 from collections.abc import AsyncIterator
 from io import FileIO
@@ -14,7 +15,15 @@ from pydantic import AfterValidator, Field, model_validator
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
-from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, NodeOrAdminDep, RetryKeyDep
+from fleet.api.dependencies import (
+    AdminDep,
+    AuthenticatorDep,
+    BearerDep,
+    CallerDep,
+    ContextDep,
+    NodeOrAdminDep,
+    RetryKeyDep,
+)
 from fleet.api.overload import release_place
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors, problem
@@ -24,14 +33,14 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records import images as ledger
 from fleet.model.body_problems import StrictModel
-from fleet.model.errors import Conflict, FleetError, NoSuch
+from fleet.model.errors import Conflict, FleetError, NoSuch, Unauthenticated
 from fleet.model.image import Firmware, Image, ImageFormat, without_queries
 from fleet.model.input_errors import invalid
 from fleet.model.request import Arch, Name
 from fleet.model.resources import AMOUNT_MAX
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.images import copies, registry
+from fleet.services.images import copies, mirror, registry
 from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile
 from fleet.services.images.registry import NewImage, Source
 from fleet.storage.formats.image_file import BadImage
@@ -241,6 +250,22 @@ async def _receive(request: Request, store: ImageStore, sha256: str, declared_by
 @router.get("/files/{sha256}", operation_id="image_file_download", responses={200: _FILE, 206: _FILE, **errors(404)})
 async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, sha256: DigestPath) -> Response:
     """Download an uploaded file, or a `Range` of it. For the admin and for nodes."""
+    return _file_response(request, ctx, sha256)
+
+
+@router.head("/copies/{sha256}", include_in_schema=False)
+@router.get("/copies/{sha256}", include_in_schema=False)
+async def send_copy(
+    request: Request, ctx: ContextDep, auth: AuthenticatorDep, bearer: BearerDep, sha256: DigestPath
+) -> Response:
+    """Give a file to another control host."""
+    expected = mirror.token_for(auth.secret, sha256)
+    if bearer is None or not hmac.compare_digest(bearer.credentials.encode(), expected.encode()):
+        raise Unauthenticated("this path is for control hosts, which must all have the same AUTH_SECRET")
+    return _file_response(request, ctx, sha256)
+
+
+def _file_response(request: Request, ctx: Context, sha256: str) -> Response:
     path = ImageStore(ctx.settings.blobs_path).path(sha256)
     try:
         size = path.stat().st_size

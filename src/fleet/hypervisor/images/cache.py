@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import IO, Final
 from urllib.error import HTTPError, URLError
 
-from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX, open_url
+from fleet.hypervisor.images.http import SILENCE_SECONDS_MAX, holder_first, open_url
 from fleet.model.copy_deadline import CopyDeadline
 from fleet.model.driver_errors import Fault, HypervisorError, raise_if_cancelled, refused, unfit_request
 from fleet.model.image import Image, ImageFile, without_queries
@@ -274,7 +274,8 @@ class ImageCache:
             if not token:
                 raise _refused(image, "needs this node's token; make one with 'fleet node token', set NODE_TOKEN_FILE")
         errors: list[Exception] = []
-        for url in [file.url] if file.url else [f"{api}/images/files/{file.sha256}" for api in self.api_urls]:
+        urls = [file.url] if file.url else [f"{api}/images/files/{file.sha256}" for api in self.api_urls]
+        for url in holder_first(urls, token=token, ca_file=self.ca_file):
             try:
                 return self._open(image, file, url, offset, token)
             except HypervisorError as error:

@@ -2,13 +2,20 @@
 
 import os
 import ssl
-from http.client import HTTPMessage, HTTPResponse
+from collections.abc import Sequence
+from concurrent.futures import as_completed
+from contextlib import suppress
+from functools import partial
+from http.client import HTTPException, HTTPMessage, HTTPResponse
 from typing import IO, Final
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
+from fleet.time_limit import in_thread
+
 SILENCE_SECONDS_MAX: Final = 30
+PROBE_SECONDS: Final = 5
 
 
 def open_url(
@@ -26,6 +33,29 @@ def open_url(
 
 def head_url(url: str, *, token: str, ca_file: str) -> None:
     _send(_request("HEAD", url), token, ca_file).close()
+
+
+def holder_first(urls: Sequence[str], *, token: str, ca_file: str) -> list[str]:
+    """Ask all control hosts for a file at once. In turn, one without power would cost a whole time-out."""
+
+    def has_file(url: str) -> bool:
+        try:
+            head_url(url, token=token, ca_file=ca_file)
+        except HTTPError as error:
+            error.close()
+            return False
+        except (OSError, HTTPException):
+            return False
+        return True
+
+    if len(urls) > 1:
+        probes = {in_thread("image-probe", partial(has_file, url)): url for url in urls}
+        with suppress(TimeoutError):
+            for probe in as_completed(probes, PROBE_SECONDS):
+                if probe.result():
+                    holder = probes[probe]
+                    return [holder, *(url for url in urls if url != holder)]
+    return list(urls)
 
 
 def put_file(url: str, file: IO[bytes], *, token: str, ca_file: str) -> None:

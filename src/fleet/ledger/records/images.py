@@ -1,7 +1,7 @@
 """Registered images. A removed image frees its name at once, but keeps its row while an instance or snapshot has it."""
 
 import json
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, replace
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import IntegrityError
@@ -57,6 +57,19 @@ FROM_URLS = Sql(f"""
     SELECT sha256, size_bytes FROM images WHERE url <> '' AND {_NEEDS_FILES}
     UNION SELECT initrd_sha256, initrd_size_bytes FROM images WHERE initrd_url <> ''
 """)
+NEEDED_FILES = Sql(f"""
+    SELECT sha256, size_bytes, MAX(created_at) AS added_at_us FROM (
+        SELECT sha256, size_bytes, created_at FROM images WHERE size_bytes > 0 AND {_NEEDS_FILES}
+        UNION SELECT initrd_sha256, initrd_size_bytes, created_at FROM images WHERE initrd_sha256 <> ''
+    ) files GROUP BY sha256, size_bytes ORDER BY size_bytes
+""")
+
+
+@dataclass(frozen=True, slots=True)
+class NeededFile:
+    sha256: str
+    size_bytes: int
+    added_at_us: int  # of the latest image that has it
 
 
 def get(source: Source, name: str) -> Image | None:
@@ -136,6 +149,11 @@ def delete_unused(db: Database) -> int:
 def stored_digests(db: Database) -> frozenset[str]:
     """Return the digests of the files that the API must keep."""
     return frozenset(STORED.scalars(db))
+
+
+def needed_files(db: Database) -> list[NeededFile]:
+    """Return the files that each control host should have, the smallest first."""
+    return [NeededFile(**row) for row in NEEDED_FILES.all(db)]
 
 
 def removal_times_us(db: Database) -> dict[str, int]:

@@ -25,6 +25,7 @@ FREE_BYTES_MIN: Final = GIB
 SYNCED_BYTES: Final = 64 * 1024 * 1024
 TEMPORARY_SECONDS: Final = 86_400
 LOCK_FILE: Final = ".uploads-lock"
+COPIES_LOCK_FILE: Final = ".copies-lock"
 LOCK_SECONDS_MAX: Final = 20
 _PARTIAL: Final = ".upload-"
 _NEWCOMER: Final = ".new-"
@@ -55,6 +56,24 @@ class ImageStore:
                         raise Conflict("images are being changed by others; try again", state="busy") from None
                     time.sleep(0.02)
             yield
+
+    @contextmanager
+    def turn_to_copy(self) -> Iterator[bool]:
+        """False: another process is fetching files for this store."""
+        self.folder.mkdir(parents=True, exist_ok=True)
+        with (self.folder / COPIES_LOCK_FILE).open("ab") as lock:
+            has_turn = True
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                has_turn = False
+            yield has_turn
+
+    def has(self, sha256: str, size_bytes: int) -> bool:
+        try:
+            return self.path(sha256).stat().st_size == size_bytes
+        except FileNotFoundError:
+            return False
 
     def renew(self, sha256: str) -> bool:
         """Count a file as uploaded now. False: the store lacks the file, or has a damaged one."""
@@ -130,13 +149,18 @@ class PartialFile:
         if self.size > FILE_BYTES_MAX:
             raise Conflict(f"an image's file has at most {FILE_BYTES_MAX // GIB} GiB", state="too_large")
 
-    def keep(self, wanted_sha256: str = "") -> str:
-        """Verify the file, move it into the store and return its digest."""
+    def keep(self, wanted_sha256: str = "", *, added_at_us: int | None = None) -> str:
+        """Verify the file, move it into the store and return its digest.
+
+        The copy of an image's file gets the time of that image, so that a removal during the copy covers it too.
+        """
         sha256 = self._digest.hexdigest()
         if wanted_sha256 not in {"", sha256}:
             raise BadImage(f"the file has the SHA-256 {sha256}, not {wanted_sha256}; it was changed in transit")
         self._sync()
-        if not self._store.path(sha256).exists():
+        if added_at_us is not None:
+            os.utime(self._path, ns=(added_at_us * 1000, added_at_us * 1000))
+        elif not self._store.path(sha256).exists():
             self._store.newcomer_marker(sha256).touch()
         rename_durably(self._path, self._store.path(sha256))
         return sha256

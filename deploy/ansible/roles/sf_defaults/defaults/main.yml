@@ -84,6 +84,7 @@ sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_f
 # What the agents need on the control hosts.
 sf_fence_packages: [fence-agents, ipmitool, snmp]
 
+# All control hosts: nodes call them, and they copy images from each other.
 sf_api_url: "{{ sf_api_urls if sf_node_tokens | bool else sf_own_api_url if sf_fence_file else '' }}"
 sf_api_host: "{{ ('::' if ':' in sf_address else '0.0.0.0') if sf_node_tokens | bool or sf_api_tls | bool else '' }}"
 sf_api_ca_file: "{{ '/etc/sf/tls/ca.pem' if sf_api_tls | bool else '' }}"
