@@ -30,7 +30,7 @@ from fleet.telemetry import get_logger
 CONNECT_SECONDS: Final = 2.0
 CONNECT_SECONDS_MAX: Final = 8.0  # a busy API must not spend its time on handshakes that the nodes have given up
 # A heartbeat must get past two frozen hosts before its lease expires.
-ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0}
+ANSWER_SECONDS: Final = {Lane.HEARTBEAT: 4.0, Lane.NORMAL: 15.0, Lane.SLOW: 30.0, Lane.POLL: 15.0, Lane.STORE: 30.0}
 TRANSFER_SILENCE_SECONDS: Final = 120.0  # the API syncs a large file to its store
 # Every host would give these answers. After any other error, the next host gets the call.
 FINAL_ERRORS: Final = {

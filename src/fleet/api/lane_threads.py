@@ -8,10 +8,10 @@ from typing import Final
 
 from fleet.services.base.calls import Lane
 
-THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2}
+THREADS: Final = {Lane.HEARTBEAT: 2, Lane.NORMAL: 4, Lane.SLOW: 2, Lane.POLL: 2, Lane.STORE: 2}
 """Each has a database connection."""
 URGENT: Final = (Lane.HEARTBEAT, Lane.NORMAL)
-"""A queue in the other two lanes does not mean that time is short."""
+"""A queue in the other lanes does not mean that time is short."""
 
 
 class LaneThreads:

@@ -31,6 +31,7 @@ class Lane(Enum):
     NORMAL = auto()
     SLOW = auto()  # the call waits for another node, or searches for a placement
     POLL = auto()  # repeated by every operation that waits, so one tenant can cause many
+    STORE = auto()  # the call uses SNAPSHOTS_PATH, which may hang; an evacuation must not queue behind it
 
 
 class ControlPlane(Protocol):

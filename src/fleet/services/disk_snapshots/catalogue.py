@@ -168,7 +168,7 @@ def tidy(ctx: Context) -> None:
     A complete snapshot is removed only if its row says `deleted`. The lack of a row may mean that the ledger is behind.
     """
     db = ctx.database
-    if not DiskSnapshotStore(ctx.settings).folder.is_dir():  # the first snapshot creates it
+    if not sharing.unless_hanging(DiskSnapshotStore(ctx.settings).folder.is_dir):  # the first snapshot creates it
         return
     store = sharing.proven_store(ctx)
     snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)

@@ -7,17 +7,30 @@ knows. The second part notices a missing mount on a single host. Reading needs n
 
 import hashlib
 import socket
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 from fleet.ledger.records import disk_snapshots, snapshot_hosts
 from fleet.model.disk_snapshot import DiskSnapshotState
 from fleet.model.errors import Conflict
 from fleet.services.base.context import Context
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
+from fleet.time_limit import TimeLimit
 
 ANNOUNCE_SECONDS: Final = 60
 SILENT_SECONDS_MAX: Final = 3 * ANNOUNCE_SECONDS  # then a host counts as stopped
 SNAPSHOTS_SOUGHT: Final = 20
+_LIMIT: Final = TimeLimit(20.0)  # less than a node waits for its call
+
+T = TypeVar("T")
+
+
+def unless_hanging(access: Callable[[], T]) -> T:
+    """Raise Conflict if the store hangs. Else snapshots would fill the workers' slots, which an evacuation needs."""
+    try:
+        return _LIMIT.run(access)
+    except TimeoutError:
+        raise Conflict("SNAPSHOTS_PATH cannot be used: it does not answer", state="store_unusable") from None
 
 
 def proven_store(ctx: Context) -> DiskSnapshotStore:
@@ -26,8 +39,8 @@ def proven_store(ctx: Context) -> DiskSnapshotStore:
     store = DiskSnapshotStore(ctx.settings)
     host = socket.gethostname()
     own_marker = hashlib.sha256(f"{host}\0{store.folder}".encode()).hexdigest()
-    store.put_marker(own_marker)
-    snapshot_hosts.announce(db, own_marker, host, store.free_bytes())
+    unless_hanging(lambda: store.put_marker(own_marker))
+    snapshot_hosts.announce(db, own_marker, host, unless_hanging(store.free_bytes))
 
     hosts = snapshot_hosts.recent(db, SILENT_SECONDS_MAX)
     if strangers := [name for marker, name in hosts.items() if not store.has_marker(marker)]:

@@ -46,7 +46,7 @@ from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.disk_snapshots import catalogue, checks, history, limits
-from fleet.services.disk_snapshots.sharing import proven_store
+from fleet.services.disk_snapshots.sharing import proven_store, unless_hanging
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest
 from fleet.services.operations.held_operation import HeldOperation, Text, firmware_of, operation_call
 from fleet.services.operations.kinds import require_place_in_queue
@@ -217,7 +217,7 @@ def being_taken(operation: HeldOperation) -> DiskSnapshot:
     return snapshot
 
 
-@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+@operation_call("snapshot.begin", OperationKind.SNAPSHOT, lane=Lane.STORE)
 def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
     """The worker has removed what an earlier attempt left on the node.
 
@@ -270,7 +270,7 @@ def begin(operation: HeldOperation) -> SnapshotJob | WorkResult | None:
     return SnapshotJob(tuple(disk.name for disk in snapshot.disks)) if instance.data_disks else None
 
 
-@operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+@operation_call("snapshot.room", OperationKind.SNAPSHOT, lane=Lane.STORE)
 def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**63)]) -> int:
     """Return how many bytes the copy may have now, or raise Conflict if it has more already. Nothing is reserved."""
     ctx = operation.ctx
@@ -280,7 +280,7 @@ def room(operation: HeldOperation, size_bytes: Annotated[int, Field(ge=0, lt=2**
         return limits.require_room(ctx, store, snapshot, size_bytes)
 
 
-@operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+@operation_call("snapshot.reserve", OperationKind.SNAPSHOT, lane=Lane.STORE)
 def reserve(
     operation: HeldOperation,
     size_bytes: FileBytes,
@@ -310,7 +310,7 @@ def _noting_refusal(operation: HeldOperation, needed_bytes: int) -> Iterator[Non
         raise
 
 
-@operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+@operation_call("snapshot.done", OperationKind.SNAPSHOT, lane=Lane.STORE)
 def done(
     operation: HeldOperation,
     sha256: Sha256,
@@ -362,10 +362,10 @@ def _complete(operation: HeldOperation, snapshot: DiskSnapshot) -> WorkResult:
     return WorkResult.DONE
 
 
-@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=Lane.SLOW)
+@operation_call("snapshot.failed", OperationKind.SNAPSHOT, lane=Lane.STORE)
 def failed(operation: HeldOperation, error: Text) -> WorkResult:
     uuid = operation.leased.params["snapshot"]
     result = operation.end(*operation.ending(error))
     with logged_errors(_log, "snapshot.files_left", snapshot=uuid):
-        DiskSnapshotStore(operation.ctx.settings).remove_incoming(uuid)
+        unless_hanging(lambda: DiskSnapshotStore(operation.ctx.settings).remove_incoming(uuid))
     return result
