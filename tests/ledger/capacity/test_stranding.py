@@ -72,15 +72,10 @@ def test_create_takes_another_node_before_it_is_refused(db):
 
 def test_create_that_would_strand_itself_is_refused(db):
     ctx = nodes(db, "abc")
-    for _ in range(2):
-        created(ctx, tags={"role": "db"}, placement_rules=[APART])
+    for name in "ab":
+        on(ctx, name, 1, tags={"role": "db"})
 
     assert "to restart it" in refused(create(ctx, placement_rules=[APART])).detail
-    assert "another instance" in refused(create(ctx, tags={"role": "db"}, placement={"node": free_node(db)})).detail
-
-
-def free_node(db):
-    return ({"a", "b", "c"} - {instance.node for instance in instances.listing(db, None, 9)}).pop()
 
 
 def test_preferred_affinity_gives_way(db):

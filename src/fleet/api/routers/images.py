@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import Path
+from fastapi import Depends, Path
 from pydantic import AfterValidator, Field, model_validator
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
@@ -253,15 +253,17 @@ async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, 
     return _file_response(request, ctx, sha256)
 
 
-@router.head("/copies/{sha256}", include_in_schema=False)
-@router.get("/copies/{sha256}", include_in_schema=False)
-async def send_copy(
-    request: Request, ctx: ContextDep, auth: AuthenticatorDep, bearer: BearerDep, sha256: DigestPath
-) -> Response:
-    """Give a file to another control host."""
-    expected = mirror.token_for(auth.secret, sha256)
+async def _require_control_host(request: Request, auth: AuthenticatorDep, bearer: BearerDep) -> None:
+    expected = mirror.token_for(auth.secret, request.path_params["sha256"])
     if bearer is None or not hmac.compare_digest(bearer.credentials.encode(), expected.encode()):
         raise Unauthenticated("this path is for control hosts, which must all have the same AUTH_SECRET")
+
+
+@router.api_route(
+    "/copies/{sha256}", methods=["GET", "HEAD"], include_in_schema=False, dependencies=[Depends(_require_control_host)]
+)
+async def send_copy(request: Request, ctx: ContextDep, sha256: DigestPath) -> Response:
+    """Give a file to another control host."""
     return _file_response(request, ctx, sha256)
 
 
